@@ -127,7 +127,8 @@ fn log(c: &mut Criterion) {
     group.finish();
 }
 
-/// Appends the same number of commands in the logs of many groups, which share a flush, and in a single log.
+/// Appends the same number of commands in the logs of many groups, which share a flush, and in a
+/// single log.
 fn many_logs(c: &mut Criterion) {
     const COMMANDS: u64 = 64 * 60;
     let mut group = c.benchmark_group("many_logs");

@@ -14,7 +14,8 @@ use criterion::{Bencher, BenchmarkId, Criterion, Throughput, criterion_group, cr
 use ringraft::{CompletionQueue, Driver, Flush, Member, Node, NodeId, Threads};
 use tempfile::TempDir;
 
-/// A cluster under load. It starts when its benchmark runs, so one that is filtered out costs nothing.
+/// A cluster under load. It starts when its benchmark runs, so one that is filtered out costs
+/// nothing.
 struct Running {
     load: Load,
     cluster: Cluster,

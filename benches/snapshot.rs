@@ -1,5 +1,6 @@
 //! Three durable nodes in this process: the time of one commit, undisturbed and while the leader
-//! takes one snapshot after the other. Set `BENCH_DATA` to put the data directories on another disk.
+//! takes one snapshot after the other. Set `BENCH_DATA` to put the data directories on another
+//! disk.
 
 use std::io::{self, Read};
 use std::path::PathBuf;

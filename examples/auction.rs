@@ -1,4 +1,5 @@
-//! An auction house, with nodes, bidders and a ticker as processes of their own. Timers close the lots, and each bid and result is an output.
+//! An auction house, with nodes, bidders and a ticker as processes of their own. Timers close the
+//! lots, and each bid and result is an output.
 //!
 //! ```text
 //! auction="cargo run --quiet --example auction --"
@@ -9,8 +10,9 @@
 //! $auction show 7
 //! ```
 //!
-//! Five seconds later the ticker prints `lot 7: sold to ada for 32`. Whichever processes are killed, each bid that got a reply counts once,
-//! and the tape has each output once. For three nodes, list them all in `--peers` and `--nodes`.
+//! Five seconds later the ticker prints `lot 7: sold to ada for 32`. Whichever processes are
+//! killed, each bid that got a reply counts once, and the tape has each output once. For three
+//! nodes, list them all in `--peers` and `--nodes`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -274,7 +276,8 @@ fn serve(args: NodeArgs, guard: Guard) -> Result<(), Box<dyn Error>> {
     Ok(driver.shutdown()?)
 }
 
-/// Sends the commands, several at a time, and prints each with its reply. The client does the retries.
+/// Sends the commands, several at a time, and prints each with its reply. The client does the
+/// retries.
 fn send(client: &Client, mut commands: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
     let mut in_flight = VecDeque::new();
     loop {
@@ -301,7 +304,8 @@ fn send(client: &Client, mut commands: impl Iterator<Item = String>) -> Result<(
     Ok(())
 }
 
-/// Appends the outputs to the tape. Each line is JSON with an output and the position after it, so the two are stored atomically.
+/// Appends the outputs to the tape. Each line is JSON with an output and the position after it, so
+/// the two are stored atomically.
 fn tick(client: &Client, tape: &Path) -> Result<(), Box<dyn Error>> {
     let mut tape = File::options()
         .create(true)

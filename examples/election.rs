@@ -1,11 +1,12 @@
-//! Elects a leader among three nodes, for work that only one of them may do, and stops each leader in turn.
+//! Elects a leader among three nodes, for work that only one of them may do, and stops each leader
+//! in turn.
 //!
 //! ```text
 //! cargo run --release --example election
 //! ```
 //!
-//! The nodes run in this process, with real sockets and files in a temporary directory. The work is to write to a store, which accepts
-//! no term below one that it has seen.
+//! The nodes run in this process, with real sockets and files in a temporary directory. The work is
+//! to write to a store, which accepts no term below one that it has seen.
 
 use std::error::Error;
 use std::net::TcpListener;

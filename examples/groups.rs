@@ -1,11 +1,12 @@
-//! Shards counters over many Raft groups that share three hosts, and shows that a failed group does not affect the others.
+//! Shards counters over many Raft groups that share three hosts, and shows that a failed group does
+//! not affect the others.
 //!
 //! ```text
 //! cargo run --release --example groups [-- --groups 16 --inflight 64 --seconds 6]
 //! ```
 //!
-//! The hosts run in this process, with real sockets and files in a temporary directory. A key's hash determines its group. Half way,
-//! one increment makes the state machine of its group panic.
+//! The hosts run in this process, with real sockets and files in a temporary directory. A key's
+//! hash determines its group. Half way, one increment makes the state machine of its group panic.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -165,9 +166,11 @@ impl Group {
         Ok(&self.nodes[leader.0 as usize - 1])
     }
 
-    /// Keeps this many increments of the group's keys in flight, until `stop` is set or the group fails.
+    /// Keeps this many increments of the group's keys in flight, until `stop` is set or the group
+    /// fails.
     fn run_load(&self, groups: u32, inflight: u32, stop: &AtomicBool) {
-        // Proposing on the leader saves a hop. If it loses its leadership, it forwards the commands to the next leader.
+        // Proposing on the leader saves a hop. If it loses its leadership, it forwards the commands
+        // to the next leader.
         let Ok(leader) = self.leader() else {
             return;
         };
@@ -206,7 +209,8 @@ impl Group {
         self.nodes.iter().find_map(|node| node.status().error)
     }
 
-    /// Checks that the group runs, and that its counters have every acknowledged increment, and none twice.
+    /// Checks that the group runs, and that its counters have every acknowledged increment, and
+    /// none twice.
     fn check(&self) -> Result<(), Box<dyn Error>> {
         if let Some(error) = self.error() {
             return Err(error.into());

@@ -1,4 +1,5 @@
-//! A job queue that loses no job and finishes each once: clients have sessions, and a worker's job is given back when its session ends.
+//! A job queue that loses no job and finishes each once: clients have sessions, and a worker's job
+//! is given back when its session ends.
 //!
 //! ```text
 //! M=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
@@ -9,11 +10,12 @@
 //! curl 127.0.0.1:8102/status
 //! ```
 //!
-//! The clients speak HTTP, and of ringraft they use only the small crate `ringraft-session`. Whatever happens to the servers or to the
-//! connection, a client sends its request again until it has an answer, and the command is applied once.
+//! The clients speak HTTP, and of ringraft they use only the small crate `ringraft-session`.
+//! Whatever happens to the servers or to the connection, a client sends its request again until it
+//! has an answer, and the command is applied once.
 //!
-//! A worker may die between its work and the news of it. Another one then does the same work again, so whatever it changes outside of the
-//! queue should know jobs by their numbers.
+//! A worker may die between its work and the news of it. Another one then does the same work again,
+//! so whatever it changes outside of the queue should know jobs by their numbers.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -98,7 +100,8 @@ impl StateMachine for Queue {
         Ok(())
     }
 
-    /// The worker has closed its session, or was silent for too long: its jobs wait for another one.
+    /// The worker has closed its session, or was silent for too long: its jobs wait for another
+    /// one.
     fn session_ended(&mut self, session: u64, _: Index, _: u64) {
         self.taken.retain(|id, (holder, text)| {
             if *holder == session {
@@ -406,7 +409,8 @@ mod tests {
         );
     }
 
-    /// A request of one of many clients. Those whose session was never opened, or has ended, apply nothing.
+    /// A request of one of many clients. Those whose session was never opened, or has ended, apply
+    /// nothing.
     fn request(random: &mut Rng) -> Vec<u8> {
         let session = 1 + random.below(200);
         let (request, command) = match random.below(10) {

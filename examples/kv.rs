@@ -1,4 +1,5 @@
-//! A replicated key-value service over HTTP: typed commands, snapshots, three processes; with serde, tokio and axum.
+//! A replicated key-value service over HTTP: typed commands, snapshots, three processes; with
+//! serde, tokio and axum.
 //!
 //! ```text
 //! M=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
@@ -11,8 +12,9 @@
 //!
 //! Any node may be killed at any time: the others continue, and it catches up when it returns.
 //!
-//! This is the second release of the service: version 1 of its commands adds `Append`. To go through the upgrade, give node 3
-//! `--max-version 0` from its first start, and start it first. It then stands for the first release:
+//! This is the second release of the service: version 1 of its commands adds `Append`. To go
+//! through the upgrade, give node 3 `--max-version 0` from its first start, and start it first. It
+//! then stands for the first release:
 //!
 //! ```text
 //! curl -d ish 127.0.0.1:8101/keys/sky   # refused; /status of the leader names node 3
@@ -37,7 +39,8 @@ use serde::{Deserialize, Serialize};
 
 // The state machine: what every node does with the commands, in the same order.
 
-/// A command, stored in the log, as JSON. A later version of this program must still read what an earlier one has written.
+/// A command, stored in the log, as JSON. A later version of this program must still read what an
+/// earlier one has written.
 #[derive(Serialize, Deserialize)]
 enum Command {
     Put { key: String, value: String },
@@ -67,7 +70,8 @@ struct Store {
 
 impl Store {
     fn execute(&mut self, command: &[u8]) -> Outcome {
-        // Until its version is in force, a command is as unknown here as on a node of an earlier release.
+        // Until its version is in force, a command is as unknown here as on a node of an earlier
+        // release.
         let command = serde_json::from_slice::<Command>(command).ok();
         let command = command.filter(|command| command.version() <= self.version_in_force);
         let command = command.ok_or("unknown command")?;
@@ -241,7 +245,8 @@ struct Options {
     /// Takes a snapshot after this many commands
     #[arg(long, default_value_t = 100_000)]
     snapshot_every: u64,
-    /// Agrees to no later version of the commands, so that the nodes can return to an earlier release
+    /// Agrees to no later version of the commands, so that the nodes can return to an earlier
+    /// release
     #[arg(long)]
     max_version: Option<u16>,
 }

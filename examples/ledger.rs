@@ -1,12 +1,14 @@
-//! Tests a state machine in simulated clusters: accounts and transfers between them, which conserve the sum of all money.
+//! Tests a state machine in simulated clusters: accounts and transfers between them, which conserve
+//! the sum of all money.
 //!
 //! ```sh
 //! cargo run --release --example ledger              # passes
 //! cargo run --release --example ledger -- --bug     # finds a seed in which money appears
 //! ```
 //!
-//! The bug: `restore` does not remove the accounts that the state had before. So nothing happens until a node restores a snapshot in
-//! which one of its accounts is missing, because it was closed meanwhile.
+//! The bug: `restore` does not remove the accounts that the state had before. So nothing happens
+//! until a node restores a snapshot in which one of its accounts is missing, because it was closed
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::io;

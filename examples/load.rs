@@ -1,6 +1,7 @@
 //! Puts a durable cluster in this process under load, and prints the results as one JSON object.
 //!
-//! `cargo run --release --example load -- --nodes 3 --payload 16 --inflight 1024 --seconds 10 --json`
+//! `cargo run --release --example load -- --nodes 3 --payload 16 --inflight 1024 --seconds 10
+//! --json`
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -45,7 +46,8 @@ struct Args {
     /// Size of a command in bytes: up to 1 MiB, or 64 KiB with several groups.
     #[arg(long, default_value_t = 16, value_parser = within(0..=1 << 20))]
     payload: usize,
-    /// Commands in flight, in all groups together: a multiple of --groups. 0 measures an idle cluster.
+    /// Commands in flight, in all groups together: a multiple of --groups. 0 measures an idle
+    /// cluster.
     #[arg(long, default_value_t = 1024, value_parser = within(0..=MAX_PENDING))]
     inflight: usize,
     /// Send this many commands per second, and measure each from its planned start. --inflight is
@@ -476,7 +478,8 @@ fn round(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-/// The reads, writes and flushes that the device of `dir` has completed for any process, if /sys provides them.
+/// The reads, writes and flushes that the device of `dir` has completed for any process, if /sys
+/// provides them.
 fn device_requests(dir: &Path) -> Option<u64> {
     let device = rustix::fs::stat(dir).ok()?.st_dev;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));

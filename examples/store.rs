@@ -1,4 +1,5 @@
-//! A sharded key-value store whose state is on disk: each shard is a Raft group with a redb database.
+//! A sharded key-value store whose state is on disk: each shard is a Raft group with a redb
+//! database.
 //!
 //! ```text
 //! cargo run --release --example store -- --id 1 --dir /tmp/store-1 --listen 127.0.0.1:8101 \
@@ -6,11 +7,12 @@
 //! printf 'set colour red\nget colour\ndel colour\n' | nc -N 127.0.0.1 8101
 //! ```
 //!
-//! One transaction of the database runs from a checkpoint to the next. So a start finds the state of the last checkpoint, and the node
-//! applies the log after it. The state is copied only for a follower that has fallen behind the log, or for a backup.
+//! One transaction of the database runs from a checkpoint to the next. So a start finds the state
+//! of the last checkpoint, and the node applies the log after it. The state is copied only for a
+//! follower that has fallen behind the log, or for a backup.
 //!
-//! To restore a shard: `ringraft admin delete-group --close`, then `restore-group --generation 1`; then stop each node, remove
-//! `shard-N.redb`, and start it.
+//! To restore a shard: `ringraft admin delete-group --close`, then `restore-group --generation 1`;
+//! then stop each node, remove `shard-N.redb`, and start it.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -124,7 +126,8 @@ impl StateMachine for Shard {
         );
     }
 
-    /// A checkpoint was saved just before, so a reader sees the whole state. It streams the items while later commands are applied.
+    /// A checkpoint was saved just before, so a reader sees the whole state. It streams the items
+    /// while later commands are applied.
     fn snapshot(&mut self) -> io::Result<CapturedState> {
         let reader = self.database.begin_read().map_err(failed)?;
         Ok(Box::new(move |out| {
@@ -192,7 +195,8 @@ impl DurableState for Shard {
             .insert((), &checkpoint.to_bytes()[..])
             .map_err(failed)?;
         drop(table);
-        transaction.set_quick_repair(true); // Otherwise a start after a crash reads the whole database.
+        // Otherwise a start after a crash reads the whole database.
+        transaction.set_quick_repair(true);
         transaction.commit().map_err(failed)?;
         self.transaction = Some(self.database.begin_write().map_err(failed)?);
         Ok(None)
@@ -219,7 +223,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let members: Vec<Member> = members.collect();
     let own = members.iter().find(|member| member.id.0 == args.id);
     let own = own.ok_or("--id is no position in --peers")?;
-    // Another number of shards would look for keys in the wrong ones. With it in the name, directories and peers refuse that.
+    // Another number of shards would look for keys in the wrong ones. With it in the name,
+    // directories and peers refuse that.
     let cluster = format!("store of {} shards", args.shards);
     let host = Host::builder(own.id, args.dir.join("raft"), &own.addr, cluster).start()?;
     host.spread_leaders(true)?;
@@ -247,7 +252,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A new database gets its name only when it is complete: redb does not open one whose creation was interrupted.
+/// A new database gets its name only when it is complete: redb does not open one whose creation was
+/// interrupted.
 fn open_database(path: &Path, cache_mib: u16) -> Result<Database, Box<dyn Error>> {
     if !path.exists() {
         let new = path.with_extension("new");

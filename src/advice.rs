@@ -1,7 +1,7 @@
 //! Advice: the texts that a node shows its operator about the life cycle of its group.
 //!
-//! Each text says what has happened, names the harmless step first, and ends with the section of the manual that has the rest. A test
-//! checks their length and the sections.
+//! Each text says what has happened, names the harmless step first, and ends with the section of
+//! the manual that has the rest. A test checks their length and the sections.
 
 use std::fmt::Display;
 
@@ -109,7 +109,8 @@ pub(crate) fn open_seats(ids: &str) -> String {
     )
 }
 
-/// The list of a node differs from the members, and asks for no change. `set`: the command that would make it the members.
+/// The list of a node differs from the members, and asks for no change. `set`: the command that
+/// would make it the members.
 pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
     let why = if follows {
         ", and only a list that has changed asks for a change"
@@ -146,7 +147,8 @@ impl Deployment {
         )
     }
 
-    /// The `voters` have no majority without those that are `gone`. `dir`: the directory of the group.
+    /// The `voters` have no majority without those that are `gone`. `dir`: the directory of the
+    /// group.
     pub(crate) fn lost_majority(self, voters: &str, gone: &str, dir: &str) -> String {
         let steps = match self {
             Self::Machines => format!(

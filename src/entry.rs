@@ -2,15 +2,18 @@
 
 /// A command of a client, for the state machine.
 pub(crate) use storage::record::KIND_COMMAND;
-/// The entry with which a term begins. Empty, but for entry 1: it has the settings of the state machine (`flow/apply/settings.rs`).
+/// The entry with which a term begins. Empty, but for entry 1: it has the settings of the state
+/// machine (`flow/apply/settings.rs`).
 pub(crate) const KIND_TERM_START: u8 = 2;
 /// The members of the group from then on: a `storage::Membership`.
 pub(crate) use storage::record::KIND_MEMBERSHIP;
-/// A query that goes through the log. The node that proposed it answers it when it is applied; the others skip it.
+/// A query that goes through the log. The node that proposed it answers it when it is applied; the
+/// others skip it.
 pub(crate) const KIND_QUERY: u8 = 4;
 /// A command that an operator has ordered all nodes to skip.
 pub(crate) use storage::record::KIND_SKIPPED;
-/// The entry of a timer that an operator has ordered all nodes to skip. The timer ends without firing.
+/// The entry of a timer that an operator has ordered all nodes to skip. The timer ends without
+/// firing.
 pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
 pub(crate) use storage::record::KIND_TIMER;

@@ -2,8 +2,9 @@
 //!
 //! Each operation has its own type, with one variant per thing that the caller can do next.
 //!
-//! For commands the distinction that matters is *refused* or *unknown*. A refused command was not applied and never will be, so
-//! it can be proposed again. A command with an unknown outcome may have been applied, or may still be.
+//! For commands the distinction that matters is *refused* or *unknown*. A refused command was not
+//! applied and never will be, so it can be proposed again. A command with an unknown outcome may
+//! have been applied, or may still be.
 
 use std::fmt;
 use std::io;
@@ -18,54 +19,59 @@ use crate::types::{Index, NodeId};
 
 /// Why a command has no reply.
 ///
-/// Every variant but [`Unknown`](ProposeError::Unknown) and [`WouldDeadlock`](ProposeError::WouldDeadlock) means that the
-/// command was not applied and never will be; [`definitely_not_applied`](ProposeError::definitely_not_applied) tells them apart.
+/// Every variant but [`Unknown`](ProposeError::Unknown) and
+/// [`WouldDeadlock`](ProposeError::WouldDeadlock) means that the command was not applied and never
+/// will be; [`definitely_not_applied`](ProposeError::definitely_not_applied) tells them apart.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// No leader is known, or this node follows one and does not forward ([`Builder::forward`](crate::Builder::forward),
-    /// [`Node::propose_as_leader`](crate::Node::propose_as_leader)). Propose again: on the leader, or once there is one.
-    /// After [`Node::propose_in_term`](crate::Node::propose_in_term), this node may also lead in another term.
+    /// No leader is known, or this node follows one and does not forward
+    /// ([`Builder::forward`](crate::Builder::forward),
+    /// [`Node::propose_as_leader`](crate::Node::propose_as_leader)). Propose again: on the leader,
+    /// or once there is one. After [`Node::propose_in_term`](crate::Node::propose_in_term), this
+    /// node may also lead in another term.
     NotLeader {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Propose on one of the
-    /// [`members`](crate::Node::members).
+    /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Propose
+    /// on one of the [`members`](crate::Node::members).
     Removed,
-    /// A ring, the table of requests or the budget for long commands is full, or links or disks would not carry the command in
-    /// time: the cluster has more work than it finishes.
-    /// Propose again after a pause; [`Node::until_room`](crate::Node::until_room) is one for tasks.
+    /// A ring, the table of requests or the budget for long commands is full, or links or disks
+    /// would not carry the command in time: the cluster has more work than it finishes. Propose
+    /// again after a pause; [`Node::until_room`](crate::Node::until_room) is one for tasks.
     Busy,
-    /// The command is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) of this node, or of
-    /// its leader.
+    /// The command is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) of
+    /// this node, or of its leader.
     TooLarge {
         /// The longest command that is accepted, in bytes.
         max: usize,
     },
-    /// The group only elects a leader ([`Election`](crate::Election)) and has no commands. Use a group with a state machine.
+    /// The group only elects a leader ([`Election`](crate::Election)) and has no commands. Use a
+    /// group with a state machine.
     ElectionOnly,
-    /// The leader that had the command lost its leadership before committing it, and the command is not in the new leader's
-    /// log. Propose again.
+    /// The leader that had the command lost its leadership before committing it, and the command is
+    /// not in the new leader's log. Propose again.
     Dropped,
-    /// The outcome is unknown: the command may have been applied, or may still be. Proposing it again may apply it twice; a
-    /// [`session`](crate::session) prevents that.
+    /// The outcome is unknown: the command may have been applied, or may still be. Proposing it
+    /// again may apply it twice; a [`session`](crate::session) prevents that.
     Unknown,
-    /// The call did not wait: the calling thread belongs to the node, or to another group of its host (it runs the state machine, a
-    /// callback, a waker or a `notify`), and would wait for itself. The command is in flight and may be applied. Use
-    /// [`Pending::on_complete`](crate::Pending::on_complete) or a [`CompletionQueue`](crate::CompletionQueue), or wait on another
-    /// thread.
+    /// The call did not wait: the calling thread belongs to the node, or to another group of its
+    /// host (it runs the state machine, a callback, a waker or a `notify`), and would wait for
+    /// itself. The command is in flight and may be applied. Use
+    /// [`Pending::on_complete`](crate::Pending::on_complete) or a
+    /// [`CompletionQueue`](crate::CompletionQueue), or wait on another thread.
     WouldDeadlock,
     /// The completion queue was dropped, or belongs to another node. Open one on this node.
     QueueClosed,
-    /// The node has stopped or is stopping. [`Status::error`](crate::Status::error) has the cause if it failed. Propose on
-    /// another node.
+    /// The node has stopped or is stopping. [`Status::error`](crate::Status::error) has the cause
+    /// if it failed. Propose on another node.
     Stopped,
 }
 
 impl ProposeError {
-    /// Whether the command was not applied and never will be: false only for [`Unknown`](ProposeError::Unknown) and
-    /// [`WouldDeadlock`](ProposeError::WouldDeadlock).
+    /// Whether the command was not applied and never will be: false only for
+    /// [`Unknown`](ProposeError::Unknown) and [`WouldDeadlock`](ProposeError::WouldDeadlock).
     pub fn definitely_not_applied(&self) -> bool {
         !matches!(self, Self::Unknown | Self::WouldDeadlock)
     }
@@ -99,45 +105,52 @@ impl fmt::Display for ProposeError {
     }
 }
 
-/// Why a read, or a wait for an applied index, has no reply. A read changes nothing, so it may be repeated after any of these
-/// errors.
+/// Why a read, or a wait for an applied index, has no reply. A read changes nothing, so it may be
+/// repeated after any of these errors.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadError {
     /// No leader is known that could confirm the read. Read again once there is one. With
-    /// [`Consistency::Log`](crate::Consistency::Log) also: this node follows a leader and does not forward.
+    /// [`Consistency::Log`](crate::Consistency::Log) also: this node follows a leader and does not
+    /// forward.
     NotLeader {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Read on one of the
-    /// [`members`](crate::Node::members), or with [`Consistency::Stale`](crate::Consistency::Stale).
+    /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Read on
+    /// one of the [`members`](crate::Node::members), or with
+    /// [`Consistency::Stale`](crate::Consistency::Stale).
     Removed,
-    /// A ring or the table of requests is full. Read again after a pause, as after [`ProposeError::Busy`].
+    /// A ring or the table of requests is full. Read again after a pause, as after
+    /// [`ProposeError::Busy`].
     Busy,
-    /// The query is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes), the limit for
-    /// [`Consistency::Log`](crate::Consistency::Log). Use another consistency.
+    /// The query is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes), the
+    /// limit for [`Consistency::Log`](crate::Consistency::Log). Use another consistency.
     TooLarge {
         /// The longest query that goes through the log, in bytes.
         max: usize,
     },
-    /// The group only elects a leader ([`Election`](crate::Election)): no query goes through its log. Use another consistency.
+    /// The group only elects a leader ([`Election`](crate::Election)): no query goes through its
+    /// log. Use another consistency.
     ElectionOnly,
     /// The leader was lost or cut off before it confirmed the read. Read again.
     Unconfirmed,
-    /// There was no answer within the timeout: the leader did not confirm the read, this node has not applied the writes that
-    /// the read must see, or its state machine is busy. Read again, or on another node.
+    /// There was no answer within the timeout: the leader did not confirm the read, this node has
+    /// not applied the writes that the read must see, or its state machine is busy. Read again, or
+    /// on another node.
     TimedOut,
-    /// This node lacks more entries than [`Node::with_max_lag`](crate::Node::with_max_lag) allows. Read on another node.
+    /// This node lacks more entries than [`Node::with_max_lag`](crate::Node::with_max_lag) allows.
+    /// Read on another node.
     Behind {
         /// The committed entries that it knows of, and has not applied.
         entries: u64,
     },
-    /// This node is receiving or restoring a snapshot, and the read was not to wait ([`Node::with_max_lag`](crate::Node::with_max_lag)).
-    /// Read on another node. [`Status::snapshot`](crate::Status::snapshot) shows the progress.
+    /// This node is receiving or restoring a snapshot, and the read was not to wait
+    /// ([`Node::with_max_lag`](crate::Node::with_max_lag)). Read on another node.
+    /// [`Status::snapshot`](crate::Status::snapshot) shows the progress.
     InstallingSnapshot,
-    /// [`StateMachine::query`](crate::StateMachine::query) panicked. The node goes on. Its log has the message of the panic; the same
-    /// query will probably panic again, on any node.
+    /// [`StateMachine::query`](crate::StateMachine::query) panicked. The node goes on. Its log has
+    /// the message of the panic; the same query will probably panic again, on any node.
     QueryPanicked,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
     /// [`ProposeError::WouldDeadlock`].
@@ -176,7 +189,8 @@ impl fmt::Display for ReadError {
 
 /// Why [`Node::change_members`](crate::Node::change_members) did not change the members.
 ///
-/// The members are as before, except after [`Unknown`](ChangeError::Unknown) and [`WouldDeadlock`](ChangeError::WouldDeadlock).
+/// The members are as before, except after [`Unknown`](ChangeError::Unknown) and
+/// [`WouldDeadlock`](ChangeError::WouldDeadlock).
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeError {
@@ -187,34 +201,39 @@ pub enum ChangeError {
     },
     /// Another change is in progress, or the leader was elected just now. Try again after a pause.
     InProgress,
-    /// The members have changed since they were read. Read them again ([`Node::members`](crate::Node::members)).
+    /// The members have changed since they were read. Read them again
+    /// ([`Node::members`](crate::Node::members)).
     Outdated {
         /// [`Members::index`](crate::Members::index) of those in force.
         current: Index,
     },
     /// The list cannot be used, for this reason.
     Invalid(String),
-    /// A node votes only after it has the log. Add it as a learner, and let it vote once it has caught up: try again after a pause.
-    /// Likewise, a voter is removed only when a majority of the remaining ones can commit.
+    /// A node votes only after it has the log. Add it as a learner, and let it vote once it has
+    /// caught up: try again after a pause. Likewise, a voter is removed only when a majority of the
+    /// remaining ones can commit.
     NotCaughtUp {
-        /// The node, which is no learner, does not answer, or lacks entries; or an absent founder without which the new voters have no majority.
+        /// The node, which is no learner, does not answer, or lacks entries; or an absent founder
+        /// without which the new voters have no majority.
         node: NodeId,
     },
     /// A node that was to join or to vote lacks the version of the commands that is in force
-    /// ([`StateMachine::newest_version`](crate::StateMachine::newest_version)). Upgrade its program.
+    /// ([`StateMachine::newest_version`](crate::StateMachine::newest_version)). Upgrade its
+    /// program.
     TooOld {
         /// The node.
         node: NodeId,
         /// The version in force.
         version: u16,
     },
-    /// No majority of the new voters answered, so the leader has undone the change. Nodes that were to be added are learners.
+    /// No majority of the new voters answered, so the leader has undone the change. Nodes that were
+    /// to be added are learners.
     TakenBack,
-    /// Only of [`Node::take_back_change`](crate::Node::take_back_change): this leader has begun no change of the voters, or it is
-    /// committed, and will be finished.
+    /// Only of [`Node::take_back_change`](crate::Node::take_back_change): this leader has begun no
+    /// change of the voters, or it is committed, and will be finished.
     NothingToTakeBack,
-    /// The outcome is unknown: the leader changed, or the timeout has expired. The next leader finishes a change that it knows of.
-    /// [`Node::members`](crate::Node::members) tells.
+    /// The outcome is unknown: the leader changed, or the timeout has expired. The next leader
+    /// finishes a change that it knows of. [`Node::members`](crate::Node::members) tells.
     Unknown,
     /// Too many requests are in flight. Try again after a pause.
     Busy,
@@ -264,10 +283,11 @@ impl fmt::Display for ChangeError {
     }
 }
 
-/// Why [`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members) did not make this node the only member.
+/// Why [`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members) did not make this node the
+/// only member.
 ///
-/// Nothing has changed after `HasLeader`, `NotMember`, `DataLoss`, `InProgress` and `Busy`. After the others, reset the members again:
-/// until that succeeds, this node may reach no other.
+/// Nothing has changed after `HasLeader`, `NotMember`, `DataLoss`, `InProgress` and `Busy`. After
+/// the others, reset the members again: until that succeeds, this node may reach no other.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ResetError {
@@ -317,7 +337,8 @@ impl fmt::Display for ResetError {
 
 /// Why [`Node::transfer_leadership`](crate::Node::transfer_leadership) has no new leader to report.
 ///
-/// Nothing has changed, except after [`Unknown`](TransferError::Unknown) and [`WouldDeadlock`](TransferError::WouldDeadlock).
+/// Nothing has changed, except after [`Unknown`](TransferError::Unknown) and
+/// [`WouldDeadlock`](TransferError::WouldDeadlock).
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransferError {
@@ -353,7 +374,8 @@ pub enum TransferError {
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
     /// [`ProposeError::WouldDeadlock`]. The transfer is in progress.
     WouldDeadlock,
-    /// The node has stopped or is stopping. A leader that shuts down lets another node lead by itself.
+    /// The node has stopped or is stopping. A leader that shuts down lets another node lead by
+    /// itself.
     Stopped,
 }
 
@@ -388,15 +410,18 @@ impl fmt::Display for TransferError {
 pub enum SnapshotError {
     /// Too many requests are in flight. Try again after a pause.
     Busy,
-    /// Another snapshot is being written. Its progress is in [`Status::snapshot`](crate::Status::snapshot).
+    /// Another snapshot is being written. Its progress is in
+    /// [`Status::snapshot`](crate::Status::snapshot).
     AlreadyRunning,
-    /// The state machine returned an error, or the snapshot could not be written or read back. The error is the source; for a
-    /// state machine without snapshots its kind is [`Unsupported`](std::io::ErrorKind::Unsupported).
+    /// The state machine returned an error, or the snapshot could not be written or read back. The
+    /// error is the source; for a state machine without snapshots its kind is
+    /// [`Unsupported`](std::io::ErrorKind::Unsupported).
     Failed(Arc<io::Error>),
     /// The state machine was busy for the whole timeout. The snapshot was not begun.
     TimedOut,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
-    /// [`ProposeError::WouldDeadlock`]. A requested snapshot is in progress, but no backup is written.
+    /// [`ProposeError::WouldDeadlock`]. A requested snapshot is in progress, but no backup is
+    /// written.
     WouldDeadlock,
     /// The node has stopped or is stopping.
     Stopped,
@@ -429,13 +454,16 @@ impl std::error::Error for SnapshotError {
     }
 }
 
-/// The error of a request whose answer goes to a [`CompletionQueue`](crate::CompletionQueue), by operation.
+/// The error of a request whose answer goes to a [`CompletionQueue`](crate::CompletionQueue), by
+/// operation.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// From [`Node::propose_to`](crate::Node::propose_to) or [`Node::propose_many_to`](crate::Node::propose_many_to).
+    /// From [`Node::propose_to`](crate::Node::propose_to) or
+    /// [`Node::propose_many_to`](crate::Node::propose_many_to).
     Propose(ProposeError),
-    /// From [`Node::read_to`](crate::Node::read_to) or [`Node::until_applied_to`](crate::Node::until_applied_to).
+    /// From [`Node::read_to`](crate::Node::read_to) or
+    /// [`Node::until_applied_to`](crate::Node::until_applied_to).
     Read(ReadError),
 }
 
@@ -494,15 +522,17 @@ impl std::error::Error for RequestError {}
 /// Why a node did not start. Nothing runs, and the directory and the address are free.
 #[non_exhaustive]
 pub enum StartError {
-    /// An option of the [`Builder`](crate::Builder) is out of range, or conflicts with another option or with the limits of this
-    /// machine. Change it.
+    /// An option of the [`Builder`](crate::Builder) is out of range, or conflicts with another
+    /// option or with the limits of this machine. Change it.
     Config {
-        /// The name of the option's field; `open files` or `memory` if the machine has too little of that.
+        /// The name of the option's field; `open files` or `memory` if the machine has too little
+        /// of that.
         option: &'static str,
         /// A description of the problem, with the values.
         problem: String,
     },
-    /// The data directory cannot be used: it is in use, damaged, or belongs to another node or cluster.
+    /// The data directory cannot be used: it is in use, damaged, or belongs to another node or
+    /// cluster.
     Storage(StorageError),
     /// The system refused a socket, a thread or another resource.
     Io {
@@ -511,12 +541,14 @@ pub enum StartError {
         /// The system's error.
         source: io::Error,
     },
-    /// [`StateMachine::open`](crate::StateMachine::open) or [`restore`](crate::StateMachine::restore) failed.
+    /// [`StateMachine::open`](crate::StateMachine::open) or
+    /// [`restore`](crate::StateMachine::restore) failed.
     StateMachine(StateMachineError),
-    /// The directory was written by another service ([`StateMachine::service`](crate::StateMachine::service)), or with another kind of
-    /// state machine. A state machine that is wrapped in
-    /// [`Sessions`](crate::session::Sessions), one that is not, and [`Election`](crate::Election) would misread each other's log. Start every node with the
-    /// kind that wrote the directory.
+    /// The directory was written by another service
+    /// ([`StateMachine::service`](crate::StateMachine::service)), or with another kind of state
+    /// machine. A state machine that is wrapped in [`Sessions`](crate::session::Sessions), one that
+    /// is not, and [`Election`](crate::Election) would misread each other's log. Start every node
+    /// with the kind that wrote the directory.
     StateMachineKind {
         /// The data directory.
         data_dir: PathBuf,
@@ -525,40 +557,47 @@ pub enum StartError {
         /// The service or kind that the node was started with.
         given: String,
     },
-    /// The state that the state machine stores itself ends before the first entry in the log, and no snapshot bridges the gap.
+    /// The state that the state machine stores itself ends before the first entry in the log, and
+    /// no snapshot bridges the gap.
     StateBehindLog {
-        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open) returned it.
+        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open)
+        /// returned it.
         applied: Index,
         /// The first entry in the log.
         first: Index,
         /// Whether the node has peers, from which it could fetch the missing entries.
         has_peers: bool,
     },
-    /// The state that the state machine stores itself is ahead of the log, and the node has no peers: the log has lost
-    /// acknowledged entries, or one of the two directories is an older copy or belongs to another node.
+    /// The state that the state machine stores itself is ahead of the log, and the node has no
+    /// peers: the log has lost acknowledged entries, or one of the two directories is an older copy
+    /// or belongs to another node.
     StateAheadOfLog {
-        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open) returned it.
+        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open)
+        /// returned it.
         applied: Index,
         /// The last entry in the log.
         last: Index,
     },
-    /// The state that the state machine stores itself does not come from the log in the data directory: it is left over from before a
-    /// restore or a reset of the members, or belongs to another cluster. Move it away; the node builds the state from its log.
+    /// The state that the state machine stores itself does not come from the log in the data
+    /// directory: it is left over from before a restore or a reset of the members, or belongs to
+    /// another cluster. Move it away; the node builds the state from its log.
     ForeignState {
-        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open) returned it.
+        /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open)
+        /// returned it.
         applied: Index,
         /// The evidence that the state has not come from this log.
         evidence: &'static str,
     },
-    /// The stored state has a later version of the commands than this program. See [`Fault::TooOld`].
+    /// The stored state has a later version of the commands than this program. See
+    /// [`Fault::TooOld`].
     TooOld {
         /// The last entry in the state.
         index: Index,
         /// The version in force there.
         version: u16,
     },
-    /// A group with this number was deleted on this host, and may have replicas left elsewhere. A new group needs a higher
-    /// [`Builder::generation`](crate::Builder::generation).
+    /// A group with this number was deleted on this host, and may have replicas left elsewhere. A
+    /// new group needs a higher [`Builder::generation`](crate::Builder::generation).
     GroupDeleted {
         /// The number of the group.
         group: u32,
@@ -664,8 +703,9 @@ impl std::error::Error for StartError {
 pub struct StateMachineError {
     /// The method of [`StateMachine`](crate::StateMachine).
     pub call: &'static str,
-    /// The position in the log: for `apply` the last command taken from the batch, or the first of the batch if none was taken;
-    /// for `restore` and `migrate` the last entry in the snapshot; for `upgrade` its entry; otherwise the last applied entry.
+    /// The position in the log: for `apply` the last command taken from the batch, or the first of
+    /// the batch if none was taken; for `restore` and `migrate` the last entry in the snapshot; for
+    /// `upgrade` its entry; otherwise the last applied entry.
     pub index: Index,
     /// How the state machine failed.
     pub failure: StateMachineFailure,
@@ -720,25 +760,29 @@ impl std::error::Error for StateMachineError {
     }
 }
 
-/// Why a running node stopped by itself. The node does not retry; start it again once the cause is removed.
+/// Why a running node stopped by itself. The node does not retry; start it again once the cause is
+/// removed.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum Fault {
     /// A write or a flush failed. Make the disk work, then start the node again.
     Storage(StorageError),
-    /// The data directory, or a segment in it, was removed or unmounted while the node was running. Restore it, then start the
-    /// node again.
+    /// The data directory, or a segment in it, was removed or unmounted while the node was running.
+    /// Restore it, then start the node again.
     DirectoryLost(StorageError),
-    /// The state machine panicked or returned an error. The command is in the log: a restart applies it again.
+    /// The state machine panicked or returned an error. The command is in the log: a restart
+    /// applies it again.
     StateMachine(StateMachineError),
-    /// The state differs from that of a majority of the voters ([`StateMachine::digest`](crate::StateMachine::digest)). Start the node
-    /// again; if it stops again, replace its directory.
+    /// The state differs from that of a majority of the voters
+    /// ([`StateMachine::digest`](crate::StateMachine::digest)). Start the node again; if it stops
+    /// again, replace its directory.
     Diverged {
         /// The entry after which the states were compared.
         index: Index,
     },
-    /// The state that the state machine stores itself was ahead of the log at the start, and the group has committed another
-    /// entry at its index, or was restored or reset, so that an index alone proves nothing. See [`StartError::ForeignState`].
+    /// The state that the state machine stores itself was ahead of the log at the start, and the
+    /// group has committed another entry at its index, or was restored or reset, so that an index
+    /// alone proves nothing. See [`StartError::ForeignState`].
     ForeignState {
         /// The last entry in the state.
         applied: Index,
@@ -761,8 +805,9 @@ pub enum Fault {
     },
     /// Waiting for sockets failed as a whole. (The failure of a single connection is no fault.)
     Network(Arc<io::Error>),
-    /// A stage of the node panicked: a bug of ringraft, or of code that it calls, such as a `tracing` subscriber. That stage has
-    /// written, flushed and acknowledged nothing since. Start the node again.
+    /// A stage of the node panicked: a bug of ringraft, or of code that it calls, such as a
+    /// `tracing` subscriber. That stage has written, flushed and acknowledged nothing since. Start
+    /// the node again.
     Panic {
         /// The stage.
         stage: &'static str,
@@ -824,19 +869,22 @@ impl std::error::Error for Fault {
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum ShutdownError {
-    /// The node has ended because of this fault, which stopped it earlier or occurred during the shutdown.
+    /// The node has ended because of this fault, which stopped it earlier or occurred during the
+    /// shutdown.
     Fault(Fault),
-    /// The timeout has expired, and some threads are still running because user code on them (`apply`, `restore`, a callback)
-    /// or the disk does not return. They end when it returns; call `shutdown` again to wait for that. Until then the directory
-    /// and the address are in use.
+    /// The timeout has expired, and some threads are still running because user code on them
+    /// (`apply`, `restore`, a callback) or the disk does not return. They end when it returns; call
+    /// `shutdown` again to wait for that. Until then the directory and the address are in use.
     StillRunning {
-        /// The names of the threads that are still running. `open`: a thread of the embedder, in the start of a group.
+        /// The names of the threads that are still running. `open`: a thread of the embedder, in
+        /// the start of a group.
         stages: Vec<&'static str>,
         /// How long the call waited.
         limit: Duration,
     },
-    /// The call did not wait: the calling thread belongs to the node (it runs the state machine, a callback or a `notify`, or
-    /// polls the [`Driver`](crate::Driver)) and would wait for itself. The node shuts down nevertheless.
+    /// The call did not wait: the calling thread belongs to the node (it runs the state machine, a
+    /// callback or a `notify`, or polls the [`Driver`](crate::Driver)) and would wait for itself.
+    /// The node shuts down nevertheless.
     WouldDeadlock,
 }
 
@@ -890,7 +938,8 @@ pub enum DeleteError {
     },
     /// The host has been shut down. Nothing was changed.
     Stopped,
-    /// The disk failed. Either the whole group is still there, or the next start removes what is left of it.
+    /// The disk failed. Either the whole group is still there, or the next start removes what is
+    /// left of it.
     Failed(Arc<io::Error>),
 }
 
@@ -920,9 +969,11 @@ impl std::error::Error for DeleteError {}
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The timeout has expired. Wait again, or check that a majority of the members is up and reachable.
+    /// The timeout has expired. Wait again, or check that a majority of the members is up and
+    /// reachable.
     TimedOut,
-    /// The calling thread belongs to the node and would wait for itself; see [`ProposeError::WouldDeadlock`].
+    /// The calling thread belongs to the node and would wait for itself; see
+    /// [`ProposeError::WouldDeadlock`].
     WouldDeadlock,
     /// The node has stopped or is stopping.
     Stopped,

@@ -1,7 +1,9 @@
-//! An embeddable, low-latency replicated log: Raft as a pipeline of single-writer stages linked by preallocated rings.
+//! An embeddable, low-latency replicated log: Raft as a pipeline of single-writer stages linked by
+//! preallocated rings.
 //!
-//! Implement [`StateMachine`], start a [`Node`] with the same member list on each machine, and [`propose`](Node::propose)
-//! commands on any of them. Each command is applied on every node, in the same order.
+//! Implement [`StateMachine`], start a [`Node`] with the same member list on each machine, and
+//! [`propose`](Node::propose) commands on any of them. Each command is applied on every node, in
+//! the same order.
 //!
 //! ```
 //! use ringraft::{Batch, Consistency, Member, Node, NodeId, StateMachine};
@@ -45,15 +47,17 @@
 //! | [`ProposeError::Unknown`] | may have been applied, or may still be |
 //! | another [`ProposeError`] | not applied, and never will be, except after [`WouldDeadlock`](ProposeError::WouldDeadlock) |
 //!
-//! A [`session`] makes retries safe: a command that is proposed again in its session is applied once. The [`Consistency`] of a
-//! read determines the writes that it sees. A node that can no longer keep these guarantees, for example because its disk fails,
-//! stops; [`Status::error`] has the [`Fault`].
+//! A [`session`] makes retries safe: a command that is proposed again in its session is applied
+//! once. The [`Consistency`] of a read determines the writes that it sees. A node that can no
+//! longer keep these guarantees, for example because its disk fails, stops; [`Status::error`] has
+//! the [`Fault`].
 //!
 //! # Waiting
 //!
-//! Requests do not block: they return a [`Pending`]. Block on it, await it in any async runtime, or attach a callback. A server
-//! with many requests in flight reads the answers from a [`CompletionQueue`] instead. [`Node::watch`] tells what holds now (role,
-//! leader, health), and [`Node::events`] what has happened, in order.
+//! Requests do not block: they return a [`Pending`]. Block on it, await it in any async runtime, or
+//! attach a callback. A server with many requests in flight reads the answers from a
+//! [`CompletionQueue`] instead. [`Node::watch`] tells what holds now (role, leader, health), and
+//! [`Node::events`] what has happened, in order.
 //!
 //! These calls block, so async code makes them on another thread:
 //!
@@ -62,12 +66,14 @@
 //! - all methods named `wait…`, those of a [`Session`], and the requests of [`admin`];
 //! - calls that use the disk: [`Node::export_snapshot`], [`Builder::restore`], [`Node::hold_log`],
 //!   [`Node::release_hold`], [`Subscription::hold_log_as`], the reads of a [`Subscription`],
-//!   [`Host::stored_groups`], [`Host::delete_group`], loading a [`Guard`], and those of [`offline`];
+//!   [`Host::stored_groups`], [`Host::delete_group`], loading a [`Guard`], and those of
+//!   [`offline`];
 //! - [`Node::serve`], while it resolves a host name.
 //!
-//! All handles are `Send`; [`Host`], [`Node`], [`Pending`], [`Watch`] and [`Events`] are also `Sync`. User code that a node runs (its
-//! state machine, callbacks, wakers) cannot block on that node, or on another group of the same host: such a call returns
-//! `WouldDeadlock` at once. The same holds for the thread that polls a [`Driver`].
+//! All handles are `Send`; [`Host`], [`Node`], [`Pending`], [`Watch`] and [`Events`] are also
+//! `Sync`. User code that a node runs (its state machine, callbacks, wakers) cannot block on that
+//! node, or on another group of the same host: such a call returns `WouldDeadlock` at once. The
+//! same holds for the thread that polls a [`Driver`].
 //!
 //! # The path of a command
 //!
@@ -77,14 +83,15 @@
 //!                └ committed by a majority ─▶ apply: StateMachine::apply ─▶ reply ─▶ the caller
 //! ```
 //!
-//! Stages pass work on through rings with one reader each. On a machine with enough cores, each stage has a thread of its own
-//! ([`Threads`]).
+//! Stages pass work on through rings with one reader each. On a machine with enough cores, each
+//! stage has a thread of its own ([`Threads`]).
 //!
 //! # Testing
 //!
-//! [`TestLog`] applies commands to a state machine in a unit test. With the feature `sim`, `sim::Cluster` runs it in simulated clusters
-//! with all kinds of faults, in an ordinary `#[test]`, and `sim::TestCluster` runs whole nodes on the thread of a test, in simulated
-//! time. Only tests need the feature:
+//! [`TestLog`] applies commands to a state machine in a unit test. With the feature `sim`,
+//! `sim::Cluster` runs it in simulated clusters with all kinds of faults, in an ordinary `#[test]`,
+//! and `sim::TestCluster` runs whole nodes on the thread of a test, in simulated time. Only tests
+//! need the feature:
 //!
 //! ```toml
 //! [dev-dependencies]
@@ -107,9 +114,12 @@
 //! - [`Builder`]: every option with its default, limits and effect.
 //! - [`Host`]: many groups in one process.
 //! - [`Election`]: a group that only elects a leader.
-//! - [`StateMachine`]: requirements on user code, snapshots, and state that the user code stores on disk itself.
-//! - [`Status`]: role, indexes, peers, snapshots and faults of a node, and the latency of commands by part of their path.
-//! - In the repository: `services/counter`, a server that speaks the Redis protocol; `docs/operating.md`; `ARCHITECTURE.md`.
+//! - [`StateMachine`]: requirements on user code, snapshots, and state that the user code stores on
+//!   disk itself.
+//! - [`Status`]: role, indexes, peers, snapshots and faults of a node, and the latency of commands
+//!   by part of their path.
+//! - In the repository: `services/counter`, a server that speaks the Redis protocol;
+//!   `docs/operating.md`; `ARCHITECTURE.md`.
 
 #![warn(unreachable_pub)]
 // Marks the items that need a feature.
@@ -141,7 +151,8 @@ mod unfit;
 mod util;
 mod wire;
 
-/// Compiles and runs the code in the document. The steps of its walk depend on each other, and `tests/it/guide.rs` runs them.
+/// Compiles and runs the code in the document. The steps of its walk depend on each other, and
+/// `tests/it/guide.rs` runs them.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/embedding.md")]
 struct Embedding;
@@ -250,8 +261,8 @@ pub mod queue {
 pub mod watch {
     //! Notifications of changes in a node's role, leader, members and health.
     //!
-    //! A [`Watch`], from [`Node::watch`](crate::Node::watch), has the latest state. [`Events`], from
-    //! [`Node::events`](crate::Node::events), has the changes in order.
+    //! A [`Watch`], from [`Node::watch`](crate::Node::watch), has the latest state. [`Events`],
+    //! from [`Node::events`](crate::Node::events), has the changes in order.
 
     pub use crate::event::{Event, EventKind};
     pub use crate::node::events::Events;

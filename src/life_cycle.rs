@@ -1,21 +1,24 @@
 //! The rules of a group's life cycle: whose votes count, and when a node stops itself.
 //!
-//! A *history* is the log of a group since its founding, restore or reset. A *seat* is a voter's place in the log: its id, its
-//! address and the directory that holds it. A founder that was absent has an *open* seat.
+//! A *history* is the log of a group since its founding, restore or reset. A *seat* is a voter's
+//! place in the log: its id, its address and the directory that holds it. A founder that was absent
+//! has an *open* seat.
 //!
-//! These functions read no clock and have no state. `flow/network` gathers their inputs and carries out the results. `tests/model`
-//! includes this very file, so it uses nothing else of the crate. `docs/life-cycle-rules.md` has the rules and their reasons.
+//! These functions read no clock and have no state. `flow/network` gathers their inputs and carries
+//! out the results. `tests/model` includes this very file, so it uses nothing else of the crate.
+//! `docs/life-cycle-rules.md` has the rules and their reasons.
 
 /// Identifies a history.
 ///
-/// The low half of the number stands for the ids and roles of the founders. The first leader draws the high half, and writes it to the
-/// log with the seats.
+/// The low half of the number stands for the ids and roles of the founders. The first leader draws
+/// the high half, and writes it to the log with the seats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(Rust, packed)] // A host keeps one for each group and peer.
 pub(crate) struct History {
     /// 0: the node waits to join a group.
     pub(crate) number: u64,
-    /// The node is a founder without commands, and does not know that the seats are committed. Only the low half counts.
+    /// The node is a founder without commands, and does not know that the seats are committed. Only
+    /// the low half counts.
     pub(crate) is_tentative: bool,
 }
 
@@ -29,8 +32,9 @@ impl History {
         }
     }
 
-    /// Whether a node takes entries from a leader that fits. A tentative leader may be about to begin another history, and its entries
-    /// would replace the commands. One whose log has the number that this node's history has `drawn` only lacks the news of its commit.
+    /// Whether a node takes entries from a leader that fits. A tentative leader may be about to
+    /// begin another history, and its entries would replace the commands. One whose log has the
+    /// number that this node's history has `drawn` only lacks the news of its commit.
     pub(crate) fn may_follow(has_commands: bool, drawn: Option<u64>, leader: Self) -> bool {
         !has_commands || !leader.is_tentative || drawn == Some(leader.number)
     }
@@ -56,7 +60,8 @@ pub(crate) enum Kin {
 }
 
 impl Kin {
-    /// Compares two *lineages*: a history's number without skipped commands, and then those of its ancestors.
+    /// Compares two *lineages*: a history's number without skipped commands, and then those of its
+    /// ancestors.
     pub(crate) fn of(own: &[u64], other: &[u64]) -> Self {
         match (own, other) {
             ([ours, ..], [theirs, ..]) if ours == theirs => Self::Same,
@@ -92,7 +97,8 @@ impl Seat {
         }
     }
 
-    /// Whether the votes and acknowledgements of an admitted peer count. A directory takes an open seat by an entry, not by connecting.
+    /// Whether the votes and acknowledgements of an admitted peer count. A directory takes an open
+    /// seat by an entry, not by connecting.
     pub(crate) fn counts(self) -> bool {
         self != Self::Open
     }
@@ -115,12 +121,14 @@ pub(crate) struct Directory {
 pub(crate) struct Place {
     /// 0: the node is of a release that does not announce it.
     pub(crate) address: u32,
-    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved* from a confirmed one.
+    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved*
+    /// from a confirmed one.
     pub(crate) seat: u32,
 }
 
 impl Place {
-    /// A directory that was left behind after a move has not moved. Its log lacks the move, so Raft's own rule refuses it a vote.
+    /// A directory that was left behind after a move has not moved. Its log lacks the move, so
+    /// Raft's own rule refuses it a vote.
     pub(crate) fn has_moved(self) -> bool {
         self.seat == 0
     }
@@ -144,7 +152,8 @@ pub(crate) struct Known {
     pub(crate) is_pair: bool,
     /// The address of the seat, if a leader has seen its holder announce that very one.
     pub(crate) address: Option<u32>,
-    /// The peer's own address if the node's log has it there, and otherwise the one in the node's list.
+    /// The peer's own address if the node's log has it there, and otherwise the one in the node's
+    /// list.
     pub(crate) listed: Option<u32>,
 }
 
@@ -152,9 +161,11 @@ pub(crate) struct Known {
 pub(crate) enum Admission {
     /// The peer is heard, and counts as far as its seat does ([`Seat::counts`]).
     Admitted,
-    /// The peer is heard, and its votes and acknowledgements are dropped. It may lead by entries that this node lacks.
+    /// The peer is heard, and its votes and acknowledgements are dropped. It may lead by entries
+    /// that this node lacks.
     Heard,
-    /// The holder's directory runs at another address. It is heard like that, but gets no vote if it [has moved](Place::has_moved).
+    /// The holder's directory runs at another address. It is heard like that, but gets no vote if
+    /// it [has moved](Place::has_moved).
     Elsewhere,
     /// The node expects the directory `known`.
     Refused { known: u64 },
@@ -186,8 +197,9 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     }
 }
 
-/// A node that has moved counts where a list has it, so that all can move at once. In a pair it has to, for its own move.
-/// A log that lacks the peer's seat is behind, so the peer's own log decides. Otherwise a copy would get this node's vote.
+/// A node that has moved counts where a list has it, so that all can move at once. In a pair it has
+/// to, for its own move. A log that lacks the peer's seat is behind, so the peer's own log decides.
+/// Otherwise a copy would get this node's vote.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let may_move = known.is_pair || known.listed == Some(place.address);
@@ -199,21 +211,24 @@ fn is_in_place(known: &Known, peer: &Directory) -> bool {
     place.address == 0 || is_at_seat || place.has_moved() && may_move
 }
 
-/// Whether a peer *stands in* for a member of a restored group. It may replace a directory that has acknowledged commands. So until the
-/// log has seats, its vote counts only if all voters grant theirs, and a leader has to be elected again when a new one connects.
+/// Whether a peer *stands in* for a member of a restored group. It may replace a directory that has
+/// acknowledged commands. So until the log has seats, its vote counts only if all voters grant
+/// theirs, and a leader has to be elected again when a new one connects.
 pub(crate) fn is_stand_in(is_restored: bool, has_joined: bool) -> bool {
     is_restored && has_joined
 }
 
-/// Whether the first seats name the stand-ins. `others`: the voters that the leader has met with another directory, itself included.
+/// Whether the first seats name the stand-ins. `others`: the voters that the leader has met with
+/// another directory, itself included.
 ///
-/// If these are a majority, they commit the seats alone. Otherwise some of them could miss the seats, and elect a restored directory for
-/// which a second machine has stood in.
+/// If these are a majority, they commit the seats alone. Otherwise some of them could miss the
+/// seats, and elect a restored directory for which a second machine has stood in.
 pub(crate) fn names_stand_ins(others: usize, voters: usize) -> bool {
     2 * others <= voters
 }
 
-/// The role that a node's log or list gives another node. From `Listed` on, both the id and the address are the other node's.
+/// The role that a node's log or list gives another node. From `Listed` on, both the id and the
+/// address are the other node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Relation {
     /// Neither the node's log nor its list has the other's id.
@@ -239,7 +254,8 @@ pub(crate) struct Side {
     pub(crate) relation: Relation,
     /// The node's cluster has a name.
     pub(crate) is_named: bool,
-    /// The node's log is not empty. For the other node: the entries are a leader's or a backup's, and it is not stopped.
+    /// The node's log is not empty. For the other node: the entries are a leader's or a backup's,
+    /// and it is not stopped.
     pub(crate) has_entries: bool,
     /// A client has written to the node's history.
     pub(crate) is_written: bool,
@@ -264,9 +280,11 @@ pub(crate) struct Meeting {
     pub(crate) was_dialed: bool,
     /// This node's log names the other's directory.
     pub(crate) is_holder: bool,
-    /// The other node refuses this node's directory, with which this node has founded or restored its group.
+    /// The other node refuses this node's directory, with which this node has founded or restored
+    /// its group.
     pub(crate) is_refused: bool,
-    /// This node's group began with a backup. That matters only if the other node is at an open seat.
+    /// This node's group began with a backup. That matters only if the other node is at an open
+    /// seat.
     pub(crate) is_restored: bool,
     /// With an empty log, this node asks for the seat of its lost directory.
     pub(crate) replaces: bool,
@@ -289,13 +307,15 @@ pub(crate) enum Cause {
     Unwritten,
     /// A node of another, written history is where its group has an open seat.
     FoundedOver,
-    /// The node is the only voter, and another history has its seat, or was reset from the same one.
+    /// The node is the only voter, and another history has its seat, or was reset from the same
+    /// one.
     SeatTaken,
     /// An operator has reset the members on another member's directory, at that member's address.
     Reset,
 }
 
-/// Returns the verdict of a meeting for this node alone. `None`: it goes on, and refuses a node that does not fit.
+/// Returns the verdict of a meeting for this node alone. `None`: it goes on, and refuses a node
+/// that does not fit.
 pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     if meeting.is_same_cluster && own.history.fits(other.history) {
@@ -308,7 +328,8 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         let is_meant = match other.relation {
             // It has dialed the wrong machine, unless this node has dialed it.
             Relation::Elsewhere => meeting.was_dialed,
-            // A host also dials former peers, such as a node whose list had a wrong line. Within a cluster the dialer is not known.
+            // A host also dials former peers, such as a node whose list had a wrong line. Within a
+            // cluster the dialer is not known.
             Relation::Unknown => meeting.was_dialed || meeting.is_same_cluster,
             _ => true,
         };
@@ -344,13 +365,15 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     Some(Verdict::Stop(cause))
 }
 
-/// The other node is of this node's history, and expects another directory. Where there are seats, the refusal is enough.
+/// The other node is of this node's history, and expects another directory. Where there are seats,
+/// the refusal is enough.
 fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     let is_outranked = match (own.has_entries, own.is_seated) {
         (false, _) if meeting.replaces => return Some(Verdict::Wait),
         (false, _) => own.relation != Relation::Unknown,
-        // Two clusters of an earlier release with one name and the same ids have the same number. A wrong address stops neither.
+        // Two clusters of an earlier release with one name and the same ids have the same number. A
+        // wrong address stops neither.
         (true, false) => {
             let is_same_group = own.relation.max(other.relation) >= Relation::Member
                 || own.relation.min(other.relation) >= Relation::Listed;

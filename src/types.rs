@@ -6,16 +6,19 @@ pub type Index = u64;
 /// A Raft term: a period with at most one leader.
 pub type Term = u64;
 
-/// A hash of a state, by which the nodes of a group compare theirs ([`StateMachine::digest`](crate::StateMachine::digest)).
+/// A hash of a state, by which the nodes of a group compare theirs
+/// ([`StateMachine::digest`](crate::StateMachine::digest)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateDigest {
-    /// Raise it with everything that gives the same state another value. Nodes compare only digests of the same version.
+    /// Raise it with everything that gives the same state another value. Nodes compare only digests
+    /// of the same version.
     pub version: u32,
     /// The hash.
     pub value: u64,
 }
 
-/// Identifies a node for its whole life, whatever its address. The id of a removed member may be added again. `1 ..= u32::MAX`.
+/// Identifies a node for its whole life, whatever its address. The id of a removed member may be
+/// added again. `1 ..= u32::MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -43,7 +46,8 @@ pub struct Member {
     pub id: NodeId,
     /// `host:port` of its raft listener.
     pub addr: String,
-    /// Whether it votes. A learner receives the log and answers reads; it neither votes nor counts for a majority.
+    /// Whether it votes. A learner receives the log and answers reads; it neither votes nor counts
+    /// for a majority.
     pub votes: bool,
     /// Whether it should lead rather than others; see [`with_priority`](Member::with_priority).
     pub priority: Option<u16>,
@@ -65,13 +69,15 @@ impl Member {
         }
     }
 
-    /// Returns this member with a priority: of the voters that are up and have the log, the one with the highest leads. The leadership goes
-    /// to it after ten election timeouts, but not within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
+    /// Returns this member with a priority: of the voters that are up and have the log, the one
+    /// with the highest leads. The leadership goes to it after ten election timeouts, but not
+    /// within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
     ///
     /// The order is 0, none, 1, 2 and so on, so it is enough to give one voter a priority.
     ///
-    /// A voter with priority 0 leads only while no other can. One without a priority campaigns whenever there is no leader, as all do
-    /// if none has a priority. To change priorities later, change the members ([`Node::change_members`](crate::Node::change_members)).
+    /// A voter with priority 0 leads only while no other can. One without a priority campaigns
+    /// whenever there is no leader, as all do if none has a priority. To change priorities later,
+    /// change the members ([`Node::change_members`](crate::Node::change_members)).
     #[must_use = "it returns another member, and does not change this one"]
     pub fn with_priority(self, priority: u16) -> Self {
         Self {
@@ -96,8 +102,8 @@ impl Member {
 pub struct Members {
     /// The entry that they are from; 0 for the members that founded the group.
     pub index: Index,
-    /// The members, sorted by id. While a change is in progress, those that it adds and those that it removes. Empty on a node
-    /// that joins, until a leader has added it.
+    /// The members, sorted by id. While a change is in progress, those that it adds and those that
+    /// it removes. Empty on a node that joins, until a leader has added it.
     pub list: Vec<Member>,
     /// A change of the voters is in progress.
     pub changing: bool,

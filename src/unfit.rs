@@ -17,7 +17,8 @@ pub enum Unfit {
     Recovering,
     /// The node hears no leader, or leads without a connection to a majority.
     NoLeader,
-    /// The node has not caught up since its start, a time without a leader, or its need for a snapshot.
+    /// The node has not caught up since its start, a time without a leader, or its need for a
+    /// snapshot.
     CatchingUp,
     /// The node has been without a leader for the limit.
     CutOff,

@@ -1,5 +1,6 @@
-//! A durable cluster in this process, with real files and with sockets on loopback. Each node is a host with a member of every group,
-//! and can be stopped and started by itself. Nodes are named by their position, from 0.
+//! A durable cluster in this process, with real files and with sockets on loopback. Each node is a
+//! host with a member of every group, and can be stopped and started by itself. Nodes are named by
+//! their position, from 0.
 
 use std::net::TcpListener;
 use std::ops::Range;
@@ -127,7 +128,8 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Opens groups on all nodes, with the further options of `set`. Returns the members of each group.
+    /// Opens groups on all nodes, with the further options of `set`. Returns the members of each
+    /// group.
     pub fn open<M: StateMachine>(
         &mut self,
         ids: Range<u32>,
@@ -184,8 +186,8 @@ impl Cluster {
         self.node((self.leader_at() + 1) % self.slots.len())
     }
 
-    /// A load with these clients on the leader of each group. In a driven cluster, the load takes over the polling of the first
-    /// node, which ends with the load.
+    /// A load with these clients on the leader of each group. In a driven cluster, the load takes
+    /// over the polling of the first node, which ends with the load.
     pub fn load(&mut self, clients: Clients) -> Load {
         let groups = 0..self.slots[0].members.len();
         let mut load = Load::on_groups(groups.map(|it| leader_of(self.members_of(it))), clients);

@@ -1,5 +1,5 @@
-//! Runs an open loop of [`Load`] on a thread of its own, and sorts its latencies into phases, such as before and during a snapshot.
-//! A command belongs to the phase in which it was due.
+//! Runs an open loop of [`Load`] on a thread of its own, and sorts its latencies into phases, such
+//! as before and during a snapshot. A command belongs to the phase in which it was due.
 
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::JoinHandle;
@@ -23,7 +23,8 @@ pub struct ConstantRateLoad {
 
 pub struct PhaseStats {
     pub phases: Vec<RequestStats>,
-    /// Commands that failed, in all phases. A refused command is sent again instead, which counts towards its latency.
+    /// Commands that failed, in all phases. A refused command is sent again instead, which counts
+    /// towards its latency.
     pub failed: u64,
 }
 

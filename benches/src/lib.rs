@@ -1,4 +1,5 @@
-//! The cluster and the load generator of the benchmarks, of the examples `load` and `measure`, and of the tests that count allocations.
+//! The cluster and the load generator of the benchmarks, of the examples `load` and `measure`, and
+//! of the tests that count allocations.
 
 // The crate is not published, and only its neighbours in this repository call it.
 #![allow(missing_docs, missing_debug_implementations)]

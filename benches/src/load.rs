@@ -1,7 +1,8 @@
 //! The load generator: writers and readers on one thread, for one group or many.
 //!
-//! A closed loop keeps a number of commands in flight. An open loop sends them at a fixed rate, and measures each from its planned
-//! start: a closed loop would stop sending while the cluster stalls, and so hide the stall.
+//! A closed loop keeps a number of commands in flight. An open loop sends them at a fixed rate, and
+//! measures each from its planned start: a closed loop would stop sending while the cluster stalls,
+//! and so hide the stall.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,8 @@ impl Clients {
     }
 }
 
-/// A load must be used on the thread that has made it. After a change of the leader, its nodes forward the commands.
+/// A load must be used on the thread that has made it. After a change of the leader, its nodes
+/// forward the commands.
 pub struct Load {
     targets: Vec<Target>,
     /// Tags and commands of a call. All commands are the same.
@@ -113,7 +115,8 @@ impl Load {
         }
     }
 
-    /// Like [`new`](Self::new), but sends the commands in a session. The cluster must have sessions.
+    /// Like [`new`](Self::new), but sends the commands in a session. The cluster must have
+    /// sessions.
     pub fn in_session(node: &Node, clients: Clients) -> Self {
         assert!(clients.writers < MAX_WINDOW as usize, "beyond any window");
         let session = Session::open([node.clone()], Duration::from_secs(10));
@@ -126,7 +129,8 @@ impl Load {
         load
     }
 
-    /// Waits for the requests in flight, and replaces the clients. The completion queues are kept, since a node has only a few.
+    /// Waits for the requests in flight, and replaces the clients. The completion queues are kept,
+    /// since a node has only a few.
     pub fn change(&mut self, clients: Clients) {
         self.finish();
         for it in &mut self.targets {
@@ -135,7 +139,8 @@ impl Load {
         (self.clients, self.epoch) = (clients, Instant::now());
     }
 
-    /// Begins an open loop with a new schedule of this many commands per second, for all groups together.
+    /// Begins an open loop with a new schedule of this many commands per second, for all groups
+    /// together.
     pub fn set_rate(&mut self, per_second: u64) {
         self.change(self.clients);
         self.interval_ns = Some(1e9 * self.targets.len() as f64 / per_second as f64);
@@ -168,8 +173,9 @@ impl Load {
         stats
     }
 
-    /// Writes until each of these nodes has compacted its log twice. From then on the log reuses its segments. The commands are
-    /// long meanwhile, because short ones need minutes to fill a log on a slow machine.
+    /// Writes until each of these nodes has compacted its log twice. From then on the log reuses
+    /// its segments. The commands are long meanwhile, because short ones need minutes to fill a log
+    /// on a slow machine.
     pub fn run_until_segments_are_reused(&mut self, nodes: Vec<&Node>) -> Result<(), String> {
         let clients = self.clients;
         self.change(Clients::writers(256, 4096));
@@ -293,7 +299,8 @@ impl Load {
         longest_sleep
     }
 
-    /// Polls once. `observe` gets the start time and the latency of each request that has succeeded.
+    /// Polls once. `observe` gets the start time and the latency of each request that has
+    /// succeeded.
     pub(crate) fn step(&mut self, may_send: bool, observe: impl FnMut(u64, u64)) {
         let longest_sleep = if may_send { self.send() } else { LONGEST_SLEEP };
         if let Some(driver) = &mut self.driver {
@@ -314,7 +321,8 @@ impl Load {
         let mut count = 0;
         for target in &mut self.targets {
             let session = &mut target.session;
-            // An answer may arrive during the drain, so the clock is read again for every few of them.
+            // An answer may arrive during the drain, so the clock is read again for every few of
+            // them.
             let (mut seen, mut now_ns) = (0, 0);
             target.completions.drain(usize::MAX, |completion| {
                 if seen % 64 == 0 {

@@ -45,7 +45,8 @@ pub fn rss_kib() -> u64 {
     field(&status, "VmRSS:").unwrap_or(0)
 }
 
-/// The threads that this process has started, and the workers that the kernel runs for io_uring at the moment.
+/// The threads that this process has started, and the workers that the kernel runs for io_uring at
+/// the moment.
 pub fn thread_counts() -> (usize, usize) {
     let names = threads("comm");
     let workers = names.iter().filter(|name| name.starts_with("iou-")).count();
@@ -85,7 +86,8 @@ impl MemoryWatch {
     pub fn growth_mib(mut self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // The thread does not panic; if it did, the maximum so far is used.
+            // The thread does not panic; if it did, the maximum so far is used.
+            let _ = thread.join();
         }
         self.most.load(Ordering::Relaxed).saturating_sub(self.base) as f64 / 1024.0
     }

@@ -59,7 +59,8 @@ pub(crate) struct BackupArgs {
 pub(crate) struct RestoreArgs {
     /// The backup; `-` for standard input, which needs room for a copy on the file system of DIR
     file: PathBuf,
-    /// The data directory, as the server's configuration names it; it must hold no node, or this one without this group
+    /// The data directory, as the server's configuration names it; it must hold no node, or this
+    /// one without this group
     dir: PathBuf,
     /// The id of this node
     #[arg(long)]
@@ -73,7 +74,8 @@ pub(crate) struct RestoreArgs {
         value_parser = parse_member
     )]
     members: Vec<Member>,
-    /// The name of the new cluster, if the nodes are started with one [default: none, or that of all ZooKeeper servers]
+    /// The name of the new cluster, if the nodes are started with one [default: none, or that of
+    /// all ZooKeeper servers]
     #[arg(
         long,
         value_name = "NAME",
@@ -150,7 +152,8 @@ fn stream(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the backup, and gives it its name once it is durable and verified. Returns the node that it is from, if that runs.
+/// Writes the backup, and gives it its name once it is durable and verified. Returns the node that
+/// it is from, if that runs.
 fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
     let cannot = |what: &str, path: &Path| {
         let text = format!("cannot {what} {}", path.display());
@@ -256,7 +259,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<ExitCode, 
     })
 }
 
-/// A restore reads its backup twice. The copy lies on the file system of `dir`, since a container may have no other that is writable.
+/// A restore reads its backup twice. The copy lies on the file system of `dir`, since a container
+/// may have no other that is writable.
 fn copy_of_input(dir: &Path) -> Result<NewFile, CliError> {
     let folder = dir.ancestors().find(|folder| folder.is_dir());
     let folder = folder.unwrap_or(Path::new("."));

@@ -1,7 +1,9 @@
-//! `ringraft`: administers running nodes, and inspects and repairs the data directories of stopped ones.
+//! `ringraft`: administers running nodes, and inspects and repairs the data directories of stopped
+//! ones.
 //!
-//! `backup` and `restore` are in `backup.rs`. `log` and `snapshot` open no file for writing. `repair` changes a directory, under the node's own lock; each kind of
-//! repair is an option named after its risk.
+//! `backup` and `restore` are in `backup.rs`. `log` and `snapshot` open no file for writing.
+//! `repair` changes a directory, under the node's own lock; each kind of repair is an option named
+//! after its risk.
 
 mod admin;
 mod backup;
@@ -70,7 +72,8 @@ enum Command {
     Top(top::TopArgs),
     /// Asks a server whether it is ready; exits with 0 if it is, and otherwise with 1
     Probe(probe::ProbeArgs),
-    /// Writes the state of a group to a file, from a running cluster or from the directory of a stopped node
+    /// Writes the state of a group to a file, from a running cluster or from the directory of a
+    /// stopped node
     #[command(after_help = BACKUP_HELP)]
     Backup(backup::BackupArgs),
     /// Creates the data directory of a node whose cluster begins with a backup
@@ -82,14 +85,16 @@ enum Command {
     /// Inspects the snapshots; never writes
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Makes a damaged directory or a stopped group usable, at the price of LOSING data; the node must be stopped
+    /// Makes a damaged directory or a stopped group usable, at the price of LOSING data; the node
+    /// must be stopped
     #[command(after_help = REPAIR_HELP, next_line_help = true)]
     Repair(RepairArgs),
 }
 
 #[derive(Debug, Subcommand)]
 enum LogCommand {
-    /// Shows identity, term and vote, and for each log file its contents and what the next start does with it
+    /// Shows identity, term and vote, and for each log file its contents and what the next start
+    /// does with it
     #[command(after_help = EXIT_CODES)]
     Info(CommonArgs),
     /// Prints the records, and the damaged places between them
@@ -114,7 +119,8 @@ enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 struct CommonArgs {
-    /// Data directory of a server, as its configuration names it, or the folder `group-N` of one group
+    /// Data directory of a server, as its configuration names it, or the folder `group-N` of one
+    /// group
     dir: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -164,7 +170,8 @@ struct RepairArgs {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct RepairKind {
-    /// End the exclusion of a node: it takes part in its group again at its next start. No data change.
+    /// End the exclusion of a node: it takes part in its group again at its next start. No data
+    /// change.
     /// Run it on every excluded node of the group while all are stopped, and first stop or correct
     /// the node that has caused the exclusion.
     #[arg(long, verbatim_doc_comment)]
@@ -192,7 +199,8 @@ struct RepairKind {
     /// Only on ONE node. If the others still have a majority, the group exists TWICE.
     #[arg(long, verbatim_doc_comment)]
     unsafe_reset_members: bool,
-    /// Let the state machine never get the command or timer at this index, because `apply` fails at it.
+    /// Let the state machine never get the command or timer at this index, because `apply` fails at
+    /// it.
     /// The effect of the command is LOST, also where it was applied.
     /// Only if ALL nodes fail at it, and then on ALL nodes: those that skip different
     /// commands refuse each other.
@@ -248,7 +256,8 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(CliError::OutputClosed) => ExitCode::from(2),
         Err(CliError::Message(text)) => {
-            // Print the findings so far first. Write errors are ignored here: the exit code reports the failure.
+            // Print the findings so far first. Write errors are ignored here: the exit code reports
+            // the failure.
             let _ = out.flush();
             let _ = writeln!(std::io::stderr(), "ringraft: {text}");
             ExitCode::from(2)

@@ -1,4 +1,5 @@
-//! An output file that gets its name only when it is complete, and leaves nothing behind otherwise. Only its owner can read it.
+//! An output file that gets its name only when it is complete, and leaves nothing behind otherwise.
+//! Only its owner can read it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -14,7 +15,8 @@ pub(crate) struct NewFile {
     pub(crate) file: File,
     /// Opens the file meanwhile.
     pub(crate) path: PathBuf,
-    /// Whether `path` is a name in the folder. Otherwise the file has none, and the system frees it however the process ends.
+    /// Whether `path` is a name in the folder. Otherwise the file has none, and the system frees it
+    /// however the process ends.
     is_named: bool,
 }
 

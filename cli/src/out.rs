@@ -101,7 +101,8 @@ pub(crate) fn bytes(n: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// Formats the records of a log. One that begins later than with record 1 has a snapshot of everything before.
+/// Formats the records of a log. One that begins later than with record 1 has a snapshot of
+/// everything before.
 pub(crate) fn records(first: u64, last: u64) -> String {
     match (first, last) {
         (0 | 1, 0) => "no records".to_owned(),

@@ -1,4 +1,5 @@
-//! `probe`: asks a server whether it is ready, for health checks in an image that has no other HTTP client.
+//! `probe`: asks a server whether it is ready, for health checks in an image that has no other HTTP
+//! client.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `repair`: changes that lose data. Each reports the loss. With `--yes` it takes the node's locks and makes the change; without, it writes nothing.
+//! `repair`: changes that lose data. Each reports the loss. With `--yes` it takes the node's locks
+//! and makes the change; without, it writes nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -234,7 +235,8 @@ fn forget_peers(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     })
 }
 
-/// Refuses a node that is no measure for the group: one that lacks data of its own, or that was removed.
+/// Refuses a node that is no measure for the group: one that lacks data of its own, or that was
+/// removed.
 fn reset_members(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     let refuse = |why: &str| {
         Err(CliError::Message(format!(
@@ -335,7 +337,8 @@ fn skip_command(
     })
 }
 
-/// Refuses a user whose files the node could not open. Those of root go to the owner of the directory.
+/// Refuses a user whose files the node could not open. Those of root go to the owner of the
+/// directory.
 fn check_user(dir: &Path) -> Result<(), CliError> {
     let user = rustix::process::geteuid().as_raw();
     match dir.metadata().map(|found| found.uid()) {

@@ -27,14 +27,16 @@ fn of_node(dir: &Path) -> PathBuf {
     }
 }
 
-/// Where a server of this service looks for the directory of its node, if it is configured with `dir`.
+/// Where a server of this service looks for the directory of its node, if it is configured with
+/// `dir`.
 pub(crate) fn for_service(dir: &Path, service: &str) -> PathBuf {
     let is_of_server = || {
         [OF_ZOOKEEPER, "myid"]
             .iter()
             .any(|name| dir.join(name).exists())
     };
-    // The folder itself may be named. If that is a `dataDir` after all, the server finds its node there too.
+    // The folder itself may be named. If that is a `dataDir` after all, the server finds its node
+    // there too.
     let is_of_node = HostDirectory::exists(dir) || dir.ends_with(OF_ZOOKEEPER) && !is_of_server();
     if service == ZOOKEEPER && !is_of_node {
         dir.join(OF_ZOOKEEPER)

@@ -1,4 +1,5 @@
-//! Calls are the requests other than commands: reads, fetches, holds, and session requests. Each can be repeated without harm.
+//! Calls are the requests other than commands: reads, fetches, holds, and session requests. Each
+//! can be repeated without harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,7 +137,8 @@ impl<T> Calls<T> {
     }
 
     /// Sends the next call that waits. Returns false if there is none, or it has to wait longer.
-    /// A node that is not fit gets only stale reads and holds; the other calls wait for [`resume`](Calls::resume).
+    /// A node that is not fit gets only stale reads and holds; the other calls wait for
+    /// [`resume`](Calls::resume).
     pub(crate) fn send(
         &mut self,
         now_us: u64,
@@ -224,7 +226,8 @@ impl<T> Calls<T> {
         self.enqueue(at_us, number, kind);
     }
 
-    /// The node has room for another fetch. Before a pause is over, the feed that was answered would take it again, each time.
+    /// The node has room for another fetch. Before a pause is over, the feed that was answered
+    /// would take it again, each time.
     fn resume_oldest_fetch(&mut self, now_us: u64) {
         let paused = self.waiting.range((now_us + 1, 0)..);
         let fetches = paused.filter(|(_, number)| self.slots[number].kind == Kind::Fetch);

@@ -1,6 +1,7 @@
 //! A client that threads and tasks share. A thread of its own receives the answers.
 //!
-//! The caller writes a lone request to the socket itself. Further ones gather until that thread runs, and leave together.
+//! The caller writes a lone request to the socket itself. Further ones gather until that thread
+//! runs, and leave together.
 //!
 //! Invariant: no waker runs while the lock is held.
 
@@ -17,7 +18,8 @@ use crate::finder;
 use crate::options::Options;
 use crate::pending::{self, Pending, Promise};
 
-/// A client of one group: cheap to clone, `Send` and `Sync`. Clones share a connection, a session and a thread. Only the calls for holds block.
+/// A client of one group: cheap to clone, `Send` and `Sync`. Clones share a connection, a session
+/// and a thread. Only the calls for holds block.
 ///
 /// Dropping the last clone [closes](Client::close) it in the background.
 #[derive(Clone)]
@@ -35,10 +37,12 @@ struct State {
 }
 
 impl Client {
-    /// A client of the nodes that serve at these addresses, each as `host:port`. It connects in the background, and requests wait for that.
+    /// A client of the nodes that serve at these addresses, each as `host:port`. It connects in the
+    /// background, and requests wait for that.
     ///
     /// # Errors
-    /// `InvalidInput` if there is no address, or an address or an option is invalid. Otherwise the system has no further thread or descriptor.
+    /// `InvalidInput` if there is no address, or an address or an option is invalid. Otherwise the
+    /// system has no further thread or descriptor.
     pub fn new(
         addresses: impl IntoIterator<Item: ToString>,
         options: &Options,
@@ -57,7 +61,8 @@ impl Client {
         Self::start(engine)
     }
 
-    /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker is dropped under the lock.
+    /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker
+    /// is dropped under the lock.
     pub(crate) fn cancel(&self, fetch: u64) {
         lock(&self.0.state).engine.cancel(fetch);
         self.0.thread.wake();
@@ -76,7 +81,8 @@ impl Client {
     /// Proposes a command. The reply means that it is durable on a majority, and was applied once.
     ///
     /// # Errors
-    /// `Closed` at once, `Busy` and `TooLarge` at once or by the [`Pending`], and the other errors by the [`Pending`].
+    /// `Closed` at once, `Busy` and `TooLarge` at once or by the [`Pending`], and the other errors
+    /// by the [`Pending`].
     pub fn propose(&self, command: &[u8]) -> Result<Pending, Error> {
         self.request(|engine, promise| engine.propose(promise, command))
     }
@@ -89,8 +95,8 @@ impl Client {
         self.request(|engine, promise| engine.call(promise, Call::Read { consistency, query }))
     }
 
-    /// Takes no further request, also from clones, and ends the session after the commands in flight. Wait for that before the process
-    /// exits, or the session stays until it is evicted.
+    /// Takes no further request, also from clones, and ends the session after the commands in
+    /// flight. Wait for that before the process exits, or the session stays until it is evicted.
     ///
     /// # Errors
     /// `Closed` at once; `Unavailable` and `Refused` by the [`Pending`].
@@ -103,7 +109,8 @@ impl Client {
     /// The same addresses, in any order, change nothing.
     ///
     /// # Errors
-    /// `InvalidInput` if there is no address, or one is invalid. The client then keeps its addresses.
+    /// `InvalidInput` if there is no address, or one is invalid. The client then keeps its
+    /// addresses.
     pub fn set_addresses(&self, addresses: impl IntoIterator<Item: ToString>) -> io::Result<()> {
         let addresses = finder::parse(addresses)?;
         lock(&self.0.state).engine.set_addresses(addresses);
@@ -116,8 +123,9 @@ impl Client {
         lock(&self.0.state).engine.node()
     }
 
-    /// The id of its session, as the state machine and the feed see it. The first command opens one, if the group has sessions.
-    /// `None` again once a keep-alive or a command has found that the session has ended.
+    /// The id of its session, as the state machine and the feed see it. The first command opens
+    /// one, if the group has sessions. `None` again once a keep-alive or a command has found that
+    /// the session has ended.
     pub fn session(&self) -> Option<u64> {
         lock(&self.0.state).engine.session()
     }

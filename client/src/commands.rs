@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Invariants:
-//! - The number of a command is its sequence number, and it is sent in one session only. So the group applies it at most once.
+//! - The number of a command is its sequence number, and it is sent in one session only. So the
+//!   group applies it at most once.
 //! - Without a session, a command that may have been applied is not sent again.
 //! - A command that may have been applied never ends with an error that says otherwise.
 //! - The group keeps the order of a claimed session. Without a session, a command is not sent again
@@ -27,7 +28,8 @@ const FRAME_BYTES: usize = 32 << 10;
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) window: u32,
-    /// Once it has expired: the first command that was proposed after the caller could know that. Earlier ones fail with the session.
+    /// Once it has expired: the first command that was proposed after the caller could know that.
+    /// Earlier ones fail with the session.
     pub(crate) ends_at: Option<u64>,
     /// The group has said that it has ended. It stays here until a command has reported that.
     pub(crate) has_ended: bool,
@@ -67,7 +69,8 @@ pub(crate) struct Commands<T> {
     /// The commands as frames have them, and the offset of the first byte.
     packed: Vec<u8>,
     packed_offset: u64,
-    /// The commands below each number end at its time. The clock is read for a batch, not for a command.
+    /// The commands below each number end at its time. The clock is read for a batch, not for a
+    /// command.
     deadlines: VecDeque<(u64, u64)>,
     /// After a failed attempt nothing is sent until then.
     paused_until_us: Option<u64>,
@@ -138,7 +141,8 @@ impl<T> Commands<T> {
         self.paused_until_us.take_if(|until_us| now_us >= *until_us);
     }
 
-    /// Sends a frame with the next commands that wait. Returns false if there are none, or they have to wait longer.
+    /// Sends a frame with the next commands that wait. Returns false if there are none, or they
+    /// have to wait longer.
     pub(crate) fn send(
         &mut self,
         node: &Status,

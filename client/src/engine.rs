@@ -1,7 +1,9 @@
-//! The engine of both `Client` and `Pipeline`: the requests, the connection that carries them, and the session. No call blocks.
+//! The engine of both `Client` and `Pipeline`: the requests, the connection that carries them, and
+//! the session. No call blocks.
 //!
-//! When a better node is found, the present one first answers the requests in flight. So a move puts no outcome in doubt.
-//! It is left earlier if it cannot serve, or if it makes no progress with requests that can be repeated.
+//! When a better node is found, the present one first answers the requests in flight. So a move
+//! puts no outcome in doubt. It is left earlier if it cannot serve, or if it makes no progress with
+//! requests that can be repeated.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -73,7 +75,8 @@ impl<T> Engine<T> {
         Ok((engine, poller))
     }
 
-    /// An engine for the same group with only one of the addresses. It gives up as soon as that node counts as silent.
+    /// An engine for the same group with only one of the addresses. It gives up as soon as that
+    /// node counts as silent.
     pub(crate) fn of_address(&self, address: &str) -> io::Result<(Self, Poller)> {
         let options = self
             .options
@@ -419,7 +422,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// The role that another node has to exceed. Any fit node replaces one that is no longer listed.
+    /// The role that another node has to exceed. Any fit node replaces one that is no longer
+    /// listed.
     fn rank(&self) -> Option<Role> {
         match self.link.as_ref()?.address {
             Some(_) => self.role(),

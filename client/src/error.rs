@@ -9,11 +9,13 @@ pub(crate) trait Done<T>: FnMut(T, Result<(u64, &[u8]), Error>) {}
 
 impl<T, F: FnMut(T, Result<(u64, &[u8]), Error>)> Done<T> for F {}
 
-/// Why a request has no reply. A command was not applied and never will be, unless the variant says otherwise.
+/// Why a request has no reply. A command was not applied and never will be, unless the variant says
+/// otherwise.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The client, its link or the node has as many requests as it takes. Wait for earlier replies, or pause, and try again.
+    /// The client, its link or the node has as many requests as it takes. Wait for earlier replies,
+    /// or pause, and try again.
     Busy,
     /// The command or the query is too long.
     TooLarge {
@@ -22,35 +24,42 @@ pub enum Error {
     },
     /// No node could serve the request within the timeout. The text has the last problem.
     Unavailable(String),
-    /// No address leads to a node that fits this client: the key, a certificate, the version or the cluster is wrong.
+    /// No address leads to a node that fits this client: the key, a certificate, the version or the
+    /// cluster is wrong.
     Refused(String),
-    /// **The command may have been applied, or may still be**, at most once. The timeout has passed; or the group has no sessions, and
-    /// the connection or the leader was lost.
+    /// **The command may have been applied, or may still be**, at most once. The timeout has
+    /// passed; or the group has no sessions, and the connection or the leader was lost.
     Unknown,
-    /// The session has ended, and with it whatever the state machine ties to it. The next command opens a new one.
+    /// The session has ended, and with it whatever the state machine ties to it. The next command
+    /// opens a new one.
     Expired {
         /// **An earlier attempt may have applied the command.**
         in_doubt: bool,
     },
-    /// **The command was applied once**, but its reply was evicted. Or the reply to any request is longer than 64 MiB.
+    /// **The command was applied once**, but its reply was evicted. Or the reply to any request is
+    /// longer than 64 MiB.
     ReplyLost,
     /// The node cannot carry the request out, for example because the query has panicked.
     Failed(String),
-    /// No node that answers has the feed at this position. Read the state, and go on after the index of the reply.
+    /// No node that answers has the feed at this position. Read the state, and go on after the
+    /// index of the reply.
     Compacted {
         /// The first entry from which one of the nodes has the feed.
         first: u64,
     },
-    /// The position is of another cluster or group, or from before a restore or a reset. Read the state anew.
+    /// The position is of another cluster or group, or from before a restore or a reset. Read the
+    /// state anew.
     OtherHistory,
     /// The client was closed.
     Closed,
-    /// A node does not grant the hold: it is beyond the node's bound, its name is invalid, there are too many, or the node is too old.
+    /// A node does not grant the hold: it is beyond the node's bound, its name is invalid, there
+    /// are too many, or the node is too old.
     HoldRefused(String),
 }
 
 impl Error {
-    /// Whether a command with this error was not applied and never will be, so that it is safe to propose it again.
+    /// Whether a command with this error was not applied and never will be, so that it is safe to
+    /// propose it again.
     pub fn definitely_not_applied(&self) -> bool {
         !matches!(
             self,

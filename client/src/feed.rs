@@ -1,4 +1,5 @@
-//! Follows the feed of a group. Each batch is fetched by its position, so any node can serve the next one.
+//! Follows the feed of a group. Each batch is fetched by its position, so any node can serve the
+//! next one.
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 impl Client {
-    /// Follows the applied commands, fired timers, ends of sessions and outputs, from a stored position or from [`Position::at`] an index.
-    /// Each item arrives once and in order, whichever nodes fail.
+    /// Follows the applied commands, fired timers, ends of sessions and outputs, from a stored
+    /// position or from [`Position::at`] an index. Each item arrives once and in order, whichever
+    /// nodes fail.
     ///
     /// ```no_run
     /// # fn f(client: ringraft_client::Client) -> Result<(), ringraft_client::Error> {
@@ -38,15 +40,17 @@ impl Client {
     }
 }
 
-/// A reader of the feed, from [`Client::subscribe_at`]. The node sends a batch only when it is asked for one, so a slow reader costs it
-/// nothing. After an error, the next call tries the same position again. Dropping it cancels its request.
+/// A reader of the feed, from [`Client::subscribe_at`]. The node sends a batch only when it is
+/// asked for one, so a slow reader costs it nothing. After an error, the next call tries the same
+/// position again. Dropping it cancels its request.
 #[derive(Debug)]
 #[must_use = "it fetches nothing until it is asked for a batch"]
 pub struct Feed {
     client: Client,
     position: Position,
     outputs_only: bool,
-    /// The commit index in the last answer; 0 if the node has not told it. `None` at first, and after an error.
+    /// The commit index in the last answer; 0 if the node has not told it. `None` at first, and
+    /// after an error.
     committed: Option<u64>,
     fetch: Option<OpenFetch>,
     detour: Option<Detour>,
@@ -69,7 +73,8 @@ impl Drop for OpenFetch {
     }
 }
 
-/// The connected node has dropped the next entries or cannot read them, so the feed asks each address in turn.
+/// The connected node has dropped the next entries or cannot read them, so the feed asks each
+/// address in turn.
 #[derive(Debug)]
 struct Detour {
     /// A client of only the address at `index`.
@@ -100,13 +105,15 @@ impl Feed {
         }
     }
 
-    /// The position after the last batch. It also advances over entries without a wanted item, so store it from time to time.
+    /// The position after the last batch. It also advances over entries without a wanted item, so
+    /// store it from time to time.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// Whether the feed has returned everything that its node knew to be committed when it was last asked. False before the first answer,
-    /// after an error, and with a node of release 0.1.1. It can become true without a batch, so wait with a limit.
+    /// Whether the feed has returned everything that its node knew to be committed when it was last
+    /// asked. False before the first answer, after an error, and with a node of release 0.1.1. It
+    /// can become true without a batch, so wait with a limit.
     pub fn is_caught_up(&self) -> bool {
         self.committed
             .is_some_and(|index| (1..self.position.index()).contains(&index))
@@ -123,8 +130,9 @@ impl Feed {
     /// Waits for the next batch, on any executor. Cancelling it loses nothing.
     ///
     /// # Errors
-    /// `Compacted` and `OtherHistory` for the position; `Unavailable`, `Refused`, `Closed`; `Failed` if the node's log is damaged and no other has the entry;
-    /// `ReplyLost` if the next item alone has about 64 MiB or more.
+    /// `Compacted` and `OtherHistory` for the position; `Unavailable`, `Refused`, `Closed`;
+    /// `Failed` if the node's log is damaged and no other has the entry; `ReplyLost` if the next
+    /// item alone has about 64 MiB or more.
     pub async fn next_batch(&mut self) -> Result<FeedBatch, Error> {
         loop {
             let fetch = match &mut self.fetch {
@@ -183,7 +191,8 @@ impl Feed {
         })
     }
 
-    /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there is no other way.
+    /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there
+    /// is no other way.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
         let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
         let (index, until, first) = match (self.detour.take(), error) {
@@ -193,7 +202,8 @@ impl Feed {
                 (0, self.position.index().saturating_add(1), u64::MAX)
             }
             (None, error) | (_, error @ Error::OtherHistory) => return Err(error),
-            // The search begins anew, because a node that was passed over has the feed from here on.
+            // The search begins anew, because a node that was passed over has the feed from here
+            // on.
             (Some(it), _) if self.position.index() > it.first => return Ok(()),
             (Some(it), Error::Compacted { first }) => (it.index + 1, it.until, first.min(it.first)),
             (Some(it), _) => (it.index + 1, it.until, it.first),

@@ -1,6 +1,8 @@
-//! Finds a node with a better role than the connected one: tries the addresses in turn, with a pause after each round.
+//! Finds a node with a better role than the connected one: tries the addresses in turn, with a
+//! pause after each round.
 //!
-//! Nodes do not know each other's ports for clients, so there are no redirects. That also works behind a load balancer.
+//! Nodes do not know each other's ports for clients, so there are no redirects. That also works
+//! behind a load balancer.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -258,7 +260,8 @@ impl Finder {
         mem::replace(&mut self.step, Step::Pause { until_us })
     }
 
-    /// Refuses a node of another group than the client has used so far, and an outdated one. An empty node may still change its cluster.
+    /// Refuses a node of another group than the client has used so far, and an outdated one. An
+    /// empty node may still change its cluster.
     pub(crate) fn check(&mut self, status: &Status) -> Result<(), ChannelError> {
         let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
         match &self.first {

@@ -1,4 +1,5 @@
-//! Named holds, which keep the log for a subscriber. Each node has its own, so a change goes to every address.
+//! Named holds, which keep the log for a subscriber. Each node has its own, so a change goes to
+//! every address.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -9,16 +10,20 @@ use crate::client::Client;
 use crate::error::Error;
 
 impl Client {
-    /// Makes the node at each address keep the feed from a position on: at most `max_bytes` of log more than it would keep anyway. The hold
-    /// lasts until [`release_hold`](Client::release_hold), across restarts of client and nodes. All clients share the names, of 1 to 48 bytes.
+    /// Makes the node at each address keep the feed from a position on: at most `max_bytes` of log
+    /// more than it would keep anyway. The hold lasts until [`release_hold`](Client::release_hold),
+    /// across restarts of client and nodes. All clients share the names, of 1 to 48 bytes.
     ///
-    /// Call it again from time to time with the stored position. A hold that is never moved keeps the last `max_bytes`; 0 releases it.
+    /// Call it again from time to time with the stored position. A hold that is never moved keeps
+    /// the last `max_bytes`; 0 releases it.
     ///
-    /// **Blocks** while it resolves the names, and while it connects to each address, for about [`connection_timeout`](crate::Options::connection_timeout) at most.
+    /// **Blocks** while it resolves the names, and while it connects to each address, for about
+    /// [`connection_timeout`](crate::Options::connection_timeout) at most.
     ///
     /// # Errors
-    /// `HoldRefused`, for example beyond a node's `ServeOptions::max_hold_bytes`. `Unavailable`, `Refused` or `Failed` if a node has not
-    /// stored it. The other nodes have the hold all the same.
+    /// `HoldRefused`, for example beyond a node's `ServeOptions::max_hold_bytes`. `Unavailable`,
+    /// `Refused` or `Failed` if a node has not stored it. The other nodes have the hold all the
+    /// same.
     pub fn hold_log(&self, name: &str, from: Position, max_bytes: u64) -> Result<(), Error> {
         if !Hold::is_name(name) {
             let why = format!(
@@ -51,7 +56,8 @@ impl Client {
             .map_or(Ok(()), Err)
     }
 
-    /// Ends a hold on the node at each address, if it has one. **Blocks** like [`hold_log`](Client::hold_log).
+    /// Ends a hold on the node at each address, if it has one. **Blocks** like
+    /// [`hold_log`](Client::hold_log).
     ///
     /// # Errors
     /// As there.
@@ -60,7 +66,8 @@ impl Client {
     }
 }
 
-/// The nodes behind a name that has resolved to `found`. One node may have an address in both families.
+/// The nodes behind a name that has resolved to `found`. One node may have an address in both
+/// families.
 fn nodes_of(name: &str, found: impl IntoIterator<Item = SocketAddr>) -> Vec<String> {
     let (v4, v6): (Vec<_>, Vec<_>) = found.into_iter().partition(SocketAddr::is_ipv4);
     match &std::cmp::max_by_key(v6, v4, Vec::len)[..] {

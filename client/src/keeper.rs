@@ -95,7 +95,8 @@ impl Keeper {
         self.has_claimed && !self.is_confirmed && node.role >= Role::Follower && !node.takes_claims
     }
 
-    /// Goes on without an owner. The caller has dropped the call, which also served as a keep-alive.
+    /// Goes on without an owner. The caller has dropped the call, which also served as a
+    /// keep-alive.
     pub(crate) fn withdraw_claim(&mut self, now_us: u64) {
         self.has_claimed = false;
         self.calling = None;

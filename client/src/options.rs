@@ -56,14 +56,16 @@ impl Options {
         }
     }
 
-    /// The interval at which a session without commands is marked as used, by an entry in the log. Keep it well below the nodes'
-    /// `SessionLimits::expire_after`. `Duration::MAX`: never. Default: 10 s.
+    /// The interval at which a session without commands is marked as used, by an entry in the log.
+    /// Keep it well below the nodes' `SessionLimits::expire_after`. `Duration::MAX`: never.
+    /// Default: 10 s.
     pub fn keep_alive(self, keep_alive: Duration) -> Self {
         Self { keep_alive, ..self }
     }
 
-    /// The most commands from the oldest unanswered one on, and the most reads; a further one is `Busy`. The client sends as many of them
-    /// as the node and the window of the session allow, and keeps the others back. Default: 16,384.
+    /// The most commands from the oldest unanswered one on, and the most reads; a further one is
+    /// `Busy`. The client sends as many of them as the node and the window of the session allow,
+    /// and keeps the others back. Default: 16,384.
     pub fn max_pending(self, max_pending: usize) -> Self {
         Self {
             max_pending,
@@ -71,7 +73,8 @@ impl Options {
         }
     }
 
-    /// Once those commands, or those reads, have so many bytes, a further one is `Busy`. Default: 64 MiB.
+    /// Once those commands, or those reads, have so many bytes, a further one is `Busy`. Default:
+    /// 64 MiB.
     pub fn max_pending_bytes(self, max_pending_bytes: usize) -> Self {
         Self {
             max_pending_bytes,
@@ -79,8 +82,8 @@ impl Options {
         }
     }
 
-    /// False: the client stays at the first node in its list that is fit. That spreads reads and feeds over the followers, which
-    /// forward commands. Default: true, it moves to the leader.
+    /// False: the client stays at the first node in its list that is fit. That spreads reads and
+    /// feeds over the followers, which forward commands. Default: true, it moves to the leader.
     pub fn prefer_leader(self, prefer_leader: bool) -> Self {
         Self {
             prefer_leader,

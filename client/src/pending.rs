@@ -13,13 +13,15 @@ use crate::error::Error;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply {
-    /// For a command, the entry of its last attempt: it was applied there or earlier. For a read, the last entry that it has seen.
+    /// For a command, the entry of its last attempt: it was applied there or earlier. For a read,
+    /// the last entry that it has seen.
     pub index: u64,
     /// The bytes that the state machine wrote.
     pub bytes: Vec<u8>,
 }
 
-/// A request in flight. [`wait`](Pending::wait) for it, or await it on any executor. Dropping it does not cancel the request.
+/// A request in flight. [`wait`](Pending::wait) for it, or await it on any executor. Dropping it
+/// does not cancel the request.
 #[derive(Debug)]
 #[must_use = "only the answer tells whether the request has succeeded"]
 pub struct Pending(pub(crate) Promise);

@@ -15,10 +15,12 @@ use crate::time::micros;
 /// After so long without a poll, the client looks whether its connection has ended before it sends.
 const LONG_PAUSE_US: u64 = 100_000;
 
-/// A client for one thread with many requests. It has no thread of its own, and a command costs no allocation, lock or system call.
+/// A client for one thread with many requests. It has no thread of its own, and a command costs no
+/// allocation, lock or system call.
 ///
-/// Requests are only queued. [`poll`](Pipeline::poll) sends them together, and passes each answer on with the tag of its request. It also
-/// keeps the session alive, so call it from time to time while there are no requests.
+/// Requests are only queued. [`poll`](Pipeline::poll) sends them together, and passes each answer
+/// on with the tag of its request. It also keeps the session alive, so call it from time to time
+/// while there are no requests.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -81,7 +83,8 @@ impl Pipeline {
         self.engine.call(tag, Call::Read { consistency, query })
     }
 
-    /// Like [`Client::close`](crate::Client::close). A pipeline that is dropped without it leaves its session to be evicted.
+    /// Like [`Client::close`](crate::Client::close). A pipeline that is dropped without it leaves
+    /// its session to be evicted.
     ///
     /// # Errors
     /// `Closed`.
@@ -89,8 +92,9 @@ impl Pipeline {
         self.engine.close(tag)
     }
 
-    /// Sends what is queued, and waits for answers for at most `limit`, rounded up to milliseconds. Passes those that have arrived to
-    /// `each`, and returns their number. After a panic in `each` the pipeline is of no use.
+    /// Sends what is queued, and waits for answers for at most `limit`, rounded up to milliseconds.
+    /// Passes those that have arrived to `each`, and returns their number. After a panic in `each`
+    /// the pipeline is of no use.
     pub fn poll(&mut self, limit: Duration, mut each: impl FnMut(Completion<'_>)) -> usize {
         let (engine, count) = (&mut self.engine, std::cell::Cell::new(0));
         let mut done = |tag, result: Result<(u64, &[u8]), Error>| {

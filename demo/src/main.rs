@@ -1,7 +1,9 @@
-//! The demo: three nodes replicate a counter, with real files and sockets, and their leader is killed under load.
+//! The demo: three nodes replicate a counter, with real files and sockets, and their leader is
+//! killed under load.
 //!
-//! Each client has a session, so an increment that it retries on another node is applied once. Each increment returns the new count.
-//! If none is lost or doubled, the replies are therefore exactly the numbers from 1 to the final count.
+//! Each client has a session, so an increment that it retries on another node is applied once. Each
+//! increment returns the new count. If none is lost or doubled, the replies are therefore exactly
+//! the numbers from 1 to the final count.
 
 use std::io::{self, Write};
 use std::net::TcpListener;
@@ -90,7 +92,8 @@ fn start(id: NodeId, parent: &Path, members: &[Member], listener: TcpListener) -
     Ok(builder.segment_bytes(4 << 20).start(machine)?)
 }
 
-/// Runs the clients, kills the leader after half of their replies, and checks all replies. Returns the position of the killed node.
+/// Runs the clients, kills the leader after half of their replies, and checks all replies. Returns
+/// the position of the killed node.
 fn count_and_kill_leader(nodes: &[Node]) -> Result<usize> {
     say!("{CLIENTS} clients send {INCREMENTS} increments");
     // Without a buffer, so that the clients cannot finish before the kill.

@@ -94,7 +94,8 @@ fn timers(dir: &Path, args: &Args, figures: &mut Figures) -> Result<(), Box<dyn 
     Ok(cluster.shutdown()?)
 }
 
-/// Sets timers for tomorrow, in the order of their keys: the order in which they need the most memory.
+/// Sets timers for tomorrow, in the order of their keys: the order in which they need the most
+/// memory.
 struct SetsTimers(u64);
 
 impl StateMachine for SetsTimers {

@@ -1,6 +1,7 @@
 //! A table of figures: median, minimum and maximum over the rounds, and goals.
 //!
-//! A ratio is the quotient of two medians, as in `benches/peers`. Its minimum and maximum are those of the single rounds.
+//! A ratio is the quotient of two medians, as in `benches/peers`. Its minimum and maximum are those
+//! of the single rounds.
 
 use serde_json::{Value, json};
 

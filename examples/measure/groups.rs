@@ -1,4 +1,5 @@
-//! Measures many groups on shared hosts: their throughput beside that of a single group, and the costs of idle ones.
+//! Measures many groups on shared hosts: their throughput beside that of a single group, and the
+//! costs of idle ones.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -29,13 +30,15 @@ pub(crate) struct Args {
     /// Measure the costs of this many idle groups instead of the throughput.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5000))]
     groups: Option<u32>,
-    /// Commands in flight in each of the many groups. The goal is for the default: as many in all of them as in the single group.
+    /// Commands in flight in each of the many groups. The goal is for the default: as many in all
+    /// of them as in the single group.
     #[arg(long, default_value_t = SHARE, value_parser = clap::value_parser!(u16).range(1..=256))]
     in_flight: u16,
     /// Length of one measurement.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Send few heartbeats. For a program that counts instructions: it slows down everything but the clock.
+    /// Send few heartbeats. For a program that counts instructions: it slows down everything but
+    /// the clock.
     #[arg(long)]
     few_heartbeats: bool,
     /// Flush nothing, to see what limits the throughput besides the disk.
@@ -116,8 +119,8 @@ fn throughput(args: &Args, hosts: &mut Cluster, figures: &mut Figures) -> Result
     Ok(())
 }
 
-/// Measures commits per second and notes them, with the entries per flush of a log, and the CPU time of the whole process. The
-/// latter depends least on other programs.
+/// Measures commits per second and notes them, with the entries per flush of a log, and the CPU
+/// time of the whole process. The latter depends least on other programs.
 fn measure(
     load: &mut Load,
     groups: &[Vec<Node>],
@@ -191,7 +194,8 @@ fn idle(
     Ok(())
 }
 
-/// How long Prometheus waits for the metrics of all groups on a host, each of which has applied a command.
+/// How long Prometheus waits for the metrics of all groups on a host, each of which has applied a
+/// command.
 fn scrape(
     args: &Args,
     groups: &[Vec<Node>],

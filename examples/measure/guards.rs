@@ -1,5 +1,5 @@
-//! Measures the cost of guards, which protect connections. Clusters without a guard, with a shared key and with TLS alternate within a
-//! round.
+//! Measures the cost of guards, which protect connections. Clusters without a guard, with a shared
+//! key and with TLS alternate within a round.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Measures how the limits of the `Builder` affect speed: one changed at a time, beside the defaults.
+//! Measures how the limits of the `Builder` affect speed: one changed at a time, beside the
+//! defaults.
 
 use std::time::Duration;
 

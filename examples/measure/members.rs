@@ -1,9 +1,9 @@
 //! Measures changes of the members, and of the leader, while clients write at a steady rate.
 //!
-//! Two of five nodes wait to be added. A cycle adds one, removes a member, and replaces another one;
-//! the removed nodes then wait with empty directories, and the next cycle adds them. The clients
-//! send to one node, whichever leads. What they wait for a new leader is the longest latency of
-//! the commands due then, beside that of an equal time without a change.
+//! Two of five nodes wait to be added. A cycle adds one, removes a member, and replaces another
+//! one; the removed nodes then wait with empty directories, and the next cycle adds them. The
+//! clients send to one node, whichever leads. What they wait for a new leader is the longest
+//! latency of the commands due then, beside that of an equal time without a change.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -134,7 +134,8 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
     Ok(())
 }
 
-/// How long clients wait when the leader lets another node lead. Returns each wait, in milliseconds.
+/// How long clients wait when the leader lets another node lead. Returns each wait, in
+/// milliseconds.
 fn transfers(
     group: &Group,
     rate: u64,
@@ -253,8 +254,8 @@ impl Group {
         Ok(Self { cluster })
     }
 
-    /// Returns the members' writes per second, and the rate to measure at: the wanted one if that is at
-    /// most half of it.
+    /// Returns the members' writes per second, and the rate to measure at: the wanted one if that
+    /// is at most half of it.
     fn steady_rate(&self, wanted: u64) -> Result<(f64, u64), String> {
         let many = Clients::writers(4096, 16);
         let leader = self.cluster.leader_at();

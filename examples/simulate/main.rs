@@ -9,8 +9,8 @@
 //! cargo run --release --example simulate -- --hours 8
 //! ```
 //!
-//! Exit code 1: a check failed, and the command that replays the seed is printed; or a long run did not reach every kind of
-//! fault and every rare path.
+//! Exit code 1: a check failed, and the command that replays the seed is printed; or a long run did
+//! not reach every kind of fault and every rare path.
 
 mod many;
 mod options;

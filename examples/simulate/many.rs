@@ -1,4 +1,5 @@
-//! Runs many seeds on several threads, shows progress, and sums up which faults and paths were reached.
+//! Runs many seeds on several threads, shows progress, and sums up which faults and paths were
+//! reached.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +24,8 @@ pub fn run(options: &Options) -> bool {
         .map(|hours| Duration::from_secs_f64(hours * 3600.0));
     let (reports, done) = mpsc::channel();
     let mut total = Total::default();
-    // The simulator catches panics and reports them with their seed. Print only where they happened.
+    // The simulator catches panics and reports them with their seed. Print only where they
+    // happened.
     std::panic::set_hook(Box::new(|panic| eprintln!("\n{panic}")));
     let failed = thread::scope(|scope| {
         for _ in 0..options.jobs {

@@ -7,7 +7,8 @@ use ringraft::sim;
 
 /// Runs simulated clusters with faults, and checks Raft's guarantees.
 ///
-/// Each seed determines a cluster, its workload and its faults. A seed that fails prints the command that replays it.
+/// Each seed determines a cluster, its workload and its faults. A seed that fails prints the
+/// command that replays it.
 #[derive(Debug, Parser)]
 pub struct Options {
     /// Run only this seed
@@ -25,13 +26,16 @@ pub struct Options {
     /// Run the seeds from A up to, but not including, B
     #[arg(long, value_name = "A..B", value_parser = range, default_value = "0..2000")]
     pub seeds: Range<u64>,
-    /// Run this many groups on each host, instead of a number drawn from the seed (most runs have one)
+    /// Run this many groups on each host, instead of a number drawn from the seed (most runs have
+    /// one)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=sim::MAX_GROUPS as i64))]
     pub groups: Option<u8>,
-    /// Let an operator change the members of each group; without this, it does so in one of four seeds
+    /// Let an operator change the members of each group; without this, it does so in one of four
+    /// seeds
     #[arg(long)]
     pub operator: bool,
-    /// Run sites whose operator edits lists, wipes directories and returns old volumes, instead of the usual clusters
+    /// Run sites whose operator edits lists, wipes directories and returns old volumes, instead of
+    /// the usual clusters
     #[arg(long, conflicts_with_all = ["groups", "operator", "trace_json"])]
     pub erring_operator: bool,
     /// Run clusters whose links, disks and state machines have capacities, and check their progress

@@ -1,8 +1,10 @@
-//! Fuzzes the messages between `ringraft-client` and a node. The first byte is the kind of frame; any other means the reply to a fetch.
-//! The whole input is also read as the session table of a snapshot, and as the answer of one.
+//! Fuzzes the messages between `ringraft-client` and a node. The first byte is the kind of frame;
+//! any other means the reply to a fetch. The whole input is also read as the session table of a
+//! snapshot, and as the answer of one.
 //!
-//! Checked: arbitrary bytes are decoded or refused without a panic, and whatever is decoded encodes to the same bytes. Each decoded command
-//! gets a header for `Sessions`. The target `frames` covers the frames around them, and the hello.
+//! Checked: arbitrary bytes are decoded or refused without a panic, and whatever is decoded encodes
+//! to the same bytes. Each decoded command gets a header for `Sessions`. The target `frames` covers
+//! the frames around them, and the hello.
 
 use std::io;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Fuzzes the positions of a feed, its files of notes, and the file of the holds.
 //!
-//! Checked: arbitrary bytes are decoded or refused without a panic, and what was decoded is encoded as the same bytes. A reader of a
-//! file that the bytes have overwritten gets notes of the requested entries, or a gap that the scrub finds too.
+//! Checked: arbitrary bytes are decoded or refused without a panic, and what was decoded is encoded
+//! as the same bytes. A reader of a file that the bytes have overwritten gets notes of the
+//! requested entries, or a gap that the scrub finds too.
 
 use ringraft::Position;
 use storage::feed::{Cursor, FeedStart, FeedWriter, Note, Notes, NotesCheck, NotesError};

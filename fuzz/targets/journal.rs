@@ -1,11 +1,11 @@
 //! Fuzzes the journal of several logs with failed writes, power cuts and damage.
 //!
-//! The input drives three logs with one journal (appends, flushes, truncations, votes, reopening), lets operations of
-//! the disk fail, and restarts the host. At the end it may damage the journal.
+//! The input drives three logs with one journal (appends, flushes, truncations, votes, reopening),
+//! lets operations of the disk fail, and restarts the host. At the end it may damage the journal.
 //!
 //! Checked:
-//! - after a crash or a power cut, all logs open with every acknowledged record and term, and with no other record than
-//!   they were given last;
+//! - after a crash or a power cut, all logs open with every acknowledged record and term, and with
+//!   no other record than they were given last;
 //! - a damaged journal is refused, or the same holds.
 
 use std::sync::Arc;
@@ -31,7 +31,8 @@ struct Model {
     /// The encoded records, from index 1 on.
     records: Vec<Vec<u8>>,
     durable: u64,
-    /// Raised with each truncation, vote and start, so that new records differ from those that they replace.
+    /// Raised with each truncation, vote and start, so that new records differ from those that they
+    /// replace.
     term: u64,
     durable_term: u64,
 }

@@ -1,7 +1,7 @@
 //! Fuzzes the storage of term and vote, which must survive power cuts and a bad sector.
 //!
-//! The input is a sequence of processes on one directory: votes, flushes and power cuts, and at the end
-//! damage to `meta` or `identity`.
+//! The input is a sequence of processes on one directory: votes, flushes and power cuts, and at the
+//! end damage to `meta` or `identity`.
 //!
 //! Checked: after a power cut the vote is the last flushed one or a later one, never an older one.
 //! A copy torn while it was written does no harm. Damage leads to an error or to the other copy,

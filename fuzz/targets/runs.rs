@@ -25,7 +25,8 @@ pub(super) fn record_border(reader: &Reader, index: u64) -> u64 {
         .expect("a log begins with a record")
 }
 
-/// Makes a run with a valid checksum of any count and payload. It is refused, or has that many commands and can be cut at each.
+/// Makes a run with a valid checksum of any count and payload. It is refused, or has that many
+/// commands and can be cut at each.
 pub(super) fn check_run(count: u8, payload: &[u8]) {
     let header = Header {
         index: 1,

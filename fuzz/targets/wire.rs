@@ -1,4 +1,5 @@
-//! Fuzzes message heads, forwarded proposals, the runs of commands in an append, and the preamble of a snapshot.
+//! Fuzzes message heads, forwarded proposals, the runs of commands in an append, and the preamble
+//! of a snapshot.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded head that is
 //! encoded again decodes to the same message.

@@ -81,8 +81,8 @@ impl Client {
     /// Messages longer than `max_bytes` will be refused.
     ///
     /// # Errors
-    /// `TimedOut` after `limit`; `ConnectionRefused` with the reason if the node refuses this client;
-    /// `InvalidData` if something else listens there; otherwise an error of the system.
+    /// `TimedOut` after `limit`; `ConnectionRefused` with the reason if the node refuses this
+    /// client; `InvalidData` if something else listens there; otherwise an error of the system.
     pub fn connect(
         addr: SocketAddr,
         guard: &Guard,

@@ -57,7 +57,8 @@ pub(crate) struct Conn {
     pub(crate) state: State,
     pub(crate) buffer: ReceiveBuffer,
     pub(crate) readable: bool,
-    /// The poll reports its events. An accepted connection is read once before: most strangers are recognised by their first bytes.
+    /// The poll reports its events. An accepted connection is read once before: most strangers are
+    /// recognised by their first bytes.
     pub(crate) is_polled: bool,
     pub(crate) writable: bool,
     /// The other side has closed its sending half: end-of-file follows the last byte.

@@ -42,7 +42,8 @@ pub enum Event<'a> {
         reason: Reason,
     },
     /// One side refused the other. Retrying is useless until the configuration of one side changes.
-    /// Reported for every attempt, but for one with the id of a connected peer only if it is a [`Refusal::Duplicate`].
+    /// Reported for every attempt, but for one with the id of a connected peer only if it is a
+    /// [`Refusal::Duplicate`].
     Refused {
         /// The other node. If this node refuses, the id that the other side claims.
         peer: u64,

@@ -1,7 +1,7 @@
 //! The event loop: deliver events, wait, read and write sockets, run timers.
 //!
-//! Invariants: a poll does not sleep while it could deliver a frame; the work per connection and poll
-//! is bounded; an error on one connection ends at most that connection.
+//! Invariants: a poll does not sleep while it could deliver a frame; the work per connection and
+//! poll is bounded; an error on one connection ends at most that connection.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -26,7 +26,8 @@ const ACCEPTS_PER_POLL: usize = 16;
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// Pause after the system had no descriptor for an accepted connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections are accepted so often: strangers that connect all the time wake the thread no more often than that.
+/// Connections are accepted so often: strangers that connect all the time wake the thread no more
+/// often than that.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<B: AsRef<[u8]>> Net<B> {
@@ -61,8 +62,9 @@ impl<B: AsRef<[u8]>> Net<B> {
         Ok(delivered + self.serve_ready(now, on))
     }
 
-    /// The first half of [`poll`](Net::poll): waits in the same way, and only notes which sockets are ready. Returns whether
-    /// [`serve_ready`](Net::serve_ready) has something to do, or a waker or a watched descriptor has ended the wait.
+    /// The first half of [`poll`](Net::poll): waits in the same way, and only notes which sockets
+    /// are ready. Returns whether [`serve_ready`](Net::serve_ready) has something to do, or a waker
+    /// or a watched descriptor has ended the wait.
     ///
     /// # Errors
     /// As [`poll`](Net::poll).
@@ -73,8 +75,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         Ok(is_due || !self.events.is_empty() || self.has_work())
     }
 
-    /// Writes what is queued, and returns how long [`wait`](Net::wait) would wait at most. For an owner that waits for
-    /// [`descriptor`](Net::descriptor) instead.
+    /// Writes what is queued, and returns how long [`wait`](Net::wait) would wait at most. For an
+    /// owner that waits for [`descriptor`](Net::descriptor) instead.
     pub fn longest_wait(&mut self, now: Instant, timeout: Option<Duration>) -> Option<Duration> {
         self.now = self.now.max(now);
         self.flush();
@@ -93,8 +95,9 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.poll.registry().as_fd().try_clone_to_owned()
     }
 
-    /// The second half of [`poll`](Net::poll): reads and writes the sockets that are known to be ready, runs the timers, and passes
-    /// the events to `on`. Returns their number. It does not ask the system which sockets are ready.
+    /// The second half of [`poll`](Net::poll): reads and writes the sockets that are known to be
+    /// ready, runs the timers, and passes the events to `on`. Returns their number. It does not ask
+    /// the system which sockets are ready.
     pub fn serve_ready(&mut self, now: Instant, on: &mut impl FnMut(Event<'_>)) -> usize {
         self.now = self.now.max(now);
         let mut delivered = self.deliver_notices(on);
@@ -209,8 +212,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         conn.write_error.map_or(Ok(()), Err)
     }
 
-    /// Delivers the complete frames of a connection in order, until the connection is refused or is a
-    /// client's.
+    /// Delivers the complete frames of a connection in order, until the connection is refused or is
+    /// a client's.
     fn deliver_frames(
         &mut self,
         key: Key,

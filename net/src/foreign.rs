@@ -1,19 +1,22 @@
-//! Contacts with nodes of other clusters. They are refused, but both sides may first exchange a note: bytes that the owner of the
-//! network interprets. The owner can then tell whether the other node belongs to a cluster that it was meant to be part of.
+//! Contacts with nodes of other clusters. They are refused, but both sides may first exchange a
+//! note: bytes that the owner of the network interprets. The owner can then tell whether the other
+//! node belongs to a cluster that it was meant to be part of.
 //!
-//! A note travels in the hello. So it counts only once the guard has accepted the other side, and a node that shows none is told
-//! nothing but the refusal.
+//! A note travels in the hello. So it counts only once the guard has accepted the other side, and a
+//! node that shows none is told nothing but the refusal.
 
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
 use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PROOF};
 use crate::net::Net;
 
-/// Maximum contacts that wait for the owner. Further ones are dropped, and come again with the next dial.
+/// Maximum contacts that wait for the owner. Further ones are dropped, and come again with the next
+/// dial.
 const MAX_WAITING: usize = 64;
 
 impl<B: AsRef<[u8]>> Net<B> {
-    /// Sets the note for nodes of other clusters. An empty one, or one of more than 685 bytes, is not shown.
+    /// Sets the note for nodes of other clusters. An empty one, or one of more than 685 bytes, is
+    /// not shown.
     pub fn set_note(&mut self, note: Vec<u8>) {
         self.note = note;
         if self.note.len() > MAX_NOTE_BYTES {
@@ -26,7 +29,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.foreign.pop_front()
     }
 
-    /// Makes this node one of another cluster. All connections of peers are closed, and dialed again at once.
+    /// Makes this node one of another cluster. All connections of peers are closed, and dialed
+    /// again at once.
     pub fn set_cluster(&mut self, cluster_id: u64) {
         if std::mem::replace(&mut self.config.cluster_id, cluster_id) == cluster_id {
             return;
@@ -40,8 +44,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.wake_by(self.now);
     }
 
-    /// Takes the note in the hello of a node that is about to be refused for its cluster, and shows this node's own. Returns whether
-    /// there was one.
+    /// Takes the note in the hello of a node that is about to be refused for its cluster, and shows
+    /// this node's own. Returns whether there was one.
     pub(crate) fn exchange_notes(&mut self, conn: &mut Conn, hello: &Hello) -> bool {
         let dialed = conn.peer();
         let is_meant = hello.target == self.config.node_id

@@ -42,8 +42,8 @@ impl OwnedFrame {
         [&header[..], &self.head, &self.body].concat()
     }
 
-    /// Decodes the frame as a hello, of a node or a client, or as a refusal, and encodes that again.
-    /// `None` if it is neither.
+    /// Decodes the frame as a hello, of a node or a client, or as a refusal, and encodes that
+    /// again. `None` if it is neither.
     pub fn handshake_head(&self) -> Option<Vec<u8>> {
         let frame = Frame {
             label: self.label(),

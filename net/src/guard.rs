@@ -1,7 +1,7 @@
 //! A guard is the protection of connections: none, a shared key, or TLS.
 //!
-//! A shared key keeps unauthenticated clients out. It neither encrypts nor authenticates frames: an attacker who can change packets in
-//! flight can change frames. TLS does both.
+//! A shared key keeps unauthenticated clients out. It neither encrypts nor authenticates frames: an
+//! attacker who can change packets in flight can change frames. TLS does both.
 //!
 //! ```text
 //! dialing side                                  accepting side
@@ -41,13 +41,15 @@ const MAX_KEYS: usize = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Guard(Option<Arc<Secrets>>);
 
-/// The connections that have TLS. To turn it on while a cluster runs, restart all nodes in turn with each mode, from the last to the first.
+/// The connections that have TLS. To turn it on while a cluster runs, restart all nodes in turn
+/// with each mode, from the last to the first.
 #[cfg(feature = "tls")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {
     /// All connections.
     Required,
-    /// The connections that this side dials. This side accepts connections without TLS too, so it keeps nobody out.
+    /// The connections that this side dials. This side accepts connections without TLS too, so it
+    /// keeps nobody out.
     Preferred,
     /// Only the connections that the other side begins with TLS.
     Allowed,
@@ -69,7 +71,8 @@ struct Secrets {
     /// Set if connections are accepted with TLS and without: whether this side dials with TLS.
     mixed: Option<bool>,
     loaded: RwLock<Loaded>,
-    /// The nodes that use the secrets. Locked during a check or a reload, so that nothing unchecked is put in place.
+    /// The nodes that use the secrets. Locked during a check or a reload, so that nothing unchecked
+    /// is put in place.
     nodes: Mutex<BTreeSet<u64>>,
     host_check: OnceLock<HostCheck>,
 }
@@ -109,8 +112,8 @@ pub(crate) enum Loaded {
 }
 
 impl Guard {
-    /// A shared key, read from a file: a line of at least 32 characters, such as `openssl rand -hex 32`
-    /// prints. It must be the same on every node and client.
+    /// A shared key, read from a file: a line of at least 32 characters, such as
+    /// `openssl rand -hex 32` prints. It must be the same on every node and client.
     ///
     /// To replace the key without an interruption, add the new one as a second line on every node,
     /// then exchange the two lines on every node, then remove the old one. Call
@@ -131,8 +134,9 @@ impl Guard {
         Self::load(Source::Tls(files), None)
     }
 
-    /// TLS as `load` configures it, now and at each [`reload`](Guard::reload): for key stores in other formats, or another verifier.
-    /// `files` are those that it reads, and begin with that of the certificate.
+    /// TLS as `load` configures it, now and at each [`reload`](Guard::reload): for key stores in
+    /// other formats, or another verifier. `files` are those that it reads, and begin with that of
+    /// the certificate.
     ///
     /// # Errors
     /// The error of `load`, which should name the file.
@@ -181,12 +185,13 @@ impl Guard {
         self.0.as_ref()?.host_check.get()
     }
 
-    /// Checks that peers would accept the certificate from this node, and lets each [`reload`](Guard::reload) check the same. A host of
-    /// ringraft calls it when it starts. Without TLS there is nothing to check.
+    /// Checks that peers would accept the certificate from this node, and lets each
+    /// [`reload`](Guard::reload) check the same. A host of ringraft calls it when it starts.
+    /// Without TLS there is nothing to check.
     ///
     /// # Errors
-    /// The certificate has expired or is not valid yet, its key usage is not that of both a server and a client, or it lacks the name of
-    /// the node.
+    /// The certificate has expired or is not valid yet, its key usage is not that of both a server
+    /// and a client, or it lacks the name of the node.
     pub fn check_for_node(&self, node: u64) -> Result<(), GuardError> {
         let Some(secrets) = &self.0 else {
             return Ok(());
@@ -197,10 +202,12 @@ impl Guard {
         Ok(())
     }
 
-    /// Reads the files again. Connections that begin from now on use what they contain; the others stay.
+    /// Reads the files again. Connections that begin from now on use what they contain; the others
+    /// stay.
     ///
     /// # Errors
-    /// As at the beginning, and as in [`check_for_node`](Guard::check_for_node). The secrets stay as they were.
+    /// As at the beginning, and as in [`check_for_node`](Guard::check_for_node). The secrets stay
+    /// as they were.
     pub fn reload(&self) -> Result<(), GuardError> {
         let Some(secrets) = &self.0 else {
             return Ok(());

@@ -198,8 +198,8 @@ pub enum Refusal {
         /// The refused node.
         theirs: u64,
     },
-    /// Two running processes use the same node id. The one that started to connect last is kept, unless the owner of the network contests it,
-    /// or protects the other.
+    /// Two running processes use the same node id. The one that started to connect last is kept,
+    /// unless the owner of the network contests it, or protects the other.
     Duplicate {
         /// The random number of the process that stays connected.
         ours: u64,
@@ -213,7 +213,8 @@ pub enum Refusal {
         /// The refused side's guard.
         theirs: u64,
     },
-    /// The certificate of the refused side does not name the node that it claims to be, or `admin` for a client.
+    /// The certificate of the refused side does not name the node that it claims to be, or `admin`
+    /// for a client.
     Name {
         /// The refusing node.
         ours: u64,
@@ -472,9 +473,11 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let expected = concat!(
             "52494e47524146540200020000000000", // magic, versions
-            "c100000000000000030000000000000005000000000000004d00000000000000", // cluster, node, target, nonce
-            "00000a000000000000000000000000000000000000000000000000000000000000000000", // guard, length of the address
-            "74687265653a37313030",                                                     // address
+            // cluster, node, target, nonce
+            "c100000000000000030000000000000005000000000000004d00000000000000",
+            // guard, length of the address
+            "00000a000000000000000000000000000000000000000000000000000000000000000000",
+            "74687265653a37313030", // address
         );
         assert_eq!(hex, expected);
     }

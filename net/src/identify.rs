@@ -1,4 +1,5 @@
-//! Identification on a new connection: each side learns the other's identity, and accepts or refuses it.
+//! Identification on a new connection: each side learns the other's identity, and accepts or
+//! refuses it.
 
 use std::io::IoSlice;
 
@@ -168,8 +169,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         }
     }
 
-    /// The first bytes of an accepted connection are no frame. If they are those of a node that protects its connections differently,
-    /// it is told so; anything else gets no answer.
+    /// The first bytes of an accepted connection are no frame. If they are those of a node that
+    /// protects its connections differently, it is told so; anything else gets no answer.
     pub(crate) fn take_garbage(
         &mut self,
         key: Key,

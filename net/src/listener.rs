@@ -1,7 +1,8 @@
 //! A listening socket whose address is free once it is dropped.
 //!
-//! Closing the socket is not enough. A child that another thread has forked has a copy of the descriptor until it calls exec, and the
-//! socket listens while any copy is open. So a socket that was bound here is also shut down.
+//! Closing the socket is not enough. A child that another thread has forked has a copy of the
+//! descriptor until it calls exec, and the socket listens while any copy is open. So a socket that
+//! was bound here is also shut down.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
@@ -24,7 +25,8 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Takes a socket of the caller, who may have kept a copy. That copy still listens after the drop.
+    /// Takes a socket of the caller, who may have kept a copy. That copy still listens after the
+    /// drop.
     pub fn adopt(socket: TcpListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self {

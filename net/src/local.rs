@@ -1,6 +1,7 @@
 //! The addresses of this machine, for a server that is about to listen.
 //!
-//! The name of a new container often resolves only some time after its start, or still to the address of its predecessor.
+//! The name of a new container often resolves only some time after its start, or still to the
+//! address of its predecessor.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -16,7 +17,8 @@ use crate::names::{MIN_LOOKUP_INTERVAL, Resolver};
 const NAME_TIMEOUT: Duration = Duration::from_secs(300);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The wildcard address with this port: that of IPv6 where it accepts IPv4 too, and otherwise `0.0.0.0`.
+/// The wildcard address with this port: that of IPv6 where it accepts IPv4 too, and otherwise
+/// `0.0.0.0`.
 pub fn all_addresses(port: u16) -> SocketAddr {
     let socket = Socket::new(Domain::IPV6, Type::STREAM, None);
     match socket.and_then(|socket| socket.only_v6()) {
@@ -25,8 +27,9 @@ pub fn all_addresses(port: u16) -> SocketAddr {
     }
 }
 
-/// Finds the `candidates`, each `host:port`, on whose host this machine can listen. While there is none, and one of them has a name,
-/// it logs a warning and looks again, for up to five minutes. Returns `None` if `is_stopped` became true meanwhile.
+/// Finds the `candidates`, each `host:port`, on whose host this machine can listen. While there is
+/// none, and one of them has a name, it logs a warning and looks again, for up to five minutes.
+/// Returns `None` if `is_stopped` became true meanwhile.
 pub fn wait_for_own_address<'a>(
     candidates: &[&'a str],
     is_stopped: impl Fn() -> bool,
@@ -76,7 +79,8 @@ fn wait<'a>(
     }
 }
 
-/// Whether `addr` belongs to this machine. Only `AddrNotAvailable` counts as no: the caller's own bind reports any other error.
+/// Whether `addr` belongs to this machine. Only `AddrNotAvailable` counts as no: the caller's own
+/// bind reports any other error.
 fn is_own(addr: &SocketAddr) -> bool {
     let mut any_port = *addr;
     any_port.set_port(0);

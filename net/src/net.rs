@@ -64,7 +64,8 @@ pub struct Net<B> {
     /// Set when the system had no descriptor for an accepted connection: the time of the next try,
     /// unless a connection ends earlier.
     pub(crate) accept_after: Option<Instant>,
-    /// New connections do not wake the poll before this time: they wait in the system, and are accepted together.
+    /// New connections do not wake the poll before this time: they wait in the system, and are
+    /// accepted together.
     pub(crate) listen_at: Option<Instant>,
     /// Descriptors held in reserve in case others use up the limit: one for each listed peer, and
     /// one to accept a connection that may turn out not to be a peer's.
@@ -178,7 +179,8 @@ impl<B: AsRef<[u8]>> Net<B> {
     /// Replaces the list of peers, given as `(node id, host:port)`. New peers with a larger id than
     /// this node's are dialed at the next poll, the others after they had time to dial this node.
     /// If the address of a peer changed, an established connection stays, and an attempt to connect
-    /// starts over. This node's own id is skipped; if an id is listed twice, the first entry counts.
+    /// starts over. This node's own id is skipped; if an id is listed twice, the first entry
+    /// counts.
     ///
     /// A connected peer that is no longer listed stays connected, like any node of the cluster that
     /// is not listed: the other side may still need the connection, and would dial again at once.
@@ -392,8 +394,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         })
     }
 
-    /// Counts the connections that ended before the other side had proved to be a node or a client of
-    /// this cluster. Any thread may read it.
+    /// Counts the connections that ended before the other side had proved to be a node or a client
+    /// of this cluster. Any thread may read it.
     pub fn rejected(&self) -> Arc<AtomicU64> {
         self.rejected.clone()
     }
@@ -416,8 +418,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         }
     }
 
-    /// Takes a client that has connected, if [`Config::max_client_message_bytes`] allows clients. Call it
-    /// after each poll: untaken connections stay open.
+    /// Takes a client that has connected, if [`Config::max_client_message_bytes`] allows clients.
+    /// Call it after each poll: untaken connections stay open.
     pub fn next_client(&mut self) -> Option<Client> {
         self.clients.pop_front()
     }

@@ -12,11 +12,12 @@ use crate::tls_server::TlsServer;
 /// Options for a [`Guard`].
 #[derive(Clone, Debug, Args)]
 pub struct GuardOptions {
-    /// Accept only nodes and administrators with the same shared key: a file with a line of at least 32 characters, such as
-    /// `openssl rand -hex 32` prints
+    /// Accept only nodes and administrators with the same shared key: a file with a line of at
+    /// least 32 characters, such as `openssl rand -hex 32` prints
     #[arg(long, value_name = "FILE", conflicts_with = "tls_cert")]
     key_file: Option<PathBuf>,
-    /// Protect the connections between nodes and administrators with TLS: the certificate to present (PEM)
+    /// Protect the connections between nodes and administrators with TLS: the certificate to
+    /// present (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
     tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert

@@ -22,7 +22,8 @@ const MAX_REPLACED: usize = 8;
 pub(crate) struct Peer<B> {
     pub(crate) id: u64,
     pub(crate) address: PeerAddress,
-    /// Whether the peer is in the list of peers. Unlisted peers have introduced themselves by their hello.
+    /// Whether the peer is in the list of peers. Unlisted peers have introduced themselves by their
+    /// hello.
     pub(crate) listed: bool,
     /// When it was last disconnected.
     pub(crate) lost_at: Instant,
@@ -46,7 +47,8 @@ pub(crate) struct Peer<B> {
     pub(crate) finds: u32,
     /// The connection is established: frames may be queued.
     pub(crate) up: bool,
-    /// When to dial, if there is no connection or the peer is sought. `None` while the dial waits for a lookup.
+    /// When to dial, if there is no connection or the peer is sought. `None` while the dial waits
+    /// for a lookup.
     pub(crate) dial_at: Option<Instant>,
     pub(crate) backoff: Backoff,
     pub(crate) queue: SendQueue<B>,
@@ -108,8 +110,8 @@ impl<B: AsRef<[u8]>> Peer<B> {
         }
     }
 
-    /// The connected process, if it keeps out the sender of this hello: it is protected, or has replaced the sender. A process that has
-    /// ended never returns, so both are running.
+    /// The connected process, if it keeps out the sender of this hello: it is protected, or has
+    /// replaced the sender. A process that has ended never returns, so both are running.
     pub(crate) fn replacement_of(&self, hello: &Hello) -> Option<u64> {
         let is_elsewhere = self.is_protected && self.declared != hello.address;
         let was_replaced = !self.is_contested && self.replaced.contains(&hello.nonce);
@@ -176,7 +178,8 @@ impl LogLimiter {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// As [`allow`](Self::allow), for a line with a reason. A lasting reason is logged once per minute.
+    /// As [`allow`](Self::allow), for a line with a reason. A lasting reason is logged once per
+    /// minute.
     pub(crate) fn allow_reason(&mut self, now: Instant, reason: Reason) -> Option<u64> {
         self.reasons.retain(|(at, _)| now < *at + REASON_INTERVAL);
         let is_known = self.reasons.iter().any(|(_, known)| *known == reason);

@@ -1,6 +1,7 @@
 //! The byte stream of a connection: plain TCP, or TLS.
 //!
-//! Servers with an event loop of their own can use it too ([`Stream`], and `TlsServer` with the feature `tls`).
+//! Servers with an event loop of their own can use it too ([`Stream`], and `TlsServer` with the
+//! feature `tls`).
 
 use std::io::{self, IoSlice, Read};
 
@@ -13,8 +14,9 @@ use crate::guard::Loaded;
 use crate::hello::MAGIC;
 use crate::tls::Session;
 
-/// A socket in non-blocking mode, which may be protected by TLS. It is used like a [`TcpStream`], with two differences: a short read does
-/// not mean that nothing is left ([`reads_all`](Stream::reads_all)), and bytes that were accepted may still have to be written
+/// A socket in non-blocking mode, which may be protected by TLS. It is used like a [`TcpStream`],
+/// with two differences: a short read does not mean that nothing is left
+/// ([`reads_all`](Stream::reads_all)), and bytes that were accepted may still have to be written
 /// ([`flush`](Stream::flush)).
 #[derive(Debug)]
 pub struct Stream {
@@ -78,7 +80,8 @@ impl Stream {
         }
     }
 
-    /// Drops the protection if the other side does not begin with a handshake of TLS. Call it before the first read.
+    /// Drops the protection if the other side does not begin with a handshake of TLS. Call it
+    /// before the first read.
     #[must_use]
     pub fn or_plain(mut self) -> Self {
         self.first = First::Decide;
@@ -146,7 +149,8 @@ impl Stream {
         }
     }
 
-    /// The certificate that the other side has presented, in DER. It is known, and was checked, when the first bytes were read.
+    /// The certificate that the other side has presented, in DER. It is known, and was checked,
+    /// when the first bytes were read.
     #[cfg(feature = "tls")]
     pub fn certificate(&self) -> Option<&[u8]> {
         self.tls.as_ref()?.certificate()

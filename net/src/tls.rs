@@ -36,16 +36,17 @@ pub struct TlsFiles {
     pub key: PathBuf,
     /// The certificates of the authorities whose certificates are accepted.
     pub authorities: PathBuf,
-    /// If set, a certificate is accepted only from the node that it names: `node-3.CLUSTER` among its
-    /// alternative names (DNS) for node 3, and `admin.CLUSTER` for a client. `None`: any certificate
-    /// of the authorities is accepted from any node.
+    /// If set, a certificate is accepted only from the node that it names: `node-3.CLUSTER` among
+    /// its alternative names (DNS) for node 3, and `admin.CLUSTER` for a client. `None`: any
+    /// certificate of the authorities is accepted from any node.
     pub cluster: Option<String>,
 }
 
 /// TLS as a program has configured it with rustls, for [`Guard::tls_with`](crate::Guard::tls_with).
 #[derive(Clone, Debug)]
 pub struct TlsConfigs {
-    /// For the connections that this side dials. Its verifier gets no usable name of the other side.
+    /// For the connections that this side dials. Its verifier gets no usable name of the other
+    /// side.
     pub client: Arc<ClientConfig>,
     /// For those that it accepts. It has to demand a certificate.
     pub server: Arc<ServerConfig>,
@@ -172,7 +173,8 @@ impl Tls {
     }
 }
 
-/// An accepting side's certificates and key, and the authorities that it trusts. Without `authorities` the other side needs no certificate.
+/// An accepting side's certificates and key, and the authorities that it trusts. Without
+/// `authorities` the other side needs no certificate.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
@@ -248,8 +250,8 @@ fn name_of(node: u64, cluster: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(name).ok()
 }
 
-/// Accepts every certificate of the authorities. Which node it may belong to is checked when the node has
-/// said which one it is.
+/// Accepts every certificate of the authorities. Which node it may belong to is checked when the
+/// node has said which one it is.
 #[derive(Debug)]
 struct AnyOfTheAuthorities {
     roots: Arc<RootCertStore>,
@@ -302,8 +304,8 @@ impl ServerCertVerifier for AnyOfTheAuthorities {
     }
 }
 
-/// TLS on one connection, whose socket the caller keeps. The calls behave like those of the socket: without
-/// blocking, or with.
+/// TLS on one connection, whose socket the caller keeps. The calls behave like those of the socket:
+/// without blocking, or with.
 #[derive(Debug)]
 pub(crate) struct Session {
     connection: Connection,
@@ -346,8 +348,8 @@ impl Session {
         }
     }
 
-    /// Reads decrypted bytes. 0: the other side has closed the connection. Frames say where they end, so it does not matter whether
-    /// TLS was ended in order.
+    /// Reads decrypted bytes. 0: the other side has closed the connection. Frames say where they
+    /// end, so it does not matter whether TLS was ended in order.
     pub(crate) fn read<S: AsFd>(&mut self, socket: &S, to: &mut [u8]) -> io::Result<usize>
     where
         for<'a> &'a S: Read,
@@ -424,7 +426,8 @@ impl Session {
 }
 
 impl TlsProblem {
-    /// The problem that an error of a [`Stream`](crate::Stream), or of another stream on rustls, stands for. `None`: TLS is not its cause.
+    /// The problem that an error of a [`Stream`](crate::Stream), or of another stream on rustls,
+    /// stands for. `None`: TLS is not its cause.
     pub fn of(error: &io::Error) -> Option<Self> {
         let cause = error.get_ref()?;
         let known = cause.downcast_ref().copied();

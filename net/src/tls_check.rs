@@ -1,7 +1,8 @@
 //! Checks of the certificate that this side presents, at the start and before each reload.
 //!
-//! Connections outlive their certificates, so a bad one would show only at the next restart of a peer. The checks are those that the
-//! other side makes: rustls verifies the certificate as if it had come over a connection.
+//! Connections outlive their certificates, so a bad one would show only at the next restart of a
+//! peer. The checks are those that the other side makes: rustls verifies the certificate as if it
+//! had come over a connection.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ pub(crate) fn of_node(
     }
 }
 
-/// Checks the certificate of a port for clients: dates and key usage. Only the clients know which authorities and names they accept.
+/// Checks the certificate of a port for clients: dates and key usage. Only the clients know which
+/// authorities and names they accept.
 pub(crate) fn of_server(chain: &[CertificateDer<'_>]) -> Result<(), String> {
     // Dates and usage are verified before the search for an authority, which always fails here.
     let error = as_server(chain, &RootCertStore::empty()).err();

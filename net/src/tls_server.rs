@@ -62,11 +62,12 @@ fn checked_config(identity: Identity) -> Result<Loaded, String> {
 }
 
 impl TlsServer {
-    /// Presents this certificate (PEM, followed by those between it and the authority). With `authorities`, clients have to
-    /// present one of theirs.
+    /// Presents this certificate (PEM, followed by those between it and the authority). With
+    /// `authorities`, clients have to present one of theirs.
     ///
     /// # Errors
-    /// A file cannot be read or used. The certificate has expired, is not valid yet, or its key usage is not that of a server.
+    /// A file cannot be read or used. The certificate has expired, is not valid yet, or its key
+    /// usage is not that of a server.
     pub fn load(
         certificate: &Path,
         key: &Path,
@@ -83,10 +84,12 @@ impl TlsServer {
         })))
     }
 
-    /// Creates a server from certificates in DER and a private key in PKCS #8, for example from a key store in another format.
+    /// Creates a server from certificates in DER and a private key in PKCS #8, for example from a
+    /// key store in another format.
     ///
     /// # Errors
-    /// The certificate and the key cannot be used, as in [`load`](TlsServer::load), or do not belong together.
+    /// The certificate and the key cannot be used, as in [`load`](TlsServer::load), or do not
+    /// belong together.
     pub fn from_der(
         certificates: Vec<Vec<u8>>,
         key: Vec<u8>,
@@ -114,7 +117,8 @@ impl TlsServer {
         })))
     }
 
-    /// TLS as the program has configured it with rustls. `certificates`: those that `config` presents, in DER.
+    /// TLS as the program has configured it with rustls. `certificates`: those that `config`
+    /// presents, in DER.
     ///
     /// # Errors
     /// The certificate has expired, is not valid yet, or its key usage is not that of a server.
@@ -131,7 +135,8 @@ impl TlsServer {
         })))
     }
 
-    /// Reads the files again, for connections that begin from now on. Without files, nothing changes.
+    /// Reads the files again, for connections that begin from now on. Without files, nothing
+    /// changes.
     ///
     /// # Errors
     /// As [`load`](TlsServer::load). The certificate stays as it was.
@@ -142,8 +147,9 @@ impl TlsServer {
         Ok(())
     }
 
-    /// Takes over the certificate and the authorities of `other`, for connections that begin from now on. This is the reload of a server
-    /// that was made by [`from_der`](TlsServer::from_der) or [`from_config`](TlsServer::from_config).
+    /// Takes over the certificate and the authorities of `other`, for connections that begin from
+    /// now on. This is the reload of a server that was made by [`from_der`](TlsServer::from_der) or
+    /// [`from_config`](TlsServer::from_config).
     pub fn replace(&self, other: &Self) {
         self.set(other.loaded());
     }

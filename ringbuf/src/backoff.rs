@@ -4,9 +4,9 @@
 //! keeps polling for a grace period before it sleeps. A thread that is woken only now and then, for
 //! a heartbeat, would poll in vain each time: it sleeps at once, until the next burst.
 //!
-//! Polling pays only on a core that nobody else needs. A thread that yields to a busy one gets the core
-//! back after that one's time slice, also if its own work has arrived meanwhile; a sleeping thread is
-//! woken at once. So after a long yield a thread does not poll for a while.
+//! Polling pays only on a core that nobody else needs. A thread that yields to a busy one gets the
+//! core back after that one's time slice, also if its own work has arrived meanwhile; a sleeping
+//! thread is woken at once. So after a long yield a thread does not poll for a while.
 
 use std::hint;
 use std::thread;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 /// A yield that takes this long shows that another thread has real work for the core.
 const LONG_YIELD: Duration = Duration::from_micros(200);
-/// After a long yield, the thread sleeps at once for so many times as long. That bounds the share of
-/// its time which it loses to such yields.
+/// After a long yield, the thread sleeps at once for so many times as long. That bounds the share
+/// of its time which it loses to such yields.
 const PAUSE_PER_YIELD: u32 = 500;
 /// The longest such pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);

@@ -73,8 +73,8 @@ impl fmt::Debug for Gauge {
     }
 }
 
-/// The counters are read together with what surrounds them, so only the two sides of the ring are kept
-/// apart: by the length of a cache line, whatever the alignment.
+/// The counters are read together with what surrounds them, so only the two sides of the ring are
+/// kept apart: by the length of a cache line, whatever the alignment.
 #[repr(C)]
 pub(crate) struct Counters {
     /// The writer's counters, in a ring with one writer.
@@ -117,8 +117,8 @@ pub struct Line<T>(pub T);
 /// The handle and the counters that one of many writers uses while it sends.
 #[derive(Default)]
 pub(crate) struct Stripe {
-    /// The `many::Handle`, for slots whose type the gauge does not know. `None` while the ring has no
-    /// slots.
+    /// The `many::Handle`, for slots whose type the gauge does not know. `None` while the ring has
+    /// no slots.
     pub(crate) handle: Mutex<Option<Box<dyn Any + Send>>>,
     pub(crate) counters: SenderCounters,
 }
@@ -154,8 +154,8 @@ impl Counters {
         self.marks.store(marks.wrapping_add(1), Release);
     }
 
-    /// Whether a ring with one writer has more slots or marks than the reader has found. Both are counted before the reader is
-    /// woken for them.
+    /// Whether a ring with one writer has more slots or marks than the reader has found. Both are
+    /// counted before the reader is woken for them.
     #[inline]
     pub(crate) fn has_more(&self, received: u64, marks: u16) -> bool {
         self.sender.sent.load(Acquire) > received || self.marks.load(Acquire) != marks
@@ -206,7 +206,8 @@ impl Counters {
         poller
     }
 
-    /// Slots sent and not yet released, or fewer if others are sending: the reader's counter is read last.
+    /// Slots sent and not yet released, or fewer if others are sending: the reader's counter is
+    /// read last.
     pub(crate) fn depth(&self) -> u64 {
         let sent = self.sum(|counters| &counters.sent);
         sent.saturating_sub(self.received())

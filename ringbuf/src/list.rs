@@ -1,15 +1,16 @@
 //! A list of numbered items with many writers and one reader, which takes all of them at once.
 //!
-//! It replaces a ring where each item has a slot of its own elsewhere, with room for a link. Adding an item costs one
-//! compare-and-swap, the list is never full, and only the first item of a batch wakes the reader. So no writer has to hold items
-//! back in order to send them cheaply.
+//! It replaces a ring where each item has a slot of its own elsewhere, with room for a link. Adding
+//! an item costs one compare-and-swap, the list is never full, and only the first item of a batch
+//! wakes the reader. So no writer has to hold items back in order to send them cheaply.
 //!
 //! ```text
 //!   newest ─▶ 7 ─▶ 3 ─▶ 9 ─▶ none        take() turns the links around:  9 ─▶ 3 ─▶ 7 ─▶ none
 //! ```
 //!
-//! Invariant: an item is in the list at most once, and from [`List::push`] until the reader has read its link nothing else
-//! writes that link. Items are never removed one by one, so the ABA problem of such stacks does not arise.
+//! Invariant: an item is in the list at most once, and from [`List::push`] until the reader has
+//! read its link nothing else writes that link. Items are never removed one by one, so the ABA
+//! problem of such stacks does not arise.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
@@ -32,7 +33,8 @@ impl Default for Link {
 }
 
 impl Link {
-    /// The item that follows in a batch that was taken. Read it before the item can be pushed again.
+    /// The item that follows in a batch that was taken. Read it before the item can be pushed
+    /// again.
     #[inline]
     pub fn next(&self) -> Option<u32> {
         Some(self.0.load(Relaxed)).filter(|item| *item != NONE)
@@ -73,19 +75,22 @@ impl List {
                 Err(now) => before = now,
             }
         }
-        // Otherwise the writer of the oldest item wakes the reader, which takes this item with that one.
+        // Otherwise the writer of the oldest item wakes the reader, which takes this item with that
+        // one.
         if before == NONE {
             self.reader.wake();
         }
         true
     }
 
-    /// Whether no item is waiting. A concurrent push may or may not be seen, unless the reader has announced its sleep.
+    /// Whether no item is waiting. A concurrent push may or may not be seen, unless the reader has
+    /// announced its sleep.
     pub fn is_empty(&self) -> bool {
         self.newest.load(Relaxed) >= CLOSED
     }
 
-    /// Takes all items, and returns the oldest. [`Link::next`] leads to the others, in the order in which they were pushed.
+    /// Takes all items, and returns the oldest. [`Link::next`] leads to the others, in the order in
+    /// which they were pushed.
     #[inline]
     pub fn take<'a>(&self, link_of: impl Fn(u32) -> &'a Link) -> Option<u32> {
         if self.is_empty() {

@@ -9,9 +9,9 @@
 //! free one.
 //!
 //! Like [`ring`](crate::ring()), it gets slots when they are needed. A writer that finds none free
-//! borrows all stripes and gives them handles of a larger array. So whatever was sent before is in the
-//! smaller one, and the reader goes on once it has taken all of that. The reader borrows all stripes to
-//! release the slots. Neither happens in a preallocated ring.
+//! borrows all stripes and gives them handles of a larger array. So whatever was sent before is in
+//! the smaller one, and the reader goes on once it has taken all of that. The reader borrows all
+//! stripes to release the slots. Neither happens in a preallocated ring.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -90,7 +90,8 @@ struct Handle<T> {
 }
 
 impl<T> Handle<T> {
-    /// The most slots that one claim may take: slots that are still in smaller arrays count towards the capacity.
+    /// The most slots that one claim may take: slots that are still in smaller arrays count towards
+    /// the capacity.
     fn room(&mut self, counters: &Counters) -> usize {
         self.is_alone = self.is_alone || !counters.has_larger();
         if self.is_alone {
@@ -102,8 +103,8 @@ impl<T> Handle<T> {
 }
 
 struct Shared<T> {
-    /// With the stripes. A sender only tries the mutex of a handle, and does not wait for it. It marks the
-    /// handle as busy, which `&mut` access requires.
+    /// With the stripes. A sender only tries the mutex of a handle, and does not wait for it. It
+    /// marks the handle as busy, which `&mut` access requires.
     counters: Arc<Counters>,
     reader: Waker,
     slot: Mutex<Box<dyn FnMut() -> T + Send>>,
@@ -153,7 +154,8 @@ impl<T: Send + Sync + 'static> ManySender<T> {
         self.try_send_waking_if(fill, || true)
     }
 
-    /// Like [`try_send`](Self::try_send), but asks `wakes` after the slot is sent. If that is false, the reader has to look by itself.
+    /// Like [`try_send`](Self::try_send), but asks `wakes` after the slot is sent. If that is
+    /// false, the reader has to look by itself.
     #[doc(hidden)]
     pub fn try_send_waking_if(
         &self,
@@ -202,17 +204,18 @@ impl<T: Send + Sync + 'static> ManySender<T> {
         Ok(())
     }
 
-    /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up. Returns
-    /// their number, which is less than `count` if the ring is full. A ring that grows meanwhile takes
-    /// a claim for each of its arrays.
+    /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up.
+    /// Returns their number, which is less than `count` if the ring is full. A ring that grows
+    /// meanwhile takes a claim for each of its arrays.
     ///
-    /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots before are sent, the
-    /// reader skips the other claimed ones, and the panic propagates.
+    /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots before are
+    /// sent, the reader skips the other claimed ones, and the panic propagates.
     pub fn try_send_many(&self, count: usize, fill: impl FnMut(usize, &mut T)) -> usize {
         self.try_send_many_waking_if(count, fill, || true)
     }
 
-    /// Like [`try_send_many`](Self::try_send_many), with `wakes` as in [`try_send_waking_if`](Self::try_send_waking_if).
+    /// Like [`try_send_many`](Self::try_send_many), with `wakes` as in
+    /// [`try_send_waking_if`](Self::try_send_waking_if).
     #[doc(hidden)]
     pub fn try_send_many_waking_if(
         &self,

@@ -1,5 +1,6 @@
-//! Marks: one bit per reader of a thread, which says that the reader was woken. Any thread can set a mark, and one thread takes them
-//! (`ready.rs`). Each reader also has a bit for each of its rings (`ring_set.rs`).
+//! Marks: one bit per reader of a thread, which says that the reader was woken. Any thread can set
+//! a mark, and one thread takes them (`ready.rs`). Each reader also has a bit for each of its rings
+//! (`ring_set.rs`).
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
@@ -94,7 +95,8 @@ impl Marks {
         self.words.iter().all(|word| word.load(Relaxed) == 0)
     }
 
-    /// Removes all marks, and passes the number of each marked reader to `each`, in ascending order.
+    /// Removes all marks, and passes the number of each marked reader to `each`, in ascending
+    /// order.
     pub(crate) fn take(&self, mut each: impl FnMut(usize)) {
         let mut has_any = false;
         for (at, words) in self.words.iter().enumerate() {

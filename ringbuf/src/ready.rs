@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Why no slot is missed: if a writer finds the mark set, the thread has not taken it yet. By the
-//! order of the two fences the thread then sees the slot when it polls. And the writer that has set the mark
-//! wakes the thread.
+//! order of the two fences the thread then sees the slot when it polls. And the writer that has set
+//! the mark wakes the thread.
 
 use std::fmt;
 
@@ -54,8 +54,8 @@ impl ReadySet {
         self.marks.unmark(reader);
     }
 
-    /// Removes all marks, and passes the number of each marked reader to `each`, in ascending order.
-    /// Poll the readers after this call, not in `each`.
+    /// Removes all marks, and passes the number of each marked reader to `each`, in ascending
+    /// order. Poll the readers after this call, not in `each`.
     pub fn take(&mut self, each: impl FnMut(usize)) {
         self.marks.take(each);
     }

@@ -139,9 +139,9 @@ impl<T: Send + Sync + 'static> Receiver<T> {
         }
     }
 
-    /// Gives back the memory of the slots of a ring with many writers, if none is waiting and no writer
-    /// is sending. The next send makes new ones. Does nothing for a ring with one writer, which can do
-    /// that itself.
+    /// Gives back the memory of the slots of a ring with many writers, if none is waiting and no
+    /// writer is sending. The next send makes new ones. Does nothing for a ring with one writer,
+    /// which can do that itself.
     pub fn release_slots(&mut self) {
         let Poller::Many(array, _) = &mut self.poller else {
             return;
@@ -203,8 +203,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Whether a ring with one writer has something for the reader. Reads one cache line, where a look at the slots reads
-    /// several: a thread with many rings mostly finds them empty.
+    /// Whether a ring with one writer has something for the reader. Reads one cache line, where a
+    /// look at the slots reads several: a thread with many rings mostly finds them empty.
     #[inline]
     fn has_more(&self, marks: u16) -> bool {
         self.counters.has_more(self.received, marks)

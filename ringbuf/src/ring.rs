@@ -1,8 +1,8 @@
 //! The single-producer ring, which connects two stages.
 //!
-//! It gets a few slots with the first send, and more when its reader falls behind, up to its capacity.
-//! So a ring with little traffic is small, and uses the same slots again while they are in the cache.
-//! Its writer can release the slots until the next send.
+//! It gets a few slots with the first send, and more when its reader falls behind, up to its
+//! capacity. So a ring with little traffic is small, and uses the same slots again while they are
+//! in the cache. Its writer can release the slots until the next send.
 //!
 //! ```text
 //!   4 slots  │ 0 │ 1 │ 2 │ → │
@@ -10,9 +10,9 @@
 //!   …                                                        │ 10 │ …
 //! ```
 //!
-//! The last slot of each but the largest array leads the reader to the next one (`→`). It counts neither
-//! as sent nor as received. An array is dropped once the reader has left it. After a release there is
-//! no next array until the next send.
+//! The last slot of each but the largest array leads the reader to the next one (`→`). It counts
+//! neither as sent nor as received. An array is dropped once the reader has left it. After a
+//! release there is no next array until the next send.
 //!
 //! A [preallocated](Sender::preallocate) ring has all its arrays from the start, and is never
 //! released. Its writer takes no lock and allocates nothing.
@@ -35,7 +35,8 @@ use crate::sleeper::Waker;
 const FIRST_SLOTS: usize = 4;
 
 /// Creates a ring of `capacity` slots with one writer and one reader. `slot` is called once for
-/// each slot, when it is first needed. `reader` is woken after each send. `name` appears in messages and in the [`Gauge`].
+/// each slot, when it is first needed. `reader` is woken after each send. `name` appears in
+/// messages and in the [`Gauge`].
 ///
 /// # Panics
 /// If `capacity` is not a power of two.
@@ -114,8 +115,8 @@ pub struct Sender<T> {
     counters: Arc<Counters>,
     /// Slots sent so far.
     sent: u64,
-    /// A slot is free for each send before this number, as of the last look at the reader's counter.
-    /// Invariant: at least `sent`, and at most the capacity ahead of the reader.
+    /// A slot is free for each send before this number, as of the last look at the reader's
+    /// counter. Invariant: at least `sent`, and at most the capacity ahead of the reader.
     limit: u64,
     slot: Box<dyn FnMut() -> T + Send>,
     reader: Waker,
@@ -173,8 +174,8 @@ impl<T: Send + Sync + 'static> Sender<T> {
         }
     }
 
-    /// Fills the next slot, sends it, and wakes the reader if it sleeps. Never blocks. Allocates only
-    /// if the reader is further behind than ever before, or since the slots were released.
+    /// Fills the next slot, sends it, and wakes the reader if it sleeps. Never blocks. Allocates
+    /// only if the reader is further behind than ever before, or since the slots were released.
     ///
     /// The slot still holds its previous contents, or the value it was created with, so its buffers
     /// can be reused. If `fill` panics, the panic propagates and the slot is not sent; the next
@@ -201,11 +202,12 @@ impl<T: Send + Sync + 'static> Sender<T> {
         Ok(())
     }
 
-    /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up. Returns
-    /// their number, which is less than `count` if the ring is full. A ring that grows meanwhile, or whose reader
-    /// frees slots, takes further claims.
+    /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up.
+    /// Returns their number, which is less than `count` if the ring is full. A ring that grows
+    /// meanwhile, or whose reader frees slots, takes further claims.
     ///
-    /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots of its claim are not sent.
+    /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots of its claim
+    /// are not sent.
     #[inline]
     pub fn try_send_many(&mut self, count: usize, mut fill: impl FnMut(usize, &mut T)) -> usize {
         let mut sent = 0;
@@ -270,7 +272,8 @@ impl<T: Send + Sync + 'static> Sender<T> {
             let slots = (2 * self.slots()).max(FIRST_SLOTS.min(self.counters.capacity()));
             let (mut producer, poller) = make_slots(slots, &mut self.slot);
             publish(&mut producer, fill);
-            // Only now, so that the reader finds the slot there, and nothing has changed if `fill` panics.
+            // Only now, so that the reader finds the slot there, and nothing has changed if `fill`
+            // panics.
             self.counters.add_larger(Box::new(poller));
             Array::new(producer, slots)
         };
@@ -281,8 +284,8 @@ impl<T: Send + Sync + 'static> Sender<T> {
         self.array = Some(larger);
     }
 
-    /// Gives the memory of the slots back, unless some of them are still to be received. The next send
-    /// makes new ones. The reader is woken to drop them.
+    /// Gives the memory of the slots back, unless some of them are still to be received. The next
+    /// send makes new ones. The reader is woken to drop them.
     pub fn release_slots(&mut self) {
         let is_kept = self.counters.is_preallocated.load(Relaxed);
         if is_kept || self.array.is_none() || self.room() < self.counters.capacity() {

@@ -1,7 +1,8 @@
 //! The ring set: tells a reader with many rings which of them have slots to read.
 //!
-//! Each ring has a bit, which its [`Waker`] sets. The bits of all readers of a thread lie together, a byte for each. So they stay
-//! in the processor's cache, while the rings of a reader have left it by the reader's next turn.
+//! Each ring has a bit, which its [`Waker`] sets. The bits of all readers of a thread lie together,
+//! a byte for each. So they stay in the processor's cache, while the rings of a reader have left it
+//! by the reader's next turn.
 //!
 //! ```text
 //!   reader                                    writer
@@ -11,15 +12,16 @@
 //!   (4) set the bit if slots are left         (4) wake the reader
 //! ```
 //!
-//! Why no slot is missed: if a writer finds the bit set, the reader has not cleared it yet. By the order of the two fences the
-//! reader then sees the slot in (3) or (4).
+//! Why no slot is missed: if a writer finds the bit set, the reader has not cleared it yet. By the
+//! order of the two fences the reader then sees the slot in (3) or (4).
 
 use crate::sleeper::Waker;
 
 /// The most rings of one reader.
 const MAX_RINGS: u8 = u8::BITS as u8;
 
-/// Tells a reader which of its rings to visit. Without a [`ReadySet`](crate::ReadySet) on its thread, that is all of them.
+/// Tells a reader which of its rings to visit. Without a [`ReadySet`](crate::ReadySet) on its
+/// thread, that is all of them.
 #[derive(Clone, Debug)]
 pub struct RingSet {
     reader: Waker,
@@ -41,7 +43,8 @@ impl RingSet {
         self.reader.with_ring_bit(1 << ring)
     }
 
-    /// False if the ring is empty, as far as the reader was woken for its slots. It does not touch the ring.
+    /// False if the ring is empty, as far as the reader was woken for its slots. It does not touch
+    /// the ring.
     #[inline]
     pub fn may_have_slots(&self, ring: u8) -> bool {
         let bits = self.reader.ring_bits();
@@ -82,8 +85,9 @@ impl RingSet {
         self.may_have_slots(ring) && !receiver.is_empty()
     }
 
-    /// Passes `receiver`, the ring with this number, to `read`, and returns its result. Returns 0 without a call if the ring is
-    /// known to be empty. Slots that `read` leaves lead to another visit, unless it panics.
+    /// Passes `receiver`, the ring with this number, to `read`, and returns its result. Returns 0
+    /// without a call if the ring is known to be empty. Slots that `read` leaves lead to another
+    /// visit, unless it panics.
     #[inline]
     pub fn visit<T>(
         &self,

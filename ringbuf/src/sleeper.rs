@@ -249,8 +249,8 @@ impl Sleeper {
     }
 
     /// Announces a sleep without sleeping: the next wake-up notifies, once. For a scheduler that
-    /// polls the readers itself, such as a simulator. The announcement remains until that wake-up, or
-    /// until it is [withdrawn](Sleeper::withdraw).
+    /// polls the readers itself, such as a simulator. The announcement remains until that wake-up,
+    /// or until it is [withdrawn](Sleeper::withdraw).
     pub fn announce(&self) {
         self.check_thread();
         // Release: see `WakeState::notify_if_asleep`.

@@ -23,7 +23,8 @@ const OUT_OF_ORDER: u8 = 9;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Answer<'a> {
-    /// The wrapped machine's answer: to a command, the one it gave the first time; to a query, the current one.
+    /// The wrapped machine's answer: to a command, the one it gave the first time; to a query, the
+    /// current one.
     Applied(&'a [u8]),
     /// The session is open.
     Opened {
@@ -36,7 +37,8 @@ pub enum Answer<'a> {
     Done,
     /// Not applied by this attempt: the number is below `acked_below`.
     TooOld,
-    /// Applied once, earlier; the stored answer was evicted ([`SessionLimits::kept_bytes`](crate::SessionLimits::kept_bytes)).
+    /// Applied once, earlier; the stored answer was evicted
+    /// ([`SessionLimits::kept_bytes`](crate::SessionLimits::kept_bytes)).
     NotKept,
     /// Not applied: the number is `window` or more above `acked_below`.
     TooFar,

@@ -1,10 +1,11 @@
 //! The client side of exactly-once commands, for a process that reaches a ringraft cluster over the
-//! servers' own protocol: the encoding of requests and answers, and the numbers of commands. No I/O, no clock, no dependencies.
-//! For nodes that call `Node::serve`, take the complete client `ringraft-client` instead.
+//! servers' own protocol: the encoding of requests and answers, and the numbers of commands. No
+//! I/O, no clock, no dependencies. For nodes that call `Node::serve`, take the complete client
+//! `ringraft-client` instead.
 //!
-//! The server hands the bytes of each request to `Node::propose`, unchanged, and returns the reply. The client opens a session, and
-//! gives each command a number. It may then send the command any number of times, to any server, until it has an answer: the command is
-//! applied once.
+//! The server hands the bytes of each request to `Node::propose`, unchanged, and returns the reply.
+//! The client opens a session, and gives each command a number. It may then send the command any
+//! number of times, to any server, until it has an answer: the command is applied once.
 //!
 //! ```
 //! use ringraft_session::{Answer, Request, SequenceTracker};
@@ -42,8 +43,8 @@
 //!
 //! # Answers
 //!
-//! The client may send a command of its session any number of times, to any nodes and in any order. Each attempt ends in
-//! one of these answers:
+//! The client may send a command of its session any number of times, to any nodes and in any order.
+//! Each attempt ends in one of these answers:
 //!
 //! | answer | was the command applied? | what the client should do |
 //! |---|---|---|
@@ -55,13 +56,16 @@
 //! | [`Answer::Malformed`], [`Answer::NotOwner`] | No. | Fix the client. |
 //! | none in time | Unknown, until a later command carries an `acked_below` above its number. From then on it is never applied. | Retry, or give up. |
 //!
-//! - **No number below `acked_below` is ever applied.** A client that gives up on a command settles it by raising
-//!   `acked_below` past its number ([`SequenceTracker::ack`]).
-//! - **An evicted session is never reopened.** Its id follows from the log index at which it was opened, and no other session
-//!   gets it. Later commands are answered `Expired`, never applied as if they were new.
-//! - **Opening a session is not idempotent.** A retried opening may leave an unused session, which is evicted in time.
+//! - **No number below `acked_below` is ever applied.** A client that gives up on a command settles
+//!   it by raising `acked_below` past its number ([`SequenceTracker::ack`]).
+//! - **An evicted session is never reopened.** Its id follows from the log index at which it was
+//!   opened, and no other session gets it. Later commands are answered `Expired`, never applied as
+//!   if they were new.
+//! - **Opening a session is not idempotent.** A retried opening may leave an unused session, which
+//!   is evicted in time.
 //! - [`Request::Plain`] commands bypass sessions and are applied every time they are received.
-//! - A client without commands sends [`Request::Keep`] from time to time, if the servers let idle sessions expire.
+//! - A client without commands sends [`Request::Keep`] from time to time, if the servers let idle
+//!   sessions expire.
 
 #![warn(unreachable_pub)]
 

@@ -13,28 +13,29 @@ pub const MAX_WINDOW: u32 = 1 << 15;
 
 /// Bounds of the session table.
 ///
-/// The limits are replicated state: a group begins with those of its first leader, and a snapshot or a backup has those in force when
-/// it was taken. [`Request::SetLimits`](crate::Request::SetLimits) changes them on every node. A node sends that request itself when it
-/// is restarted with other limits than it had.
+/// The limits are replicated state: a group begins with those of its first leader, and a snapshot
+/// or a backup has those in force when it was taken.
+/// [`Request::SetLimits`](crate::Request::SetLimits) changes them on every node. A node sends that
+/// request itself when it is restarted with other limits than it had.
 ///
-/// With the defaults, short answers take up to 61 MB if every client uses its whole window, and 2 MB if each has one
-/// command at a time. Long answers take up to 64 MiB more.
+/// With the defaults, short answers take up to 61 MB if every client uses its whole window, and
+/// 2 MB if each has one command at a time. Long answers take up to 64 MiB more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SessionLimits {
     /// Number of open sessions. Opening one more evicts the least recently used.
     /// Default: 10 000. Minimum: 1.
     pub sessions: u32,
-    /// Sequence numbers that one session may use from its `acked_below` on. Each number in use takes 24 bytes.
-    /// Default: 256. Minimum: 1, maximum: [`MAX_WINDOW`].
+    /// Sequence numbers that one session may use from its `acked_below` on. Each number in use
+    /// takes 24 bytes. Default: 256. Minimum: 1, maximum: [`MAX_WINDOW`].
     pub window: u32,
-    /// Total bytes of stored answers longer than 22 bytes. The oldest are evicted first; 0 stores none.
-    /// Default: 64 MiB.
+    /// Total bytes of stored answers longer than 22 bytes. The oldest are evicted first; 0 stores
+    /// none. Default: 64 MiB.
     pub kept_bytes: u64,
-    /// Evicts a session that was not used for this long, by the time in the log, at the next command. With wrong clocks it takes
-    /// between two thirds and twice as long. After an outage of the whole cluster, the first leader's wall clock decides how
-    /// long the outage was. `None`: sessions are evicted only when the table is full.
-    /// Default: `None`. Minimum: 1 µs.
+    /// Evicts a session that was not used for this long, by the time in the log, at the next
+    /// command. With wrong clocks it takes between two thirds and twice as long. After an outage of
+    /// the whole cluster, the first leader's wall clock decides how long the outage was. `None`:
+    /// sessions are evicted only when the table is full. Default: `None`. Minimum: 1 µs.
     pub expire_after: Option<Duration>,
 }
 
@@ -90,7 +91,8 @@ impl SessionLimits {
                 self.window
             ));
         }
-        // Snapshots store whole microseconds, and 0 there means `None`: a shorter limit would differ between nodes.
+        // Snapshots store whole microseconds, and 0 there means `None`: a shorter limit would
+        // differ between nodes.
         if self
             .expire_after
             .is_some_and(|after| after < Duration::from_micros(1))

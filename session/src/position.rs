@@ -12,8 +12,9 @@ use crate::take_u64;
 const VERSION: u8 = 1;
 const CHECKSUM_AT: usize = 29;
 
-/// The place in a feed at which a subscriber resumes, on any node of the group. Store its bytes atomically with the effects of the
-/// items before it. Another group refuses it, and so does the same group after a restore or a reset of its members.
+/// The place in a feed at which a subscriber resumes, on any node of the group. Store its bytes
+/// atomically with the effects of the items before it. Another group refuses it, and so does the
+/// same group after a restore or a reset of its members.
 ///
 /// ```
 /// use ringraft_session::Position;
@@ -57,7 +58,8 @@ impl Position {
     /// The length of a position as bytes.
     pub const BYTES: usize = 32;
 
-    /// The position before the entry `index` of any history; 0 counts as 1. For a subscriber that has no stored position yet.
+    /// The position before the entry `index` of any history; 0 counts as 1. For a subscriber that
+    /// has no stored position yet.
     pub const fn at(index: u64) -> Self {
         Self(PositionParts {
             history: 0,

@@ -9,7 +9,8 @@
 //! limit      5 │ the limits
 //! ```
 //!
-//! Integers are little endian. `behind` is `sequence - acked_below`; [`ACK_UNKNOWN`] means that the client sent no `acked_below`.
+//! Integers are little endian. `behind` is `sequence - acked_below`; [`ACK_UNKNOWN`] means that the
+//! client sent no `acked_below`.
 
 use crate::limits::SessionLimits;
 use crate::take_u64;
@@ -29,12 +30,14 @@ const LIMIT: u8 = 5;
 
 const ACK_UNKNOWN: u16 = u16::MAX;
 
-/// A request to a `Sessions` machine: the header in front of the wrapped machine's command or query.
+/// A request to a `Sessions` machine: the header in front of the wrapped machine's command or
+/// query.
 ///
 /// Not `#[non_exhaustive]`: a state machine has to handle every request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Applies the command that follows every time it is received. Every query starts with this header too.
+    /// Applies the command that follows every time it is received. Every query starts with this
+    /// header too.
     Plain,
     /// Applies the command that follows once, however often it is received.
     Numbered {
@@ -42,8 +45,9 @@ pub enum Request {
         session: u64,
         /// The client's number for this command.
         sequence: Sequence,
-        /// The client has finished every command below this number, so their answers can be dropped and late duplicates are
-        /// refused. `None`: the answers to the last `window` numbers are kept.
+        /// The client has finished every command below this number, so their answers can be dropped
+        /// and late duplicates are refused. `None`: the answers to the last `window` numbers are
+        /// kept.
         acked_below: Option<Sequence>,
     },
     /// Opens a session.
@@ -53,19 +57,22 @@ pub enum Request {
         /// The session's id.
         session: u64,
     },
-    /// Marks a session as used, so that it is not evicted, and drops answers that the client no longer needs.
+    /// Marks a session as used, so that it is not evicted, and drops answers that the client no
+    /// longer needs.
     Keep {
         /// The session's id.
         session: u64,
         /// As in `Numbered`.
         acked_below: Sequence,
     },
-    /// Changes the limits of the whole table, on every node. Limits out of range are answered `Malformed`.
+    /// Changes the limits of the whole table, on every node. Limits out of range are answered
+    /// `Malformed`.
     SetLimits(SessionLimits),
 }
 
 impl Request {
-    /// Appends the header to `out`. After `Plain` and `Numbered` the caller appends the wrapped machine's command.
+    /// Appends the header to `out`. After `Plain` and `Numbered` the caller appends the wrapped
+    /// machine's command.
     ///
     /// # Panics
     /// If `acked_below` is above `sequence`.
@@ -85,7 +92,8 @@ impl Request {
                             acked_below <= sequence,
                             "acked_below {acked_below} is above sequence {sequence}"
                         );
-                        // A distance this large exceeds every window: the answer is `TooFar`, and `acked_below` has no effect.
+                        // A distance this large exceeds every window: the answer is `TooFar`, and
+                        // `acked_below` has no effect.
                         u16::try_from(sequence - acked_below)
                             .map_or(ACK_UNKNOWN - 1, |b| b.min(ACK_UNKNOWN - 1))
                     }
@@ -115,8 +123,8 @@ impl Request {
         }
     }
 
-    /// The command behind a [`Plain`](Self::Plain) header. `None`: the header is another one. Quicker than `decode`, for the most
-    /// common request.
+    /// The command behind a [`Plain`](Self::Plain) header. `None`: the header is another one.
+    /// Quicker than `decode`, for the most common request.
     #[inline]
     pub fn plain_command(bytes: &[u8]) -> Option<&[u8]> {
         match bytes {

@@ -45,8 +45,8 @@ impl SequenceTracker {
         Some(self.acked_below + self.acked.len() as u64 - 1)
     }
 
-    /// Appends the header of command `sequence` to `out`; the command's bytes follow it. Encode the header again for every
-    /// retry: it carries the current `acked_below`.
+    /// Appends the header of command `sequence` to `out`; the command's bytes follow it. Encode the
+    /// header again for every retry: it carries the current `acked_below`.
     pub fn encode(&self, sequence: Sequence, out: &mut Vec<u8>) {
         Request::Numbered {
             session: self.session,
@@ -58,8 +58,8 @@ impl SequenceTracker {
 
     /// Marks `sequence` as finished: the client has its answer, or no longer wants it.
     ///
-    /// A command that was given up without an outcome may still be applied, until a later command tells the group an
-    /// `acked_below` above its number.
+    /// A command that was given up without an outcome may still be applied, until a later command
+    /// tells the group an `acked_below` above its number.
     pub fn ack(&mut self, sequence: Sequence) {
         if let Some(acked) = sequence
             .checked_sub(self.acked_below)

@@ -1,4 +1,5 @@
-//! The messages between `ringraft-client` and a node's port for clients: the bodies of frames. `docs/wire_format.md` draws each.
+//! The messages between `ringraft-client` and a node's port for clients: the bodies of frames.
+//! `docs/wire_format.md` draws each.
 //!
 //! Invariant: a decoder allocates nothing, and returns `None` for bytes that no encoder writes.
 
@@ -77,15 +78,18 @@ impl<'a> Commands<'a> {
     }
 }
 
-/// The writes that a read must see. `ringraft::Consistency` has the costs and the assumptions of each.
+/// The writes that a read must see. `ringraft::Consistency` has the costs and the assumptions of
+/// each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Consistency {
     /// Every write that was acknowledged before the read began.
     Linearizable,
-    /// Every write that `Linearizable` sees, but a leader with a lease relies on the clocks and asks no quorum.
+    /// Every write that `Linearizable` sees, but a leader with a lease relies on the clocks and
+    /// asks no quorum.
     Lease,
-    /// Every write that was acknowledged `max_age` before the read began, except those in the last `max_lag` entries.
+    /// Every write that was acknowledged `max_age` before the read began, except those in the last
+    /// `max_lag` entries.
     BoundedStaleness {
         /// The longest time by which the state may be out of date.
         max_age: Duration,
@@ -156,7 +160,8 @@ impl Claim {
 }
 
 /// Asks for the next batch of the feed. The reply has its items, and then the position after them.
-/// Since version 2 its value is the node's commit index when the fetch arrived, or 0 if the node is not fit.
+/// Since version 2 its value is the node's commit index when the fetch arrived, or 0 if the node is
+/// not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub position: Position,
@@ -354,9 +359,11 @@ impl Status {
 /// How an attempt has ended. Unless a variant says otherwise, the attempt had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request has succeeded. The value is the index, and the bytes are the reply. For `Open` and `Claim` they are the session and its window.
+    /// The request has succeeded. The value is the index, and the bytes are the reply. For `Open`
+    /// and `Claim` they are the session and its window.
     Done,
-    /// The request has succeeded, but the client has too many unread answers. A repetition gets the reply.
+    /// The request has succeeded, but the client has too many unread answers. A repetition gets the
+    /// reply.
     Discarded,
     /// The request has succeeded, now or earlier, and the reply is lost.
     ReplyLost,

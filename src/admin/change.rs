@@ -61,13 +61,15 @@ struct Change<'a> {
 }
 
 impl Hosts {
-    /// Changes the members of a group: each step of the change, whoever leads meanwhile. Blocks until the new members are
-    /// committed. Refuses a change that would leave no majority of voters that answer.
+    /// Changes the members of a group: each step of the change, whoever leads meanwhile. Blocks
+    /// until the new members are committed. Refuses a change that would leave no majority of voters
+    /// that answer.
     ///
     /// `expected`: the [entry](crate::Members::index) of the members that the operator has seen.
     ///
     /// # Errors
-    /// [`AdminError`]. After `Unknown` and `TimedOut` the same change can be asked for again, and continues.
+    /// [`AdminError`]. After `Unknown` and `TimedOut` the same change can be asked for again, and
+    /// continues.
     pub fn change_members(
         &mut self,
         group: u32,
@@ -183,7 +185,8 @@ fn answers(report: &GroupReport, leader: u32, node: u32) -> bool {
     node == leader || peers.any(|peer| peer.id == node && peer.active)
 }
 
-/// Refuses a change of the voters after which those that answer would be no majority: it would end all writes.
+/// Refuses a change of the voters after which those that answer would be no majority: it would end
+/// all writes.
 fn too_few_answer(next: &[Member], leader: u32, report: &GroupReport) -> Option<String> {
     let old = report.members.list.iter().filter(|member| member.votes);
     let old: Vec<u32> = old.map(|member| member.id).collect();

@@ -23,8 +23,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the host at `addr` (`host:port`), and blocks meanwhile, within `limit` for each address to which that resolves. `guard`: as in the
-    /// [configuration](crate::Builder::guard) of the host.
+    /// Connects to the host at `addr` (`host:port`), and blocks meanwhile, within `limit` for each
+    /// address to which that resolves. `guard`: as in the [configuration](crate::Builder::guard) of
+    /// the host.
     ///
     /// # Errors
     /// An error of the system; `TimedOut`; `ConnectionRefused` with the
@@ -56,11 +57,12 @@ impl Client {
         self.cluster
     }
 
-    /// Sends a request and blocks until the answer arrives, a little longer than the host may take ([`Request::limit_ms`]).
-    /// That time begins anew whenever a part of the answer arrives.
+    /// Sends a request and blocks until the answer arrives, a little longer than the host may take
+    /// ([`Request::limit_ms`]). That time begins anew whenever a part of the answer arrives.
     ///
     /// # Errors
-    /// The connection is lost, or the answer cannot be read: connect again. The request may have been executed.
+    /// The connection is lost, or the answer cannot be read: connect again. The request may have
+    /// been executed.
     pub fn ask(&mut self, request: &Request) -> io::Result<Answer> {
         let limit = request.limit() + TIMEOUT_MARGIN;
         self.connection
@@ -70,9 +72,10 @@ impl Client {
         Ok(serde_json::from_slice(&answer)?)
     }
 
-    /// Asks for a backup of a group ([`Command::ExportSnapshot`](crate::admin::Command::ExportSnapshot)) and writes it to `to`. Only
-    /// after the answer [`Done`](Answer::Done) is it complete. The host sends no faster than `to` takes it, and gives up on one that
-    /// takes nothing for half a minute.
+    /// Asks for a backup of a group
+    /// ([`Command::ExportSnapshot`](crate::admin::Command::ExportSnapshot)) and writes it to `to`.
+    /// Only after the answer [`Done`](Answer::Done) is it complete. The host sends no faster than
+    /// `to` takes it, and gives up on one that takes nothing for half a minute.
     ///
     /// # Errors
     /// As [`ask`](Client::ask), and the error of `to`. Connect again.

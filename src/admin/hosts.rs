@@ -1,4 +1,5 @@
-//! An operator's view of a cluster: finds the reachable hosts and the leader of each group, and sends them requests.
+//! An operator's view of a cluster: finds the reachable hosts and the leader of each group, and
+//! sends them requests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +31,8 @@ pub enum AdminError {
     Unreachable(String),
     /// The request may have been executed, or may still be.
     Unknown(String),
-    /// Not executed within the timeout, for this reason. A change of the members may have made some of its steps.
+    /// Not executed within the timeout, for this reason. A change of the members may have made some
+    /// of its steps.
     TimedOut(String),
 }
 
@@ -97,8 +99,9 @@ impl Survey {
         hosts.filter_map(move |(node, host)| Some((*node, host.group(group)?)))
     }
 
-    /// The leader of a group, and what it reports. If the group exists more than once, because its members were reset while the old ones
-    /// went on, it is that of the first address that was named.
+    /// The leader of a group, and what it reports. If the group exists more than once, because its
+    /// members were reset while the old ones went on, it is that of the first address that was
+    /// named.
     pub fn leader(&self, group: u32) -> Option<(u32, &GroupReport)> {
         let founding = self.founding(group)?;
         let leaders = self.group(group).filter(|(_, report)| report.leads());
@@ -116,7 +119,8 @@ impl Survey {
         joined.next().map(|report| report.founding.as_str())
     }
 
-    /// The nodes of each group with this number: more than one if its members were reset while the old ones went on.
+    /// The nodes of each group with this number: more than one if its members were reset while the
+    /// old ones went on.
     pub fn foundings(&self, group: u32) -> BTreeMap<&str, Vec<u32>> {
         let mut foundings = BTreeMap::<&str, Vec<u32>>::new();
         for (node, report) in self.group(group).filter(|(_, report)| report.has_joined()) {
@@ -134,7 +138,8 @@ impl Survey {
         groups
     }
 
-    /// Addresses of members that have not reported: those in the log, and then those in the lists of the nodes.
+    /// Addresses of members that have not reported: those in the log, and then those in the lists
+    /// of the nodes.
     fn missing(&self) -> Vec<String> {
         let mut addrs = self.addresses(|id| !self.hosts.contains_key(&id));
         addrs.retain(|addr| !self.silent.contains_key(addr));
@@ -150,7 +155,8 @@ impl Survey {
         addrs
     }
 
-    /// The lines that have a member at another address than the log has. Not those at which a node is refused: it is a stranger.
+    /// The lines that have a member at another address than the log has. Not those at which a node
+    /// is refused: it is a stranger.
     fn moved(&self) -> impl Iterator<Item = &MemberReport> {
         let groups = self.hosts.values().flat_map(|host| &host.groups);
         groups.flat_map(|group| {
@@ -180,8 +186,8 @@ impl Survey {
 }
 
 impl Hosts {
-    /// The hosts at these addresses (`host:port`), which protect their connections with this guard, and those that they know.
-    /// `patience`: how long to try a command again when nothing moves.
+    /// The hosts at these addresses (`host:port`), which protect their connections with this guard,
+    /// and those that they know. `patience`: how long to try a command again when nothing moves.
     pub fn new(addrs: &[String], guard: Guard, patience: Duration) -> Self {
         Self {
             named: addrs.to_vec(),
@@ -193,8 +199,9 @@ impl Hosts {
         }
     }
 
-    /// Asks all hosts for their status, at the same time, and blocks until they have answered. `detail`: also for rings, latencies and
-    /// events. If no named host answers, it asks the members that the last survey has found.
+    /// Asks all hosts for their status, at the same time, and blocks until they have answered.
+    /// `detail`: also for rings, latencies and events. If no named host answers, it asks the
+    /// members that the last survey has found.
     ///
     /// # Errors
     /// `Unreachable` if none answers, or if the named ones belong to several clusters.
@@ -279,7 +286,8 @@ impl Hosts {
         self.request(node, Request::new(command).of_group(group))
     }
 
-    /// Like [`ask`](Hosts::ask), for a request with further fields. The request's timeout is replaced by the `patience` given to `new`.
+    /// Like [`ask`](Hosts::ask), for a request with further fields. The request's timeout is
+    /// replaced by the `patience` given to `new`.
     ///
     /// # Errors
     /// As [`ask`](Hosts::ask).
@@ -299,7 +307,8 @@ impl Hosts {
         })
     }
 
-    /// The leader of a group, and what it reports. `None`: no host that answers leads it. Blocks like [`survey`](Hosts::survey).
+    /// The leader of a group, and what it reports. `None`: no host that answers leads it. Blocks
+    /// like [`survey`](Hosts::survey).
     ///
     /// # Errors
     /// As [`survey`](Hosts::survey).
@@ -347,14 +356,16 @@ impl Hosts {
         }
     }
 
-    /// Writes a backup of a group to `to` ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
-    /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the node to ask; `None` for a
-    /// follower, so that the leader has less to do.
+    /// Writes a backup of a group to `to`
+    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
+    /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
+    /// node to ask; `None` for a follower, so that the leader has less to do.
     ///
     /// A node that is named also answers without a leader, with what it has.
     ///
     /// # Errors
-    /// `Refused` and `TimedOut` as the node says, `Unknown` if it is lost, or if `to` fails. What was written is of no use then.
+    /// `Refused` and `TimedOut` as the node says, `Unknown` if it is lost, or if `to` fails. What
+    /// was written is of no use then.
     pub fn back_up(
         &mut self,
         group: u32,
@@ -407,10 +418,12 @@ impl Hosts {
         }
     }
 
-    /// Sends a request to the leader of a group, again until it is executed or refused, and blocks meanwhile.
+    /// Sends a request to the leader of a group, again until it is executed or refused, and blocks
+    /// meanwhile.
     ///
     /// # Errors
-    /// `Refused` and `Unknown` as the leader says; `TimedOut` if there is none, or it cannot execute the request yet.
+    /// `Refused` and `Unknown` as the leader says; `TimedOut` if there is none, or it cannot
+    /// execute the request yet.
     pub fn ask_leader(&mut self, group: u32, command: &Command) -> Result<Answer, AdminError> {
         let begin = Instant::now();
         loop {

@@ -1,4 +1,5 @@
-//! The kinds of membership change that an operator can request, and the member lists that carry each one out.
+//! The kinds of membership change that an operator can request, and the member lists that carry
+//! each one out.
 
 use std::fmt;
 
@@ -8,9 +9,10 @@ use crate::types::{Member, NodeId};
 
 /// A change of the members, such as a server or a tool offers to its operators.
 ///
-/// Some take several calls of [`Node::change_members`](crate::Node::change_members): a new node votes only after it was a learner and has
-/// caught up. [`next_step`](MemberChange::next_step) derives each call from the members in force. So a change that was interrupted,
-/// perhaps by the loss of the leader, is continued by asking for it again.
+/// Some take several calls of [`Node::change_members`](crate::Node::change_members): a new node
+/// votes only after it was a learner and has caught up. [`next_step`](MemberChange::next_step)
+/// derives each call from the members in force. So a change that was interrupted, perhaps by the
+/// loss of the leader, is continued by asking for it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberChange {
@@ -92,8 +94,8 @@ impl fmt::Display for MemberChangeError {
 impl std::error::Error for MemberChangeError {}
 
 impl MemberChange {
-    /// The next list of members on the way from `members`, those in force. `None`: the change is complete. `has_begun`: an earlier step of
-    /// this change was made.
+    /// The next list of members on the way from `members`, those in force. `None`: the change is
+    /// complete. `has_begun`: an earlier step of this change was made.
     ///
     /// # Errors
     /// [`MemberChangeError`]: the change does not fit the members.
@@ -231,7 +233,8 @@ mod tests {
         text.split(' ').map(member).collect()
     }
 
-    /// The lists that a change leads to, such as `1 2 4?`, where `?` marks learners; the last one may be an error.
+    /// The lists that a change leads to, such as `1 2 4?`, where `?` marks learners; the last one
+    /// may be an error.
     fn steps(change: &MemberChange, from: &str) -> Vec<String> {
         let mut list = members(from);
         let mut steps = Vec::new();

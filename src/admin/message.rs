@@ -22,7 +22,8 @@ pub struct Request {
     pub group: Option<u32>,
     /// After this many milliseconds the host answers that the outcome is unknown.
     pub limit_ms: u64,
-    /// For [`Command::RestoreGroup`]: [`Builder::backup_of_group`](crate::Builder::backup_of_group).
+    /// For [`Command::RestoreGroup`]:
+    /// [`Builder::backup_of_group`](crate::Builder::backup_of_group).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_of_group: Option<u32>,
     /// The command to execute.
@@ -81,21 +82,22 @@ pub enum Command {
     },
     /// [`Node::snapshot`](crate::Node::snapshot).
     Snapshot,
-    /// [`Node::export_snapshot`](crate::Node::export_snapshot). Before the answer, the host sends the backup:
-    /// [`Client::export_snapshot`](crate::admin::Client::export_snapshot) receives it.
+    /// [`Node::export_snapshot`](crate::Node::export_snapshot). Before the answer, the host sends
+    /// the backup: [`Client::export_snapshot`](crate::admin::Client::export_snapshot) receives it.
     ExportSnapshot {
         /// Also if the node cannot ask a leader whether it lacks something.
         stale: bool,
     },
-    /// [`Host::stored_groups`](crate::Host::stored_groups) and [`Host::groups`](crate::Host::groups).
+    /// [`Host::stored_groups`](crate::Host::stored_groups) and
+    /// [`Host::groups`](crate::Host::groups).
     ListGroups,
     /// [`Host::delete_group`](crate::Host::delete_group).
     DeleteGroup {
         /// Shut the group down first if it is open.
         close: bool,
     },
-    /// [`Builder::backup`](crate::Builder::backup), but the program opens the group later. The backup has to suit the state
-    /// machine of one of the open groups, if there are any.
+    /// [`Builder::backup`](crate::Builder::backup), but the program opens the group later. The
+    /// backup has to suit the state machine of one of the open groups, if there are any.
     RestoreGroup {
         /// The backup, on the host.
         path: String,
@@ -139,7 +141,8 @@ pub enum Answer {
         /// The leader, as far as it knows.
         leader: Option<u32>,
     },
-    /// Only a node that has the log can become a voter. Nothing has changed; try again after a pause.
+    /// Only a node that has the log can become a voter. Nothing has changed; try again after a
+    /// pause.
     NotCaughtUp {
         /// The node, which may not even answer.
         node: u32,

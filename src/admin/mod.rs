@@ -1,7 +1,8 @@
 //! Administration from another process: the tool `ringraft admin` uses it, and so can others.
 //!
-//! A [`Client`] connects to the address at which the peers of a host reach it ([`Builder::addr`](crate::Builder::addr)), sends a
-//! [`Request`], and receives an [`Answer`]. [`Builder::admin`](crate::Builder::admin) turns this off.
+//! A [`Client`] connects to the address at which the peers of a host reach it
+//! ([`Builder::addr`](crate::Builder::addr)), sends a [`Request`], and receives an [`Answer`].
+//! [`Builder::admin`](crate::Builder::admin) turns this off.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -19,10 +20,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Hosts`] does the same for a whole cluster: it finds the leader, and makes all steps of a change of the members.
+//! [`Hosts`] does the same for a whole cluster: it finds the leader, and makes all steps of a
+//! change of the members.
 //!
-//! Both sides speak JSON, so a tool in another language needs only the frames of `docs/wire_format.md`. A field that one side does not
-//! know is ignored, and one that is missing has its default.
+//! Both sides speak JSON, so a tool in another language needs only the frames of
+//! `docs/wire_format.md`. A field that one side does not know is ignored, and one that is missing
+//! has its default.
 
 mod change;
 mod client;

@@ -1,8 +1,8 @@
-//! Chooses the leaderships to move, so that the nodes lead equally many groups. The hosts (`host/spread.rs`) and the tool
-//! (`rebalance.rs`) carry the moves out.
+//! Chooses the leaderships to move, so that the nodes lead equally many groups. The hosts
+//! (`host/spread.rs`) and the tool (`rebalance.rs`) carry the moves out.
 //!
-//! Invariants: every move lowers the sum of the squared counts, or keeps it and moves to a lower rank, so the moves end. A move that
-//! fails is not tried again, so it holds back no other.
+//! Invariants: every move lowers the sum of the squared counts, or keeps it and moves to a lower
+//! rank, so the moves end. A move that fails is not tried again, so it holds back no other.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,7 +36,8 @@ pub(crate) enum Attempt {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) groups: Vec<Placement>,
-    /// Ranks the nodes for the remainder, so that it goes to other nodes in each plan. `None`: it stays where it is.
+    /// Ranks the nodes for the remainder, so that it goes to other nodes in each plan. `None`: it
+    /// stays where it is.
     seed: Option<u64>,
 }
 
@@ -81,7 +82,8 @@ impl Plan {
         false
     }
 
-    /// The moves that would each even out the counts, the best first: a position in `groups`, and the new leader.
+    /// The moves that would each even out the counts, the best first: a position in `groups`, and
+    /// the new leader.
     pub(crate) fn moves(&self) -> Vec<(usize, NodeId)> {
         let mut counts = BTreeMap::<NodeId, usize>::new();
         for group in &self.groups {

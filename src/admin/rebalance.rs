@@ -15,15 +15,15 @@ use crate::types::{Member, NodeId};
 pub struct Rebalanced {
     /// The new leaders, by group.
     pub moved: BTreeMap<u32, u32>,
-    /// The groups that should still move, each with the reason why it did not. Empty if the leaders are spread evenly over the members
-    /// that answer.
+    /// The groups that should still move, each with the reason why it did not. Empty if the leaders
+    /// are spread evenly over the members that answer.
     pub stuck: BTreeMap<u32, String>,
 }
 
 impl Hosts {
-    /// Moves leaderships from the nodes with the most to members that are ready and have fewer, by the rules of
-    /// [`Host::spread_leaders`](crate::Host::spread_leaders). It compares the nodes among all groups, and also moves a leader that a
-    /// caller has chosen. Blocks meanwhile.
+    /// Moves leaderships from the nodes with the most to members that are ready and have fewer, by
+    /// the rules of [`Host::spread_leaders`](crate::Host::spread_leaders). It compares the nodes
+    /// among all groups, and also moves a leader that a caller has chosen. Blocks meanwhile.
     ///
     /// # Errors
     /// As [`survey`](Hosts::survey). A group that cannot move is no error, and holds back no other.

@@ -98,14 +98,15 @@ pub struct GroupReport {
     pub refusals: Vec<RefusalReport>,
     /// [`Status::rejected`]
     pub rejected: u64,
-    /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`], [`Status::list_problem`],
-    /// a snapshot that failed, and a [stall](Unfit::is_stall).
+    /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`],
+    /// [`Status::list_problem`], a snapshot that failed, and a [stall](Unfit::is_stall).
     pub problems: Vec<String>,
     /// [`Status::rings`], only in detail.
     pub rings: Vec<RingReport>,
     /// [`Status::hops`], only in detail.
     pub hops: Vec<HopReport>,
-    /// The names of the hops that take most of the median and of the 99th percentile ([`Status::why_slow`]), only in detail.
+    /// The names of the hops that take most of the median and of the 99th percentile
+    /// ([`Status::why_slow`]), only in detail.
     pub why_slow: Vec<String>,
     /// The latest events as text, the oldest first, only in detail.
     pub events: Vec<String>,

@@ -1,4 +1,5 @@
-//! The administration server of a host: a thread for each client, which uses the public interface of its groups like any other user.
+//! The administration server of a host: a thread for each client, which uses the public interface
+//! of its groups like any other user.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -334,7 +335,8 @@ fn latest_events(node: &Node) -> Vec<String> {
         .collect()
 }
 
-/// Executes a command. The handle is dropped before the wait, so that the group can close meanwhile.
+/// Executes a command. The handle is dropped before the wait, so that the group can close
+/// meanwhile.
 fn execute(node: Node, command: &Command) -> Answer {
     let done = |index| Answer::Done {
         leader: None,

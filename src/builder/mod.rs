@@ -1,5 +1,5 @@
-//! The builder, which starts a node, a host or a group. `options.rs` has every option, `earlier.rs` the functions that
-//! earlier releases start with.
+//! The builder, which starts a node, a host or a group. `options.rs` has every option, `earlier.rs`
+//! the functions that earlier releases start with.
 
 mod earlier;
 mod options;
@@ -44,8 +44,8 @@ use crate::types::{Index, Member, NodeId};
 /// | a host for many groups | [`Host::builder`] | those of a host |
 /// | a group on that host | [`Host::group`] | those of a group |
 ///
-/// `start` checks each option and the relations between them, and names the option that it refuses. An option in the wrong place does
-/// not compile:
+/// `start` checks each option and the relations between them, and names the option that it refuses.
+/// An option in the wrong place does not compile:
 ///
 /// ```compile_fail,E0599
 /// # fn f(host: ringraft::Host) {
@@ -85,18 +85,22 @@ impl HasGroup for Group {}
 impl Node {
     /// Prepares the start of node `id`, with one group and a host that ends with it.
     ///
-    /// `data_dir` is created if it is missing, and is used by one process at a time. A relative path is resolved at the start.
+    /// `data_dir` is created if it is missing, and is used by one process at a time. A relative
+    /// path is resolved at the start.
     ///
-    /// `members` found the group, 32 at most: give each of them the same list. The first start, with an empty directory, founds the
-    /// group with this list, and the directory keeps it. A later start dials the listed addresses too, and logs a warning if the
-    /// members differ, unless they [follow the list](Builder::follow_list). An empty directory founds nothing if a listed node belongs
-    /// to a group that exists: the node then waits to be added.
+    /// `members` found the group, 32 at most: give each of them the same list. The first start,
+    /// with an empty directory, founds the group with this list, and the directory keeps it. A
+    /// later start dials the listed addresses too, and logs a warning if the members differ, unless
+    /// they [follow the list](Builder::follow_list). An empty directory founds nothing if a listed
+    /// node belongs to a group that exists: the node then waits to be added.
     ///
-    /// Ids and addresses are unique, and the other members must be able to connect to each address. A host name is resolved on a
-    /// separate thread, each time that its node is dialed; a node whose name does not resolve counts as unreachable.
+    /// Ids and addresses are unique, and the other members must be able to connect to each address.
+    /// A host name is resolved on a separate thread, each time that its node is dialed; a node
+    /// whose name does not resolve counts as unreachable.
     ///
-    /// With an empty list this node joins a group that exists, and needs [`addr`](Builder::addr) and [`cluster`](Builder::cluster). It
-    /// waits until a leader adds it ([`Node::change_members`]).
+    /// With an empty list this node joins a group that exists, and needs [`addr`](Builder::addr)
+    /// and [`cluster`](Builder::cluster). It waits until a leader adds it
+    /// ([`Node::change_members`]).
     #[doc(alias("bootstrap", "join"))]
     pub fn builder(id: NodeId, data_dir: impl Into<PathBuf>, members: Vec<Member>) -> Builder {
         Builder::new(Config::new(id, data_dir, members))
@@ -105,8 +109,9 @@ impl Node {
 
 /// # Start
 impl Host {
-    /// Prepares the start of a host without groups, which the others reach at `addr` (`host:port`). All hosts have the same
-    /// [`cluster`](Builder::cluster). `data_dir` is as for [`Node::builder`].
+    /// Prepares the start of a host without groups, which the others reach at `addr` (`host:port`).
+    /// All hosts have the same [`cluster`](Builder::cluster). `data_dir` is as for
+    /// [`Node::builder`].
     pub fn builder(
         id: NodeId,
         data_dir: impl Into<PathBuf>,
@@ -116,7 +121,8 @@ impl Host {
         Builder::new(Config::joining(id, data_dir, addr, cluster))
     }
 
-    /// Prepares the start of this host's member of group `id`. `members` are as for [`Node::builder`].
+    /// Prepares the start of this host's member of group `id`. `members` are as for
+    /// [`Node::builder`].
     pub fn group(&self, id: u32, members: Vec<Member>) -> Builder<Group> {
         let (host, group) = (self.config().clone(), GroupConfig::new(id, members));
         Builder {
@@ -143,8 +149,9 @@ impl<T> Builder<T> {
 
 /// # A node with one group
 impl Builder<Node> {
-    /// Starts the node: opens its data directory or creates it, restores the state, listens on this member's address and starts the
-    /// threads. Blocks while log and state are read. Returns before there is a leader; see [`Node::wait_for_leader`].
+    /// Starts the node: opens its data directory or creates it, restores the state, listens on this
+    /// member's address and starts the threads. Blocks while log and state are read. Returns before
+    /// there is a leader; see [`Node::wait_for_leader`].
     ///
     /// `machine` has to be empty, apart from what a node has applied to it: other data reaches no
     /// other member. To begin with existing data, see [`write_backup`](crate::write_backup).
@@ -164,17 +171,21 @@ impl Builder<Node> {
         Ok(node)
     }
 
-    /// Creates the data directory from a backup of [`Node::export_snapshot`], [`write_backup`](crate::write_backup) or `ringraft backup`,
-    /// for a cluster that begins with it.
-    /// Blocks until the whole state is copied, and returns the index of its last entry. Afterwards the node starts as usual.
+    /// Creates the data directory from a backup of [`Node::export_snapshot`],
+    /// [`write_backup`](crate::write_backup) or `ringraft backup`, for a cluster that begins with
+    /// it. Blocks until the whole state is copied, and returns the index of its last entry.
+    /// Afterwards the node starts as usual.
     ///
-    /// The listed members found the new cluster. **Restore the same backup on each of them,** with the same list, before it starts. A
-    /// member that begins with another backup is refused by the others, which say why. The new cluster can have another name, and
-    /// other members. Nodes of the old one are refused in the same way, and so are the positions of its subscribers. A backup has no holds.
+    /// The listed members found the new cluster. **Restore the same backup on each of them,** with
+    /// the same list, before it starts. A member that begins with another backup is refused by the
+    /// others, which say why. The new cluster can have another name, and other members. Nodes of
+    /// the old one are refused in the same way, and so are the positions of its subscribers. A
+    /// backup has no holds.
     ///
     /// # Errors
-    /// [`StartError`]: the backup is damaged or [of another group](Builder::backup_of_group), the directory has this group already or
-    /// belongs to another node, or the disk is full. Nothing of the group was created.
+    /// [`StartError`]: the backup is damaged or [of another group](Builder::backup_of_group), the
+    /// directory has this group already or belongs to another node, or the disk is full. Nothing of
+    /// the group was created.
     pub fn restore(&self, backup: impl AsRef<Path>) -> Result<Index, StartError> {
         let source = self.options.backup_of_group.unwrap_or(self.config.group.id);
         backup::create_directory(backup.as_ref(), &self.config, &self.options, Some(source))
@@ -183,7 +194,8 @@ impl Builder<Node> {
 
 /// # A host for many groups
 impl Builder<Host> {
-    /// Starts the host: locks its data directory, listens for its peers, and starts the threads. Blocks meanwhile.
+    /// Starts the host: locks its data directory, listens for its peers, and starts the threads.
+    /// Blocks meanwhile.
     ///
     /// # Errors
     /// [`StartError`]: nothing runs, and directory and address are free.
@@ -194,11 +206,12 @@ impl Builder<Host> {
 
 /// # A group on a host
 impl Builder<Group> {
-    /// Opens the group: its log, its state, its place on the threads. Blocks while log and state are read; several threads can open
-    /// groups at the same time. On the thread of a [`Driver`], the other groups wait meanwhile.
+    /// Opens the group: its log, its state, its place on the threads. Blocks while log and state
+    /// are read; several threads can open groups at the same time. On the thread of a [`Driver`],
+    /// the other groups wait meanwhile.
     ///
-    /// The returned [`Node`] is this host's member of the group. Keep it: the group closes when its last handle is dropped, or by
-    /// [`Node::shutdown`]. Then it can be opened again.
+    /// The returned [`Node`] is this host's member of the group. Keep it: the group closes when its
+    /// last handle is dropped, or by [`Node::shutdown`]. Then it can be opened again.
     ///
     /// `machine` has to be empty, apart from what a node has applied to it: other data reaches no
     /// other member. To begin with existing data, see [`write_backup`](crate::write_backup).
@@ -213,11 +226,13 @@ impl Builder<Group> {
         host.open_group(&self.config, &self.options, Box::new(machine))
     }
 
-    /// Lets this start create the group from a backup, while the other groups run. The rules of [`restore`](Builder::restore) apply. To
-    /// replace a group, [delete](Host::delete_group) it first, and give the new one a higher [`generation`](Builder::generation).
+    /// Lets this start create the group from a backup, while the other groups run. The rules of
+    /// [`restore`](Builder::restore) apply. To replace a group, [delete](Host::delete_group) it
+    /// first, and give the new one a higher [`generation`](Builder::generation).
     ///
-    /// The start creates nothing if the backup is damaged, of another service or [of another group](Builder::backup_of_group), if the
-    /// host has this group already, or if the disk is full. After another error the group is stored, and starts without this option.
+    /// The start creates nothing if the backup is damaged, of another service or [of another
+    /// group](Builder::backup_of_group), if the host has this group already, or if the disk is
+    /// full. After another error the group is stored, and starts without this option.
     pub fn backup(mut self, path: impl AsRef<Path>) -> Self {
         let group = self.group.as_mut().expect("`Host::group` has set it");
         group.backup = Some(path.as_ref().into());
@@ -227,11 +242,13 @@ impl Builder<Group> {
 
 /// # On your own thread
 impl<T: HasHost> Builder<T> {
-    /// Lets the stages run on a thread of yours, in [`Driver::poll`]: `start` then returns the driver too. Only timeouts, snapshots
-    /// and transfers have threads of their own. It replaces [`threads`](Builder::threads) by [`Threads::Shared`], which states the
-    /// requirements on user code. Call it after the other options.
+    /// Lets the stages run on a thread of yours, in [`Driver::poll`]: `start` then returns the
+    /// driver too. Only timeouts, snapshots and transfers have threads of their own. It replaces
+    /// [`threads`](Builder::threads) by [`Threads::Shared`], which states the requirements on user
+    /// code. Call it after the other options.
     pub fn driven(mut self) -> Builder<(T, Driver)> {
-        self.config.host.threads = Threads::Shared; // The embedder's thread is the one that is woken.
+        // The embedder's thread is the one that is woken.
+        self.config.host.threads = Threads::Shared;
         Builder {
             options: self.options,
             listener: self.listener,

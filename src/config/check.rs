@@ -11,16 +11,16 @@ pub(super) fn refuse(option: &'static str, problem: impl Into<String>) -> Result
     })
 }
 
-/// A number that stands for a text: two checksums, the second one of the reversed text, since otherwise one would follow from
-/// the other.
+/// A number that stands for a text: two checksums, the second one of the reversed text, since
+/// otherwise one would follow from the other.
 pub(super) fn hash(text: &str) -> u64 {
     let reversed: String = text.chars().rev().collect();
     u64::from(crc32c::crc32c(text.as_bytes())) << 32
         | u64::from(crc32c::crc32c(reversed.as_bytes()))
 }
 
-/// Checks the text of an address to which others are to connect, and returns its problem, if any. Host names are resolved when they
-/// are dialed.
+/// Checks the text of an address to which others are to connect, and returns its problem, if any.
+/// Host names are resolved when they are dialed.
 pub(super) fn address_problem(addr: &str) -> Option<String> {
     const FORM: &str = "it is not host:port, as 10.0.0.1:7101, [fd00::1]:7101 or host-1:7101";
     if let Ok(addr) = addr.parse::<SocketAddr>() {
@@ -48,8 +48,8 @@ pub(super) fn address_problem(addr: &str) -> Option<String> {
     }
 }
 
-/// Whether two addresses have the same meaning as texts. Two names of one host are not recognised here: the nodes refuse each
-/// other when they connect.
+/// Whether two addresses have the same meaning as texts. Two names of one host are not recognised
+/// here: the nodes refuse each other when they connect.
 pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
     match (one.parse::<SocketAddr>(), other.parse::<SocketAddr>()) {
         (Ok(one), Ok(other)) => one == other,

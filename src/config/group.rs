@@ -16,23 +16,27 @@ const ELECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
 /// The longest of the other times, so that every deadline is within a clock's range.
 const LONGEST_TIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The highest [`GroupConfig::max_entry_bytes`]. Every node takes entries up to this length from its leader.
+/// The highest [`GroupConfig::max_entry_bytes`]. Every node takes entries up to this length from
+/// its leader.
 pub(crate) const LONGEST_ENTRY: usize = 16 << 20;
-/// The most bytes of entries or forwarded proposals in a frame that has several: every host takes a frame of this length.
+/// The most bytes of entries or forwarded proposals in a frame that has several: every host takes a
+/// frame of this length.
 pub(crate) const MAX_FRAME_BATCH: usize = 1 << 20;
 
 /// Enables lease reads, and bounds the clock drift under which they are correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
-    /// The largest error in the rate of any node's clock, in parts per million. Default: 10,000 (1 %), far above the error of a
-    /// synchronised clock (a few hundred) and below that of a broken one. Maximum: 499,999. If a clock is off by more, a lease
-    /// read may miss a write that another leader has acknowledged.
+    /// The largest error in the rate of any node's clock, in parts per million. Default: 10,000
+    /// (1 %), far above the error of a synchronised clock (a few hundred) and below that of a
+    /// broken one. Maximum: 499,999. If a clock is off by more, a lease read may miss a write that
+    /// another leader has acknowledged.
     pub max_clock_drift_ppm: u32,
 }
 
 impl Lease {
-    /// Leases that hold as long as the rate of each clock is off by no more than this, in parts per million.
+    /// Leases that hold as long as the rate of each clock is off by no more than this, in parts per
+    /// million.
     pub fn with_max_clock_drift_ppm(max_clock_drift_ppm: u32) -> Self {
         Self {
             max_clock_drift_ppm,
@@ -46,11 +50,12 @@ impl Default for Lease {
     }
 }
 
-/// The earlier place of the options of a group. Use [`Host::group`](crate::Host::group) or [`Node::builder`](crate::Node::builder).
+/// The earlier place of the options of a group. Use [`Host::group`](crate::Host::group) or
+/// [`Node::builder`](crate::Node::builder).
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// The number of the group within the cluster, the same on every node. It is part of every frame and of the directory.
-    /// [`Config::new`](crate::Config::new) sets it to 0.
+    /// The number of the group within the cluster, the same on every node. It is part of every
+    /// frame and of the directory. [`Config::new`](crate::Config::new) sets it to 0.
     pub id: u32,
     /// The members that found the group; see [`Node::builder`](crate::Node::builder).
     pub members: Vec<Member>,
@@ -176,8 +181,8 @@ impl GroupConfig {
         }
     }
 
-    /// Whether this is one of many groups. Its embedder may have raised single limits afterwards, so
-    /// this asks for three that are rarely changed.
+    /// Whether this is one of many groups. Its embedder may have raised single limits afterwards,
+    /// so this asks for three that are rarely changed.
     pub(crate) fn has_small_limits(&self) -> bool {
         let small = Self::one_of_many(self.id, Vec::new());
         self.max_uncommitted_bytes <= small.max_uncommitted_bytes
@@ -425,15 +430,16 @@ impl GroupConfig {
         self.membership().expect("the members were checked")
     }
 
-    /// The founding membership of a group that begins with a backup. `digest` identifies the backup: members with another
-    /// one, or none, are refused.
+    /// The founding membership of a group that begins with a backup. `digest` identifies the
+    /// backup: members with another one, or none, are refused.
     pub(crate) fn membership_from_backup(&self, digest: u64) -> Membership {
         let mut membership = self.founding_membership();
         membership.founding = hash(&format!("{:x} from {digest:x}", membership.founding)).max(1);
         membership
     }
 
-    /// The longest message that the group sends: the entries of one append, one longer entry, or a batch of forwarded proposals.
+    /// The longest message that the group sends: the entries of one append, one longer entry, or a
+    /// batch of forwarded proposals.
     pub(crate) fn longest_message(&self) -> usize {
         let longest = self.max_append_bytes.max(self.max_batch_bytes);
         2 * longest.max(self.max_entry_bytes)

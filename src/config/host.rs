@@ -18,27 +18,30 @@ const MAX_NAME: usize = 64;
 const CONNECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(60)..=Duration::from_secs(3600);
 
-/// The threads that run the stages of all groups. Timeouts, snapshots and transfers have three more threads, which sleep most of
-/// the time.
+/// The threads that run the stages of all groups. Timeouts, snapshots and transfers have three more
+/// threads, which sleep most of the time.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Threads {
-    /// [`PerStage`](Threads::PerStage) from 8 cores on, [`SeparateApply`](Threads::SeparateApply) below.
+    /// [`PerStage`](Threads::PerStage) from 8 cores on, [`SeparateApply`](Threads::SeparateApply)
+    /// below.
     #[default]
     Auto,
-    /// One thread for consensus, append and network, one for the state machine (apply), and one for wakers and callbacks
-    /// (reply). User code runs on the latter two only: however long it takes, heartbeats, votes and acknowledgements continue.
+    /// One thread for consensus, append and network, one for the state machine (apply), and one for
+    /// wakers and callbacks (reply). User code runs on the latter two only: however long it takes,
+    /// heartbeats, votes and acknowledgements continue.
     SeparateApply,
-    /// One thread for all stages. **Only for user code that is always short**: the node sends no heartbeat while `apply`,
-    /// `query`, `snapshot` (capturing, not writing), `leader_start`, a callback, a waker or a `notify` runs, and a leader loses
-    /// its leadership if one of them takes an election timeout. Saves the handover to the apply thread.
-    /// A driven node ([`Builder::driven`](crate::Builder::driven)) always runs like this, on the embedder's
+    /// One thread for all stages. **Only for user code that is always short**: the node sends no
+    /// heartbeat while `apply`, `query`, `snapshot` (capturing, not writing), `leader_start`, a
+    /// callback, a waker or a `notify` runs, and a leader loses its leadership if one of them takes
+    /// an election timeout. Saves the handover to the apply thread. A driven node
+    /// ([`Builder::driven`](crate::Builder::driven)) always runs like this, on the embedder's
     /// thread.
     Shared,
     /// A thread each for consensus, append, network, apply and reply.
     PerStage {
-        /// Cores to pin the threads to, in that order, starting over when there are fewer cores than threads. Empty: not
-        /// pinned.
+        /// Cores to pin the threads to, in that order, starting over when there are fewer cores
+        /// than threads. Empty: not pinned.
         cores: Vec<usize>,
     },
 }
@@ -51,9 +54,10 @@ pub enum IdleStrategy {
     Spin,
     /// Polls, and yields to other threads in between.
     Yield,
-    /// Yields for the `grace` period after the last work, then sleeps until woken. A longer grace saves wake-ups (tens of
-    /// microseconds each on a sleeping core) and costs that much CPU time after every burst. A thread with only occasional work
-    /// (not all of its last four sleeps were shorter than 1 ms) sleeps at once. So does one whose core other threads have recently kept
+    /// Yields for the `grace` period after the last work, then sleeps until woken. A longer grace
+    /// saves wake-ups (tens of microseconds each on a sleeping core) and costs that much CPU time
+    /// after every burst. A thread with only occasional work (not all of its last four sleeps were
+    /// shorter than 1 ms) sleeps at once. So does one whose core other threads have recently kept
     /// busy, and on fewer than four cores the thread of the connections.
     Park {
         /// How long to yield before sleeping.
@@ -81,10 +85,11 @@ pub enum Flush {
 pub struct HostConfig {
     /// The id of this node.
     pub id: NodeId,
-    /// The data directory, created if missing; used by one process at a time. A relative path is resolved when the node starts.
-    /// The number of open files has a limit that does not depend on the log's length
-    /// ([`Config::max_descriptors`](crate::Config::max_descriptors)). Each segment is one memory mapping, so the system's limit
-    /// on those (`vm.max_map_count`, 65,530 on Linux) limits the log, to 4 TiB by default.
+    /// The data directory, created if missing; used by one process at a time. A relative path is
+    /// resolved when the node starts. The number of open files has a limit that does not depend on
+    /// the log's length ([`Config::max_descriptors`](crate::Config::max_descriptors)). Each segment
+    /// is one memory mapping, so the system's limit on those (`vm.max_map_count`, 65,530 on Linux)
+    /// limits the log, to 4 TiB by default.
     pub data_dir: PathBuf,
     /// See [`Builder::addr`](crate::Builder::addr).
     pub addr: String,
@@ -113,7 +118,8 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
-    /// A node that runs has dialed this one by then: it does so within half of the connection timeout.
+    /// A node that runs has dialed this one by then: it does so within half of the connection
+    /// timeout.
     pub(crate) fn redial_time(&self) -> Duration {
         self.connection_timeout * 2 / 3
     }
@@ -167,7 +173,8 @@ impl HostConfig {
         (!self.cluster.is_empty()).then(|| id.unwrap_or_else(|| hash(&self.cluster)))
     }
 
-    /// The identity that the host's directory records. `unnamed`: the id of a new cluster without a name.
+    /// The identity that the host's directory records. `unnamed`: the id of a new cluster without a
+    /// name.
     pub(crate) fn identity(&self, unnamed: u64) -> HostIdentity {
         HostIdentity {
             cluster_id: self.cluster_id().unwrap_or(unnamed),

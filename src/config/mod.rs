@@ -1,5 +1,5 @@
-//! The values of the options (`builder/options.rs`), their defaults and their checks. `host.rs` has the options of a host, `group.rs` those
-//! of a group, `start.rs` further options of a start.
+//! The values of the options (`builder/options.rs`), their defaults and their checks. `host.rs` has
+//! the options of a host, `group.rs` those of a group, `start.rs` further options of a start.
 
 pub(crate) mod check;
 pub(crate) mod group;
@@ -17,7 +17,8 @@ use crate::error::StartError;
 use crate::types::{Member, NodeId};
 use crate::util::memory_limit::memory_of_machine;
 
-/// The earlier place of the options of a node with one group. Use [`Node::builder`](crate::Node::builder); `Builder::from` converts.
+/// The earlier place of the options of a node with one group. Use
+/// [`Node::builder`](crate::Node::builder); `Builder::from` converts.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The options of the host.
@@ -39,7 +40,8 @@ impl Config {
 
     /// The defaults for node `id`, reached at `addr` (`host:port`), that joins a group of `cluster`
     /// ([`HostConfig::cluster`](crate::HostConfig::cluster)). It waits until a leader adds it
-    /// ([`Node::change_members`](crate::Node::change_members)). Later starts may leave `cluster` empty: the directory records it.
+    /// ([`Node::change_members`](crate::Node::change_members)). Later starts may leave `cluster`
+    /// empty: the directory records it.
     pub fn joining(
         id: NodeId,
         data_dir: impl Into<PathBuf>,
@@ -95,7 +97,8 @@ impl Config {
         hash(&list.join(","))
     }
 
-    /// The ids that c85b340 gave a cluster with these members: without its option `cluster_id`, and with the id of this cluster there.
+    /// The ids that c85b340 gave a cluster with these members: without its option `cluster_id`, and
+    /// with the id of this cluster there.
     pub(crate) fn old_cluster_ids(&self) -> Vec<u64> {
         let members = &self.group.members;
         if members.iter().any(|member| !member.votes) {

@@ -1,8 +1,9 @@
 //! The events of a group on this node, and the log that keeps the latest ones.
 //!
-//! The consensus stage writes the log, and each subscriber ([`Events`](crate::Events)) reads it at its own pace. The writer never
-//! waits: it overwrites the oldest event, whether all have read it or not, and a reader that comes too late counts what it missed.
-//! An event costs the same with and without subscribers. Memory is allocated only for the first ones.
+//! The consensus stage writes the log, and each subscriber ([`Events`](crate::Events)) reads it at
+//! its own pace. The writer never waits: it overwrites the oldest event, whether all have read it
+//! or not, and a reader that comes too late counts what it missed. An event costs the same with and
+//! without subscribers. Memory is allocated only for the first ones.
 
 pub(crate) mod notifier;
 
@@ -28,7 +29,8 @@ const CHUNK: u64 = 8;
 pub struct Event {
     /// The group.
     pub group: u32,
-    /// Counts the events of the group on this node, from 0 when it was opened. No number is left out: see [`EventKind::Missed`].
+    /// Counts the events of the group on this node, from 0 when it was opened. No number is left
+    /// out: see [`EventKind::Missed`].
     pub number: u64,
     /// The kind of the event, with its details.
     pub kind: EventKind,
@@ -38,14 +40,17 @@ pub struct Event {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// The node leads. It may not have applied yet what earlier leaders have committed: work that needs the state begins with
+    /// The node leads. It may not have applied yet what earlier leaders have committed: work that
+    /// needs the state begins with
     /// [`StateMachine::leader_start`](crate::StateMachine::leader_start).
     Leads {
         /// The term in which it leads.
         term: Term,
     },
-    /// The node asks another one to lead: a caller wants that ([`Node::transfer_leadership`](crate::Node::transfer_leadership)), the
-    /// other one has a higher priority, or this one shuts down or was removed. If no other node is elected, it continues to lead.
+    /// The node asks another one to lead: a caller wants that
+    /// ([`Node::transfer_leadership`](crate::Node::transfer_leadership)), the other one has a
+    /// higher priority, or this one shuts down or was removed. If no other node is elected, it
+    /// continues to lead.
     TransfersLeadership {
         /// The term in which it leads.
         term: Term,
@@ -64,16 +69,17 @@ pub enum EventKind {
         /// The leader's term.
         term: Term,
     },
-    /// The node no longer follows this leader: it has not heard from it for too long, knows a later term, or stops. Follows every
-    /// `Follows`.
+    /// The node no longer follows this leader: it has not heard from it for too long, knows a later
+    /// term, or stops. Follows every `Follows`.
     StoppedFollowing {
         /// The leader that it followed.
         leader: NodeId,
         /// The leader's term.
         term: Term,
     },
-    /// Other members are committed: a change is complete, or was taken back. Also reported when only a learner or an address differs.
-    /// After a restart, the last change may be reported again. A node that lagged reports only the last one of several.
+    /// Other members are committed: a change is complete, or was taken back. Also reported when
+    /// only a learner or an address differs. After a restart, the last change may be reported
+    /// again. A node that lagged reports only the last one of several.
     MembersCommitted(Members),
     /// A leader has removed the node from the group.
     Removed,
@@ -87,16 +93,17 @@ pub enum EventKind {
         /// The peer.
         peer: NodeId,
     },
-    /// A member has the log, as the leader sees it: a learner may vote now, and a node that was restarted counts for majorities again.
-    /// Reported once for each connection and each term of a leader.
+    /// A member has the log, as the leader sees it: a learner may vote now, and a node that was
+    /// restarted counts for majorities again. Reported once for each connection and each term of a
+    /// leader.
     CaughtUp {
         /// The member.
         peer: NodeId,
     },
     /// A fault has stopped the group on this node. The last event.
     Fault(Fault),
-    /// The subscriber is too slow, or began too late: `count` events, from `Event::number` on, are no longer known. The
-    /// [`status`](crate::Node::status) tells what holds now.
+    /// The subscriber is too slow, or began too late: `count` events, from `Event::number` on, are
+    /// no longer known. The [`status`](crate::Node::status) tells what holds now.
     Missed {
         /// The number of lost events.
         count: u64,
@@ -218,7 +225,8 @@ pub(crate) fn members_of(membership: &Membership) -> Members {
     }
 }
 
-/// [`Members::index`]: entries that only name the founders' directories change nothing that callers see.
+/// [`Members::index`]: entries that only name the founders' directories change nothing that callers
+/// see.
 pub(crate) fn public_index(membership: &Membership) -> u64 {
     match membership.author() {
         Some(storage::Author::Founders) => 0,
@@ -259,7 +267,8 @@ fn name_index(record: &Record) -> usize {
 /// The latest events of a group, for any number of readers.
 #[derive(Debug)]
 pub(crate) struct EventLog {
-    /// Each event with its number; event `n` is in place `n % KEPT`. A chunk is made with its first event.
+    /// Each event with its number; event `n` is in place `n % KEPT`. A chunk is made with its first
+    /// event.
     first: Chunk,
     /// The other chunks, which an idle group never needs.
     later: OnceLock<Box<[Chunk; (KEPT / CHUNK) as usize - 1]>>,
@@ -299,7 +308,8 @@ impl EventWriter {
         let log = &self.log;
         let number = log.count.load(Ordering::Relaxed);
         log.by_name[name_index(&record)].fetch_add(1, Ordering::Relaxed);
-        // A reader that holds the lock is reading the event that was kept here: it is about to miss events anyway, and misses this one.
+        // A reader that holds the lock is reading the event that was kept here: it is about to miss
+        // events anyway, and misses this one.
         if let Ok(mut slot) = log.slot(number).try_lock() {
             *slot = Some((number, record));
         }
@@ -319,8 +329,8 @@ impl EventLog {
         counts.collect()
     }
 
-    /// Reads the event `next`, or counts the events from there on that are no longer kept, and moves `next` on. `None`: there is
-    /// none yet.
+    /// Reads the event `next`, or counts the events from there on that are no longer kept, and
+    /// moves `next` on. `None`: there is none yet.
     pub(crate) fn read(&self, next: &mut u64) -> Option<EventKind> {
         let first = *next;
         loop {

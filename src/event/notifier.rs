@@ -1,12 +1,13 @@
-//! Wakes the watchers of a node when its role, leader or health changes ([`Watch`](crate::Watch)), and when an event was recorded
-//! ([`Events`](crate::Events)).
+//! Wakes the watchers of a node when its role, leader or health changes ([`Watch`](crate::Watch)),
+//! and when an event was recorded ([`Events`](crate::Events)).
 //!
-//! A stage that changes something counts the change and wakes two threads: `limits`, which unparks waiting threads, and the reply
-//! stage, which wakes tasks, since their wakers are user code. So no stage waits for a watcher, and without watchers a change costs
-//! three atomics.
+//! A stage that changes something counts the change and wakes two threads: `limits`, which unparks
+//! waiting threads, and the reply stage, which wakes tasks, since their wakers are user code. So no
+//! stage waits for a watcher, and without watchers a change costs three atomics.
 //!
-//! No wake-up is lost: a watcher registers its waker and then compares the count; a change is counted before it is delivered to
-//! the registered wakers. Changes that come together are delivered together: a watcher reads the newest state.
+//! No wake-up is lost: a watcher registers its waker and then compares the count; a change is
+//! counted before it is delivered to the registered wakers. Changes that come together are
+//! delivered together: a watcher reads the newest state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,7 +88,8 @@ impl Changes {
         self.wake_watchers();
     }
 
-    /// Wakes all watchers, also if the state is the same. Called after what they wait for can be seen. Never blocks.
+    /// Wakes all watchers, also if the state is the same. Called after what they wait for can be
+    /// seen. Never blocks.
     pub(crate) fn wake_watchers(&self) {
         self.news.fetch_add(1, Ordering::SeqCst);
         // A watcher that subscribes after this load looks for news after the line above.

@@ -1,12 +1,15 @@
 //! The append stage: writes batches to the log and flushes them. Reads ring 3.
 //!
-//! A turn writes everything that waits in the ring and then starts one flush for all of it. Entries that arrive while a flush
-//! runs are written at once, so that the network stage can send them from the mapped log, and join the next flush: group commit.
-//! A failed write or flush is final: the node stops.
+//! A turn writes everything that waits in the ring and then starts one flush for all of it. Entries
+//! that arrive while a flush runs are written at once, so that the network stage can send them from
+//! the mapped log, and join the next flush: group commit. A failed write or flush is final: the
+//! node stops.
 //!
-//! The stage also stores the commit index, by a write without a flush: at intervals, and before the log settles or closes.
+//! The stage also stores the commit index, by a write without a flush: at intervals, and before the
+//! log settles or closes.
 //!
-//! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up to `n`.
+//! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up
+//! to `n`.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -22,11 +25,13 @@ use crate::flow::shared::{Shared, Stop};
 use crate::request::latency::Stamp;
 use crate::util::clock::micros;
 
-/// How long after the last write the log is settled: its tail marker then says that all of it is durable.
+/// How long after the last write the log is settled: its tail marker then says that all of it is
+/// durable.
 const SETTLE_AFTER_US: u64 = 50_000;
 
-/// The interval at which the commit index is stored while the log does not settle. A killed process forgets the commits of this
-/// time. No commit wakes the stage, so it also polls at this interval while the log ends with entries that are not known as committed.
+/// The interval at which the commit index is stored while the log does not settle. A killed process
+/// forgets the commits of this time. No commit wakes the stage, so it also polls at this interval
+/// while the log ends with entries that are not known as committed.
 const SAVE_COMMIT_US: u64 = 250_000;
 
 /// After so many bytes the stage looks whether the next segment has found room.
@@ -201,8 +206,9 @@ impl<D: Dir> Append<D> {
             self.shared.hops.pass(Stamp::Written, last);
             self.watermarks.set_first(self.log.first());
             self.wakers.network.wake(); // It may hold appends that waited for these entries.
-            // A follower may learn of a commit before it has written the entries. Either this thread sees the commit, or the
-            // apply stage, woken after the commit, sees the entries: both sides fence in between.
+            // A follower may learn of a commit before it has written the entries. Either this
+            // thread sees the commit, or the apply stage, woken after the commit, sees the entries:
+            // both sides fence in between.
             fence(Ordering::SeqCst);
             if self.shared.watermarks.committed.get() > before {
                 self.wakers.apply.wake();
@@ -295,8 +301,8 @@ impl<D: Dir> Append<D> {
     }
 
     pub(crate) fn has_work(&mut self) -> bool {
-        // A flush may have ended since the last poll, when its wake-up found this thread awake. The log keeps an error and
-        // returns it again at the next turn.
+        // A flush may have ended since the last poll, when its wake-up found this thread awake. The
+        // log keeps an error and returns it again at the next turn.
         !self.writes.is_empty() || !matches!(self.finish_flush(), Ok(0))
     }
 

@@ -1,4 +1,5 @@
-//! The context of a group: the configuration, and what the start has found on disk. Each stage builds itself from it, and from its ends of the rings.
+//! The context of a group: the configuration, and what the start has found on disk. Each stage
+//! builds itself from it, and from its ends of the rings.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -96,15 +97,16 @@ pub(crate) struct StartState {
     pub(crate) owes_checkpoint: bool,
 }
 
-/// The memberships from the last one that is certainly committed. For a node that joined, they begin with one without members: its log
-/// may lose the entry that added it.
+/// The memberships from the last one that is certainly committed. For a node that joined, they
+/// begin with one without members: its log may lose the entry that added it.
 pub(crate) fn known_memberships(recovered: &Recovered) -> Vec<Arc<Membership>> {
     let joined = recovered.membership().is_none().then(Arc::default);
     let known = recovered.memberships().cloned().map(Arc::new);
     joined.into_iter().chain(known).collect()
 }
 
-/// Whether the directory replaces a lost one, and the node has not yet recovered what it may have had.
+/// Whether the directory replaces a lost one, and the node has not yet recovered what it may have
+/// had.
 pub(crate) fn replaces_lost_directory(recovered: &Recovered) -> bool {
     let data_loss = recovered.data_loss.as_ref();
     data_loss.is_some_and(|loss| loss.replaces)

@@ -1,5 +1,5 @@
-//! The gap between a log and a state on disk that starts ahead of it. The consensus stage fills in the members, and the apply stage
-//! closes the gap (`apply/history.rs`).
+//! The gap between a log and a state on disk that starts ahead of it. The consensus stage fills in
+//! the members, and the apply stage closes the gap (`apply/history.rs`).
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +15,7 @@ pub(crate) struct Gap {
     pub(crate) last: Index,
     /// The stamp of that entry, if the state machine has stored it.
     pub(crate) stamp: Option<EntryStamp>,
-    /// The members as of `last`. Set before a commit index of at least `last` is published, unless a later snapshot replaces the state.
+    /// The members as of `last`. Set before a commit index of at least `last` is published, unless
+    /// a later snapshot replaces the state.
     pub(crate) members: OnceLock<Arc<Membership>>,
 }

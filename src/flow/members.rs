@@ -1,6 +1,8 @@
-//! The members of the group with their addresses, as the log holds them. The core knows only their ids and roles.
+//! The members of the group with their addresses, as the log holds them. The core knows only their
+//! ids and roles.
 //!
-//! The consensus stage publishes the membership in force here. The network stage dials by it, and the status shows it.
+//! The consensus stage publishes the membership in force here. The network stage dials by it, and
+//! the status shows it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -64,7 +66,8 @@ impl Own {
         }
     }
 
-    /// The ids and roles for this node's core. A member of the same id with another directory gets another name.
+    /// The ids and roles for this node's core. A member of the same id with another directory gets
+    /// another name.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
         if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
@@ -75,8 +78,8 @@ impl Own {
     }
 }
 
-/// A leader names the directory of each voter that it has met ([`with_roles`]). It has met every voter that joined, so one without a
-/// name is a founder.
+/// A leader names the directory of each voter that it has met ([`with_roles`]). It has met every
+/// voter that joined, so one without a name is a founder.
 pub(crate) fn seat_of(members: &Membership, id: u64) -> Seat {
     match members.member(id) {
         Some(member) if member.incarnation != 0 => Seat::Held(member.incarnation),
@@ -148,8 +151,9 @@ impl MetNodes {
     }
 }
 
-/// The membership of entry `index` with these ids and roles. Everything else about a member is as in `target`, or as before.
-/// A learner's directory is written down when it is to vote, or when `target` names it.
+/// The membership of entry `index` with these ids and roles. Everything else about a member is as
+/// in `target`, or as before. A learner's directory is written down when it is to vote, or when
+/// `target` names it.
 pub(crate) fn with_roles(
     ids: &raft::Membership,
     index: u64,

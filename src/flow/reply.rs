@@ -1,8 +1,9 @@
 //! The reply stage: wakes the callers whose requests were answered. Reads ring 9.
 //!
-//! The stage that answers a request writes the answer into the request's slot, and the slot's token into the ring of its sink. This
-//! stage reads the ring of waiting callers, and runs their wakers and callbacks, so that these delay no other stage. It also
-//! notifies completion queues on behalf of stages that may not run user code.
+//! The stage that answers a request writes the answer into the request's slot, and the slot's token
+//! into the ring of its sink. This stage reads the ring of waiting callers, and runs their wakers
+//! and callbacks, so that these delay no other stage. It also notifies completion queues on behalf
+//! of stages that may not run user code.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

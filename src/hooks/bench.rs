@@ -72,7 +72,8 @@ impl Trio {
         trio
     }
 
-    /// Proposes a batch on the leader and processes all resulting outputs. Returns the batch's last index.
+    /// Proposes a batch on the leader and processes all resulting outputs. Returns the batch's last
+    /// index.
     pub fn propose(&mut self, count: u64) -> u64 {
         let proposed = self.cores[self.leader]
             .propose(self.now_us, count, count * 72, &Fixed)

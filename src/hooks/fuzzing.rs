@@ -63,7 +63,8 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
     Some(Reread { kind, head, text })
 }
 
-/// Decodes a head about open groups, a member status or a piece, and encodes it again; `None` if it is invalid.
+/// Decodes a head about open groups, a member status or a piece, and encodes it again; `None` if it
+/// is invalid.
 pub fn reread_presence(kind: u8, head: &[u8]) -> Option<Vec<u8>> {
     if kind == wire::piece::PIECE {
         let piece = wire::piece::decode(head).ok()?;
@@ -308,8 +309,8 @@ impl Lone {
         self.tick(after_us.min(1 << 20));
     }
 
-    /// Receives a message; `spans` are the terms of an append's entries with their first indexes. False if the head is not that of a
-    /// message.
+    /// Receives a message; `spans` are the terms of an append's entries with their first indexes.
+    /// False if the head is not that of a message.
     pub fn receive(&mut self, from: u64, kind: u8, head: &[u8], spans: &[(u64, u64)]) -> bool {
         let Ok(Frame::Message { mut message, .. }) = wire::decode(kind, head) else {
             return false;

@@ -41,12 +41,14 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 
 /// One process of a cluster, which runs any number of groups: cheap to clone, `Send` and `Sync`.
 ///
-/// All groups share the directory lock, the listener, one connection to each other host, and the threads. Each has its own log,
-/// state machine, leader and limits, and fails alone. Groups open and close while the host runs.
+/// All groups share the directory lock, the listener, one connection to each other host, and the
+/// threads. Each has its own log, state machine, leader and limits, and fails alone. Groups open
+/// and close while the host runs.
 ///
-/// The groups take turns on the threads. A slow state machine delays the state machines of other groups, unless it has a thread of
-/// its own ([`own_apply_thread`](crate::Builder::own_apply_thread)). User code cannot wait for a request to any group of the same host
-/// ([`WouldDeadlock`](crate::ProposeError::WouldDeadlock)).
+/// The groups take turns on the threads. A slow state machine delays the state machines of other
+/// groups, unless it has a thread of its own
+/// ([`own_apply_thread`](crate::Builder::own_apply_thread)). User code cannot wait for a request to
+/// any group of the same host ([`WouldDeadlock`](crate::ProposeError::WouldDeadlock)).
 ///
 /// ```no_run
 /// # use ringraft::{Host, Member, NodeId};
@@ -70,10 +72,11 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// # }
 /// ```
 ///
-/// A process with a single group starts it with [`Node::builder`], which makes a host that ends with it.
+/// A process with a single group starts it with [`Node::builder`], which makes a host that ends
+/// with it.
 ///
-/// Dropping the last `Host` handle leaves the open groups running, and the host ends with the last of them.
-/// [`shutdown`](Host::shutdown) ends all of them.
+/// Dropping the last `Host` handle leaves the open groups running, and the host ends with the last
+/// of them. [`shutdown`](Host::shutdown) ends all of them.
 #[derive(Clone)]
 #[doc(alias("multiraft", "shard"))]
 pub struct Host {
@@ -178,7 +181,8 @@ impl OpenGroups {
         }
     }
 
-    /// The longest time for which a shutdown waits for a group that is being opened. `None`: there is none.
+    /// The longest time for which a shutdown waits for a group that is being opened. `None`: there
+    /// is none.
     fn opening_limit(&self) -> Option<Duration> {
         let groups = self.by_id.values();
         let opening = groups.filter(|group| group.handles.is_none());
@@ -186,7 +190,8 @@ impl OpenGroups {
     }
 }
 
-/// A group that is being opened, restored or deleted. Dropping it reports how that ended, also after a panic of the state machine.
+/// A group that is being opened, restored or deleted. Dropping it reports how that ended, also
+/// after a panic of the state machine.
 struct Opening<'a> {
     host: &'a Inner,
     id: u32,
@@ -278,10 +283,11 @@ impl Host {
         Ok(node)
     }
 
-    /// Opens one queue for the answers of all groups, also of those that open later: every [`Node`] of this host accepts its id, and
-    /// [`Completion::group`](crate::Completion::group) tells the answers apart. The groups take turns in
-    /// [`drain`](CompletionQueue::drain), and an idle one costs no time. `notify` is as for [`Node::completion_queue`], and is also
-    /// called by a thread that opens a group.
+    /// Opens one queue for the answers of all groups, also of those that open later: every [`Node`]
+    /// of this host accepts its id, and [`Completion::group`](crate::Completion::group) tells the
+    /// answers apart. The groups take turns in [`drain`](CompletionQueue::drain), and an idle one
+    /// costs no time. `notify` is as for [`Node::completion_queue`], and is also called by a thread
+    /// that opens a group.
     ///
     /// It counts as one of the 15 queues of each group. `None` while one of them has no room.
     pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
@@ -307,14 +313,16 @@ impl Host {
         groups.by_id.keys().copied().collect()
     }
 
-    /// Turns on or off that this host gives leaderships to hosts that have fewer. Off at first. Call it on every host.
+    /// Turns on or off that this host gives leaderships to hosts that have fewer. Off at first.
+    /// Call it on every host.
     ///
-    /// Among the groups with the same voters, each voter then leads the same number, give or take one. With priorities, only the voters
-    /// with the highest one take part. A node that has got its leadership by [`Node::transfer_leadership`] keeps it. A thread compares
-    /// once per second, and moves one group at a time. It ends with the last `Host` handle.
+    /// Among the groups with the same voters, each voter then leads the same number, give or take
+    /// one. With priorities, only the voters with the highest one take part. A node that has got
+    /// its leadership by [`Node::transfer_leadership`] keeps it. A thread compares once per second,
+    /// and moves one group at a time. It ends with the last `Host` handle.
     ///
-    /// Only a member that is ready gets a leadership: it has the log, installs no snapshot, and has applied what its leader had applied
-    /// 200 ms before. A group that cannot move is passed over.
+    /// Only a member that is ready gets a leadership: it has the log, installs no snapshot, and has
+    /// applied what its leader had applied 200 ms before. A group that cannot move is passed over.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -329,13 +337,14 @@ impl Host {
         open.values().map(|group| group.shared.status()).collect()
     }
 
-    /// Shuts all groups down as [`Node::shutdown`] does, at the same time, and then the host. Blocks until all have ended. After `Ok` the directory and the
-    /// address are free.
+    /// Shuts all groups down as [`Node::shutdown`] does, at the same time, and then the host.
+    /// Blocks until all have ended. After `Ok` the directory and the address are free.
     ///
     /// # Errors
-    /// [`ShutdownError`] of the first group that did not end in order. The host ends with the last group then. A group that had ended
-    /// before the call, for example because of a fault, causes no error. If the start of a group does not return on another thread,
-    /// this call gives up after the same time as for a running group, and names that thread `open`.
+    /// [`ShutdownError`] of the first group that did not end in order. The host ends with the last
+    /// group then. A group that had ended before the call, for example because of a fault, causes
+    /// no error. If the start of a group does not return on another thread, this call gives up
+    /// after the same time as for a running group, and names that thread `open`.
     pub fn shutdown(&self) -> Result<(), ShutdownError> {
         let begin = Instant::now();
         let open = self.inner.close();

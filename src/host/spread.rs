@@ -1,7 +1,8 @@
 //! Spreads the leaders of the groups over the hosts, by the moves that `admin/planner.rs` chooses.
 //!
-//! Each host only gives away its own leaderships. It compares the hosts among the groups that have the same candidates, because all
-//! of those candidates know all of these groups, and so count alike.
+//! Each host only gives away its own leaderships. It compares the hosts among the groups that have
+//! the same candidates, because all of those candidates know all of these groups, and so count
+//! alike.
 //!
 //! The thread holds no `Node` while it waits, so that a group can close meanwhile.
 

@@ -1,4 +1,5 @@
-//! The groups in a host's directory: listed, deleted, and restored from backups while the others run.
+//! The groups in a host's directory: listed, deleted, and restored from backups while the others
+//! run.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +23,8 @@ const SHUTDOWN_WAITS: Duration = Duration::from_secs(60);
 
 /// # Stored groups
 impl Host {
-    /// The ids of the groups that have a directory here, open or not, in order. A program opens them at its start.
+    /// The ids of the groups that have a directory here, open or not, in order. A program opens
+    /// them at its start.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -30,11 +32,12 @@ impl Host {
         self.inner.stored_groups()
     }
 
-    /// Deletes this host's replica of a group permanently: log, vote and snapshots. A crash leaves the whole group or nothing. Blocks
-    /// meanwhile; the other groups go on. The state machine's own files are the caller's to delete, afterwards.
+    /// Deletes this host's replica of a group permanently: log, vote and snapshots. A crash leaves
+    /// the whole group or nothing. Blocks meanwhile; the other groups go on. The state machine's
+    /// own files are the caller's to delete, afterwards.
     ///
-    /// The other members are not asked. To end a group, delete it on each of them. To give up one replica, remove this node from the
-    /// members first.
+    /// The other members are not asked. To end a group, delete it on each of them. To give up one
+    /// replica, remove this node from the members first.
     ///
     /// The host remembers the deletion, and founds a new group with this number only with a higher
     /// [`generation`](crate::Builder::generation).
@@ -81,7 +84,8 @@ impl Inner {
         if !directory.group_path(group).exists() {
             return Err(DeleteError::Unknown { group });
         }
-        // A later start would otherwise write the journal's entries into a new group with this number.
+        // A later start would otherwise write the journal's entries into a new group with this
+        // number.
         let left = self.threads.disk(group).leave_journal();
         let deleted = left.and_then(|()| directory.delete_group(group).map_err(io::Error::other));
         deleted.map_err(|error| DeleteError::Failed(Arc::new(error)))?;
@@ -90,7 +94,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Creates the directory of the group. The backup has to suit one of the `formats`, if there are any.
+    /// Creates the directory of the group. The backup has to suit one of the `formats`, if there
+    /// are any.
     pub(super) fn restore_group(
         &self,
         backup: &Path,

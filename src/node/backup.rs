@@ -25,27 +25,31 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// # Snapshots and backups
 impl Node {
-    /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
-    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot.
-    /// The timeout applies only until the state machine begins to capture its state. A
-    /// [`DurableState`](crate::DurableState) saves a checkpoint instead.
+    /// Takes a snapshot of the state that this node has applied, unless nothing was applied since
+    /// the last one. The answer arrives when the snapshot is on disk and has been read back; its
+    /// index is that of the last entry in the snapshot. The timeout applies only until the state
+    /// machine begins to capture its state. A [`DurableState`](crate::DurableState) saves a
+    /// checkpoint instead.
     ///
     /// # Errors
-    /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
+    /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by
+    /// the [`Pending`].
     #[doc(alias = "compact")]
     pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
         self.call_for_snapshot(false)
     }
 
-    /// Writes a backup to `to`: the whole state that this node has applied, with everything that [`restore`](crate::Builder::restore) needs to begin a new
-    /// cluster with it. Returns the index of the last entry in the state. Requests go on meanwhile.
+    /// Writes a backup to `to`: the whole state that this node has applied, with everything that
+    /// [`restore`](crate::Builder::restore) needs to begin a new cluster with it. Returns the index
+    /// of the last entry in the state. Requests go on meanwhile.
     ///
-    /// Takes a [`snapshot`](Node::snapshot), unless nothing was applied since the last one, and copies its file. Each byte is verified
-    /// before it is written. For a backup with everything that was acknowledged before, call
-    /// [`until_caught_up`](Node::until_caught_up) first.
+    /// Takes a [`snapshot`](Node::snapshot), unless nothing was applied since the last one, and
+    /// copies its file. Each byte is verified before it is written. For a backup with everything
+    /// that was acknowledged before, call [`until_caught_up`](Node::until_caught_up) first.
     ///
-    /// **Blocks**, for as long as the state takes to be written twice: in async code, use a blocking task. While the snapshot is
-    /// taken, `to` is flushed once per second, so that it can give up by an error. Reads at most
+    /// **Blocks**, for as long as the state takes to be written twice: in async code, use a
+    /// blocking task. While the snapshot is taken, `to` is flushed once per second, so that it can
+    /// give up by an error. Reads at most
     /// [`Builder::snapshot_bytes_per_second`](crate::Builder::snapshot_bytes_per_second).
     ///
     /// ```no_run
@@ -58,8 +62,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// As [`snapshot`](Node::snapshot), with the error of `to` as the source of [`Failed`](SnapshotError::Failed). What was written
-    /// is of no use then, and [`restore`](crate::Builder::restore) refuses it.
+    /// As [`snapshot`](Node::snapshot), with the error of `to` as the source of
+    /// [`Failed`](SnapshotError::Failed). What was written is of no use then, and
+    /// [`restore`](crate::Builder::restore) refuses it.
     #[doc(alias = "backup")]
     pub fn export_snapshot(&self, to: &mut dyn Write) -> Result<Index, SnapshotError> {
         if self.refuses_wait() {
@@ -103,7 +108,8 @@ impl WeakNode {
         }
     }
 
-    /// Waits for a snapshot of everything that is applied now. One that is being taken already may lack something.
+    /// Waits for a snapshot of everything that is applied now. One that is being taken already may
+    /// lack something.
     fn take_snapshot(&self, to: &mut dyn Write) -> Result<(), SnapshotError> {
         let mut flushed = Instant::now();
         loop {
@@ -136,8 +142,8 @@ fn failed(error: io::Error) -> SnapshotError {
     SnapshotError::Failed(Arc::new(error))
 }
 
-/// The earlier form of [`Builder::restore`](crate::Builder::restore). It also takes the backup of a group with another number, if that
-/// is from another cluster.
+/// The earlier form of [`Builder::restore`](crate::Builder::restore). It also takes the backup of a
+/// group with another number, if that is from another cluster.
 ///
 /// # Errors
 /// As there.

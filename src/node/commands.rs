@@ -14,9 +14,9 @@ use crate::util::clock::micros;
 /// # Commands and reads
 impl Node {
     /// Returns a handle to the same node whose requests have the timeout `limit` instead of
-    /// [`Builder::proposal_timeout`](crate::Builder::proposal_timeout). Requests without an answer by then end with
-    /// `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun), within another 10 ms. `Duration::MAX`: no
-    /// limit.
+    /// [`Builder::proposal_timeout`](crate::Builder::proposal_timeout). Requests without an answer
+    /// by then end with `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not
+    /// begun), within another 10 ms. `Duration::MAX`: no limit.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -33,10 +33,11 @@ impl Node {
         node
     }
 
-    /// Returns a handle to the same node whose reads fail at once instead of waiting long, so that the caller can ask another node. A read
-    /// ends with [`Behind`](ReadError::Behind) if more than `entries` committed entries are not applied yet, and with
-    /// [`InstallingSnapshot`](ReadError::InstallingSnapshot) while the node receives or installs a snapshot. A read through the log is not
-    /// affected.
+    /// Returns a handle to the same node whose reads fail at once instead of waiting long, so that
+    /// the caller can ask another node. A read ends with [`Behind`](ReadError::Behind) if more than
+    /// `entries` committed entries are not applied yet, and with
+    /// [`InstallingSnapshot`](ReadError::InstallingSnapshot) while the node receives or installs a
+    /// snapshot. A read through the log is not affected.
     #[must_use = "it returns another handle, and does not change this one"]
     pub fn with_max_lag(&self, entries: u64) -> Self {
         let mut node = self.clone();
@@ -45,21 +46,22 @@ impl Node {
     }
 
     /// Proposes a command: the leader appends it, a follower forwards it to the leader
-    /// ([`Builder::forward`](crate::Builder::forward)). Never blocks. Validate the command first: every node passes it to
-    /// [`StateMachine::apply`](crate::StateMachine::apply), and an error there stops the node.
+    /// ([`Builder::forward`](crate::Builder::forward)). Never blocks. Validate the command first:
+    /// every node passes it to [`StateMachine::apply`](crate::StateMachine::apply), and an error
+    /// there stops the node.
     ///
     /// Commands that one thread proposes on one node are appended in that order.
     ///
     /// # Errors
-    /// `TooLarge` is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and the other errors by the
-    /// [`Pending`].
+    /// `TooLarge` is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and the
+    /// other errors by the [`Pending`].
     pub fn propose(&self, command: &[u8]) -> Result<Pending, ProposeError> {
         let token = self.submit(ProposalKind::Command, Caller::default(), command)?;
         Ok(self.pending(token))
     }
 
-    /// Proposes a command like [`propose`](Node::propose), but does not forward it: a node that does not lead answers
-    /// `NotLeader`.
+    /// Proposes a command like [`propose`](Node::propose), but does not forward it: a node that
+    /// does not lead answers `NotLeader`.
     ///
     /// # Errors
     /// As [`propose`](Node::propose).
@@ -85,8 +87,8 @@ impl Node {
     /// Proposes a command like [`propose`](Node::propose); the answer goes to `queue` with `tag`.
     ///
     /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will arrive in the queue. Later errors
-    /// arrive there.
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will
+    /// arrive in the queue. Later errors arrive there.
     pub fn propose_to(&self, queue: QueueId, tag: u64, command: &[u8]) -> Result<(), ProposeError> {
         let caller = self.caller(queue, tag, false)?;
         self.submit(ProposalKind::Command, caller, command)
@@ -94,11 +96,12 @@ impl Node {
             .map_err(ProposeError::from)
     }
 
-    /// Queries the state machine ([`StateMachine::query`](crate::StateMachine::query)) on this node, whatever its role. Never blocks.
+    /// Queries the state machine ([`StateMachine::query`](crate::StateMachine::query)) on this
+    /// node, whatever its role. Never blocks.
     ///
     /// # Errors
-    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and
-    /// the other errors by the [`Pending`].
+    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at
+    /// once or by the [`Pending`], and the other errors by the [`Pending`].
     pub fn read(
         &self,
         query: &[u8],
@@ -111,7 +114,8 @@ impl Node {
     /// Queries the state machine like [`read`](Node::read); the answer goes to `queue` with `tag`.
     ///
     /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later
+    /// errors arrive there.
     pub fn read_to(
         &self,
         queue: QueueId,

@@ -16,11 +16,13 @@ pub struct Committed {
     pub index: Index,
     /// The term in which a leader appended it.
     pub term: Term,
-    /// Log time, in microseconds since the Unix epoch: see [`Entry::time_us`](crate::Entry::time_us).
+    /// Log time, in microseconds since the Unix epoch: see
+    /// [`Entry::time_us`](crate::Entry::time_us).
     pub time_us: u64,
     /// The node on which it was proposed.
     pub origin: NodeId,
-    /// The proposed bytes; `None` for an entry that is no command: the first of a term, or a read through the log.
+    /// The proposed bytes; `None` for an entry that is no command: the first of a term, or a read
+    /// through the log.
     pub command: Option<Vec<u8>>,
 }
 
@@ -38,7 +40,8 @@ pub enum ReadCommittedError {
         /// The last committed entry.
         committed: Index,
     },
-    /// The entry's record on the disk is damaged. The next scrub fetches the record from a peer, if there is one.
+    /// The entry's record on the disk is damaged. The next scrub fetches the record from a peer, if
+    /// there is one.
     Damaged {
         /// A description of the damage.
         detail: String,
@@ -84,8 +87,8 @@ pub(crate) fn read(shared: &Shared, index: Index) -> Result<Committed, ReadCommi
     let reader = shared.reader();
     let written = reader.written();
     let slice = reader.slice(index, index, u64::MAX);
-    // While a snapshot is about to replace the log, the log may hold another leader's entries. This is checked after reading the log,
-    // because it is published before the log is replaced.
+    // While a snapshot is about to replace the log, the log may hold another leader's entries. This
+    // is checked after reading the log, because it is published before the log is replaced.
     let replaced = watermarks.restore.get();
     if index > written.max(replaced) {
         // A follower may learn of a commit before it has written the entry.

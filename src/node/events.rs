@@ -17,16 +17,18 @@ use crate::util::panic;
 
 /// The events of a node, in order; see [`Node::events`](crate::Node::events).
 ///
-/// Await them ([`next_event`](Events::next_event)), block on them ([`wait`](Events::wait)), or attach a callback
-/// ([`on_event`](Events::on_event)).
+/// Await them ([`next_event`](Events::next_event)), block on them ([`wait`](Events::wait)), or
+/// attach a callback ([`on_event`](Events::on_event)).
 ///
-/// The stream begins with the first event since the node was started or its group was opened, whenever it is subscribed to. The node
-/// keeps the latest 64 events and waits for no subscriber: one that comes too late gets [`EventKind::Missed`] in place of those that
-/// are gone. The stream ends with the node, and does not keep it running.
+/// The stream begins with the first event since the node was started or its group was opened,
+/// whenever it is subscribed to. The node keeps the latest 64 events and waits for no subscriber:
+/// one that comes too late gets [`EventKind::Missed`] in place of those that are gone. The stream
+/// ends with the node, and does not keep it running.
 pub struct Events {
     /// The nodes that have not ended.
     sources: Vec<Source>,
-    /// The source that was checked last. The others come first, so that none has to wait for a busy one.
+    /// The source that was checked last. The others come first, so that none has to wait for a busy
+    /// one.
     at: usize,
     /// Woken by all sources.
     watcher: Arc<Watcher>,
@@ -68,8 +70,9 @@ impl Events {
         }
     }
 
-    /// Adds the events of other nodes, so that one thread or task can follow many groups: [`Event::group`] tells them apart. The events
-    /// of each group stay in order. The stream ends with the last of the nodes.
+    /// Adds the events of other nodes, so that one thread or task can follow many groups:
+    /// [`Event::group`] tells them apart. The events of each group stay in order. The stream ends
+    /// with the last of the nodes.
     pub fn merge(&mut self, mut others: Events) {
         for source in std::mem::take(&mut others.sources) {
             source.shared.changes.unsubscribe(&others.watcher);
@@ -78,7 +81,8 @@ impl Events {
         }
     }
 
-    /// Awaits the next event, on any runtime; `None` once the node has stopped and its last event was returned. Cancel safe.
+    /// Awaits the next event, on any runtime; `None` once the node has stopped and its last event
+    /// was returned. Cancel safe.
     ///
     /// The waker is called on the node's reply stage.
     pub fn next_event(&mut self) -> impl Future<Output = Option<Event>> + Send {
@@ -96,11 +100,12 @@ impl Events {
         }
     }
 
-    /// Blocks until the next event, for `limit` at most. `Duration::ZERO` only checks whether there is one.
+    /// Blocks until the next event, for `limit` at most. `Duration::ZERO` only checks whether there
+    /// is one.
     ///
     /// # Errors
-    /// [`WaitError`]: the limit has passed, the node has stopped and its last event was returned, or the calling thread belongs to
-    /// the node and would wait for itself.
+    /// [`WaitError`]: the limit has passed, the node has stopped and its last event was returned,
+    /// or the calling thread belongs to the node and would wait for itself.
     pub fn wait(&mut self, limit: Duration) -> Result<Event, WaitError> {
         let mut sources = self.sources.iter();
         let is_own_thread = !limit.is_zero() && sources.any(|one| one.ending.is_own_thread());
@@ -108,8 +113,8 @@ impl Events {
         wait_for_next(limit, is_own_thread, &watcher.thread, || self.check())
     }
 
-    /// Calls `callback` with each event, on a thread of its own, which ends after the last one. The callback may take its time, and may
-    /// wait for the node. A panic in it is caught and logged.
+    /// Calls `callback` with each event, on a thread of its own, which ends after the last one. The
+    /// callback may take its time, and may wait for the node. A panic in it is caught and logged.
     ///
     /// # Errors
     /// The system refused the thread.

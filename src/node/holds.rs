@@ -1,4 +1,5 @@
-//! Named holds. A hold keeps the node's log from being compacted past a subscriber; a named one survives restarts.
+//! Named holds. A hold keeps the node's log from being compacted past a subscriber; a named one
+//! survives restarts.
 
 use std::fmt;
 
@@ -43,7 +44,8 @@ pub enum HoldError {
     Name,
     /// The group has 50 other holds on this node.
     TooMany,
-    /// The file of the holds could not be written. After a restart, the change may be in force or not.
+    /// The file of the holds could not be written. After a restart, the change may be in force or
+    /// not.
     Storage(StorageError),
     /// The node has stopped.
     Stopped,
@@ -79,12 +81,15 @@ impl std::error::Error for HoldError {}
 
 /// # Holds on the log
 impl Node {
-    /// Keeps this node's log, with its outputs, from a position on: at most `max_bytes` more than the node would keep anyway. The hold
-    /// lasts until [`release_hold`](Node::release_hold), across restarts and crashes. A full or damaged disk and a snapshot from the
-    /// leader override it.
+    /// Keeps this node's log, with its outputs, from a position on: at most `max_bytes` more than
+    /// the node would keep anyway. The hold lasts until [`release_hold`](Node::release_hold),
+    /// across restarts and crashes. A full or damaged disk and a snapshot from the leader override
+    /// it.
     ///
-    /// Call it again to move the hold, or let [`Subscription::hold_log_as`](crate::Subscription::hold_log_as) do that. Only a new name or
-    /// bound blocks, until a file is flushed. A hold that is never moved keeps the last `max_bytes`, which suits a standby node.
+    /// Call it again to move the hold, or let
+    /// [`Subscription::hold_log_as`](crate::Subscription::hold_log_as) do that. Only a new name or
+    /// bound blocks, until a file is flushed. A hold that is never moved keeps the last
+    /// `max_bytes`, which suits a standby node.
     ///
     /// # Errors
     /// [`HoldError`].
@@ -92,7 +97,8 @@ impl Node {
         set(self.shared(), name, from.index(), max_bytes)
     }
 
-    /// Ends a named hold on this node, and returns whether there was one. Blocks until a file is flushed.
+    /// Ends a named hold on this node, and returns whether there was one. Blocks until a file is
+    /// flushed.
     ///
     /// # Errors
     /// `Storage`, `Stopped`.

@@ -32,8 +32,8 @@ impl BackupOrigin {
         }
     }
 
-    /// Lets the log continue after this index, for example after the revisions of an earlier system.
-    /// From 1 to 2^59.
+    /// Lets the log continue after this index, for example after the revisions of an earlier
+    /// system. From 1 to 2^59.
     pub fn index(self, index: Index) -> Self {
         Self { index, ..self }
     }

@@ -1,10 +1,11 @@
 //! Proposes many commands with one call.
 //!
-//! Short commands go in runs. A run takes one slot of the request table and one of the propose ring, and counts in the limits of both
-//! with the number of its commands. Several runs are sent with one claim of the ring.
+//! Short commands go in runs. A run takes one slot of the request table and one of the propose
+//! ring, and counts in the limits of both with the number of its commands. Several runs are sent
+//! with one claim of the ring.
 //!
-//! Invariants: the accepted commands are a prefix, and exactly these get an answer. The caller's `AsRef` runs before a run takes
-//! anything, so its panic leaves no slot behind.
+//! Invariants: the accepted commands are a prefix, and exactly these get an answer. The caller's
+//! `AsRef` runs before a run takes anything, so its panic leaves no slot behind.
 
 use std::sync::PoisonError;
 
@@ -29,15 +30,18 @@ type Tagged<'a> = &'a [(u64, &'a [u8])];
 
 /// # Many commands at once
 impl Node {
-    /// Proposes commands in their order, each with its tag, like as many calls of [`propose_to`](Node::propose_to), but at a fraction
-    /// of the cost: the call reads the clock once, and claims room and wakes the node once for up to 128 commands. A command that is
-    /// longer than [`Builder::inline_bytes`](crate::Builder::inline_bytes) or 1 KiB costs as much as alone.
+    /// Proposes commands in their order, each with its tag, like as many calls of
+    /// [`propose_to`](Node::propose_to), but at a fraction of the cost: the call reads the clock
+    /// once, and claims room and wakes the node once for up to 128 commands. A command that is
+    /// longer than [`Builder::inline_bytes`](crate::Builder::inline_bytes) or 1 KiB costs as much
+    /// as alone.
     ///
-    /// Returns how many commands were accepted, from the first on. Each of these gets an answer in `queue`, the others get none. Call
-    /// again with the rest: it is accepted, or the error tells why its first command is not.
+    /// Returns how many commands were accepted, from the first on. Each of these gets an answer in
+    /// `queue`, the others get none. Call again with the rest: it is accepted, or the error tells
+    /// why its first command is not.
     ///
-    /// The commands are no transaction. Each is an entry of its own and may fail alone, and commands of other threads may come between
-    /// them. The timeout of all begins with the call.
+    /// The commands are no transaction. Each is an entry of its own and may fail alone, and
+    /// commands of other threads may come between them. The timeout of all begins with the call.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node, queue: ringraft::QueueId) -> Result<(), ringraft::ProposeError> {
@@ -48,7 +52,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The error of [`propose_to`](Node::propose_to) for the first command: none was accepted. No commands are no error.
+    /// The error of [`propose_to`](Node::propose_to) for the first command: none was accepted. No
+    /// commands are no error.
     pub fn propose_many_to<C: AsRef<[u8]>>(
         &self,
         queue: QueueId,
@@ -107,7 +112,8 @@ impl Node {
         Ok(())
     }
 
-    /// How many of the first commands can be one run. A batch takes a run whole, so that its replies follow each other.
+    /// How many of the first commands can be one run. A batch takes a run whole, so that its
+    /// replies follow each other.
     fn fitting_run(&self, commands: Tagged<'_>) -> usize {
         let inner = &*self.inner;
         let short_bytes = MAX_COMMAND_IN_RUN
@@ -125,7 +131,8 @@ impl Node {
         commands[..most].iter().position(is_beyond).unwrap_or(most)
     }
 
-    /// Submits the first short commands with one claim of the ring, as far as there is room. Returns their number.
+    /// Submits the first short commands with one claim of the ring, as far as there is room.
+    /// Returns their number.
     fn submit_runs(&self, caller: Caller, now_us: u64, commands: Tagged<'_>) -> usize {
         let (shared, table) = (&*self.inner.shared, &*self.inner.shared.table);
         let commands = &commands[..commands.len().min(shared.room_to_propose())];

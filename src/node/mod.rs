@@ -56,27 +56,33 @@ use crate::wire::MAX_ATTACHED;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// Every write that any node acknowledged before the read began. The leader confirms its leadership with one round to a quorum,
-    /// shared by all reads that wait; other nodes ask the leader, and answer from their own state.
+    /// Every write that any node acknowledged before the read began. The leader confirms its
+    /// leadership with one round to a quorum, shared by all reads that wait; other nodes ask the
+    /// leader, and answer from their own state.
     Linearizable,
-    /// Like [`Linearizable`](Consistency::Linearizable), but without the round while this node leads and holds a lease
-    /// ([`Builder::lease`](crate::Builder::lease)). The guarantee then assumes that no clock drifts more than configured
-    /// there. Without a lease, the read takes the round.
+    /// Like [`Linearizable`](Consistency::Linearizable), but without the round while this node
+    /// leads and holds a lease ([`Builder::lease`](crate::Builder::lease)). The guarantee then
+    /// assumes that no clock drifts more than configured there. Without a lease, the read takes the
+    /// round.
     Lease,
-    /// Every write that any node acknowledged more than `max_age` before the read began, except those in the last `max_lag`
-    /// entries before that time. The read takes no round if this node learned the commit index from one within `max_age`; later
-    /// reads share the result of a round. So one round per `max_age` serves any number of reads, on any node.
+    /// Every write that any node acknowledged more than `max_age` before the read began, except
+    /// those in the last `max_lag` entries before that time. The read takes no round if this node
+    /// learned the commit index from one within `max_age`; later reads share the result of a round.
+    /// So one round per `max_age` serves any number of reads, on any node.
     BoundedStaleness {
         /// The longest time by which the state may be out of date, by this node's clock.
         max_age: Duration,
-        /// Number of entries that the state may lack in addition, so that a node that lags behind answers sooner.
+        /// Number of entries that the state may lack in addition, so that a node that lags behind
+        /// answers sooner.
         max_lag: u64,
     },
     /// The state that this node has applied, of unknown age.
     Stale,
-    /// Like [`Linearizable`](Consistency::Linearizable), but the query becomes an entry in the log: the read costs a write
-    /// instead of a round, and is ordered after the commands that this thread proposed on this node before.
-    /// [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) limits the length of the query.
+    /// Like [`Linearizable`](Consistency::Linearizable), but the query becomes an entry in the log:
+    /// the read costs a write instead of a round, and is ordered after the commands that this
+    /// thread proposed on this node before.
+    /// [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) limits the length of the
+    /// query.
     Log,
 }
 
@@ -104,8 +110,9 @@ const A_READ: Caller = Caller {
 
 /// A handle to a node of the cluster: cheap to clone, `Send` and `Sync`.
 ///
-/// Dropping the last handle shuts the node down like [`shutdown`](Node::shutdown), but waits for a second at most, and not at all
-/// on a thread of the node itself. Call `shutdown` to reuse the directory or the address, or to learn how the node ended.
+/// Dropping the last handle shuts the node down like [`shutdown`](Node::shutdown), but waits for a
+/// second at most, and not at all on a thread of the node itself. Call `shutdown` to reuse the
+/// directory or the address, or to learn how the node ended.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -177,14 +184,18 @@ impl Node {
         }
     }
 
-    /// The earlier way to read the log. Use a [`Subscription`](crate::Subscription), which yields exactly what the state machine got.
+    /// The earlier way to read the log. Use a [`Subscription`](crate::Subscription), which yields
+    /// exactly what the state machine got.
     ///
-    /// Reads a committed entry from this node's log and verifies its checksum. Blocks while the disk reads it. Entries stay in the log
-    /// until a snapshot covers them; about [`Builder::trailing_entries`](crate::Builder::trailing_entries) covered
-    /// entries stay longer. On a node that has stopped, an entry that is damaged, or that a later start has overwritten, counts as compacted.
+    /// Reads a committed entry from this node's log and verifies its checksum. Blocks while the
+    /// disk reads it. Entries stay in the log until a snapshot covers them; about
+    /// [`Builder::trailing_entries`](crate::Builder::trailing_entries) covered entries stay longer.
+    /// On a node that has stopped, an entry that is damaged, or that a later start has overwritten,
+    /// counts as compacted.
     ///
     /// # Errors
-    /// [`ReadCommittedError`]: the entry is compacted, damaged, or not committed as far as this node knows.
+    /// [`ReadCommittedError`]: the entry is compacted, damaged, or not committed as far as this
+    /// node knows.
     #[doc(hidden)]
     pub fn read_committed(&self, index: Index) -> Result<Committed, ReadCommittedError> {
         committed::read(&self.inner.shared, index)
@@ -209,23 +220,26 @@ impl Node {
 
 /// # Members and leadership
 impl Node {
-    /// The members of the group, as this node knows them: by its log, whether they are committed or not.
+    /// The members of the group, as this node knows them: by its log, whether they are committed or
+    /// not.
     #[doc(alias = "membership")]
     pub fn members(&self) -> Members {
         members_of(&self.inner.shared.report.members.get())
     }
 
-    /// Replaces the members of the group by `members`, on the leader: adds, removes, promotes and demotes all that differ.
-    /// `expected` is the [`index`](crate::Members::index) of the members that the caller has read, so that no change of another
-    /// caller is undone. The answer arrives when the new members are committed and applied here.
+    /// Replaces the members of the group by `members`, on the leader: adds, removes, promotes and
+    /// demotes all that differ. `expected` is the [`index`](crate::Members::index) of the members
+    /// that the caller has read, so that no change of another caller is undone. The answer arrives
+    /// when the new members are committed and applied here.
     ///
-    /// A node that is added starts with an empty list ([`Node::builder`]). It has to be a learner first, and may vote once
-    /// it has caught up. Requests go on meanwhile. A leader that removes itself steps down at the end. A removed node keeps its
-    /// directory, and may be added again with that one or an empty one. A member that has lost its directory is no member any more: remove it,
-    /// start it with an empty one in order to join, and add it again.
+    /// A node that is added starts with an empty list ([`Node::builder`]). It has to be a learner
+    /// first, and may vote once it has caught up. Requests go on meanwhile. A leader that removes
+    /// itself steps down at the end. A removed node keeps its directory, and may be added again
+    /// with that one or an empty one. A member that has lost its directory is no member any more:
+    /// remove it, start it with an empty one in order to join, and add it again.
     ///
-    /// If the new voters do not answer, the change is taken back. If the leader is lost before, the group may need them to elect the
-    /// next one.
+    /// If the new voters do not answer, the change is taken back. If the leader is lost before, the
+    /// group may need them to elect the next one.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -255,11 +269,12 @@ impl Node {
     }
 
     /// Replaces this node's list, as a restart with another one would. The members follow when
-    /// a majority of the voters has it ([`Builder::follow_list`](crate::Builder::follow_list)). The answer arrives when the node has
-    /// taken the list. Give the next start the same one.
+    /// a majority of the voters has it ([`Builder::follow_list`](crate::Builder::follow_list)). The
+    /// answer arrives when the node has taken the list. Give the next start the same one.
     ///
     /// # Errors
-    /// `Invalid`, `Busy` and `Stopped`, at once or by the [`Pending`]. `Invalid` also if the node was started without `follow_list`.
+    /// `Invalid`, `Busy` and `Stopped`, at once or by the [`Pending`]. `Invalid` also if the node
+    /// was started without `follow_list`.
     pub fn set_list(&self, list: &[Member]) -> Result<Pending<ChangeError>, ChangeError> {
         let own = self.inner.shared.id;
         let lacks_own = || {
@@ -275,32 +290,37 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Takes back the change of the voters that this leader has begun, without waiting to see whether the new ones answer. The answer
-    /// arrives when the members from before are committed and applied here; the call of [`change_members`](Node::change_members) ends
-    /// with `TakenBack`. Nodes that were to be added are learners then.
+    /// Takes back the change of the voters that this leader has begun, without waiting to see
+    /// whether the new ones answer. The answer arrives when the members from before are committed
+    /// and applied here; the call of [`change_members`](Node::change_members) ends with
+    /// `TakenBack`. Nodes that were to be added are learners then.
     ///
     /// # Errors
-    /// `Busy` and `Stopped` at once or by the [`Pending`]; by the [`Pending`] `NotLeader`, `Unknown`, and `NothingToTakeBack` once the
-    /// change is committed.
+    /// `Busy` and `Stopped` at once or by the [`Pending`]; by the [`Pending`] `NotLeader`,
+    /// `Unknown`, and `NothingToTakeBack` once the change is committed.
     #[doc(alias("abandon", "abort_change"))]
     pub fn take_back_change(&self) -> Result<Pending<ChangeError>, ChangeError> {
         let token = self.submit(ProposalKind::TakeBack, Caller::default(), &[])?;
         Ok(self.pending(token))
     }
 
-    /// Makes this node the only member of its group, after **most voters are permanently lost**. Without a majority nothing else helps: no
-    /// leader can be elected, so no member can be added or removed. The answer arrives when this node leads and its log is applied.
+    /// Makes this node the only member of its group, after **most voters are permanently lost**.
+    /// Without a majority nothing else helps: no leader can be elected, so no member can be added
+    /// or removed. The answer arrives when this node leads and its log is applied.
     ///
-    /// **What may be lost:** commands that the others acknowledged and this node does not have. **What may happen:** commands in its log
-    /// that were never acknowledged are committed now. So do this on **one** node, the one with the most recent log: that whose last
-    /// entry has the highest term, and among those the highest index (`ringraft log info`).
+    /// **What may be lost:** commands that the others acknowledged and this node does not have.
+    /// **What may happen:** commands in its log that were never acknowledged are committed now. So
+    /// do this on **one** node, the one with the most recent log: that whose last entry has the
+    /// highest term, and among those the highest index (`ringraft log info`).
     ///
-    /// The other members are refused from then on, should they return: they can neither vote nor lead in this group. They stop when they
-    /// reach this node. Until then a majority of them goes on as a group of its own, so make sure that they are stopped. To grow
-    /// again, start nodes with empty directories and empty lists, and add them with
+    /// The other members are refused from then on, should they return: they can neither vote nor
+    /// lead in this group. They stop when they reach this node. Until then a majority of them goes
+    /// on as a group of its own, so make sure that they are stopped. To grow again, start nodes
+    /// with empty directories and empty lists, and add them with
     /// [`change_members`](Node::change_members).
     ///
-    /// `ringraft repair --unsafe-reset-members` does the same to the directory of a node that is stopped.
+    /// `ringraft repair --unsafe-reset-members` does the same to the directory of a node that is
+    /// stopped.
     ///
     /// # Errors
     /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
@@ -310,12 +330,12 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the voter that can serve soonest. The answer
-    /// names the new leader.
+    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the
+    /// voter that can serve soonest. The answer names the new leader.
     ///
-    /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an election timeout, or longer
-    /// on slow disks and under a backlog. If no other node is elected by then, this one leads on.
-    /// A leader that shuts down transfers its leadership by itself.
+    /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an
+    /// election timeout, or longer on slow disks and under a backlog. If no other node is elected
+    /// by then, this one leads on. A leader that shuts down transfers its leadership by itself.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -352,22 +372,23 @@ impl Node {
 
 /// # Waits and completion queues
 impl Node {
-    /// Completes when this node has applied `index`. With the index of a [`Reply`](crate::Reply) from another node, a client
-    /// reads its own writes here with [`Consistency::Stale`]. Never blocks. The reply is empty; its index is that of the last
-    /// applied entry.
+    /// Completes when this node has applied `index`. With the index of a [`Reply`](crate::Reply)
+    /// from another node, a client reads its own writes here with [`Consistency::Stale`]. Never
+    /// blocks. The reply is empty; its index is that of the last applied entry.
     ///
     /// # Errors
-    /// `Busy` and `Stopped`, at once or by the [`Pending`]. `TimedOut` by the [`Pending`] if the index is not applied within the
-    /// timeout.
+    /// `Busy` and `Stopped`, at once or by the [`Pending`]. `TimedOut` by the [`Pending`] if the
+    /// index is not applied within the timeout.
     pub fn until_applied(&self, index: Index) -> Result<Pending<ReadError>, ReadError> {
         let level = ReadLevel::Applied { index };
         let token = self.request_read(A_READ, &[], level)?;
         Ok(self.pending(token))
     }
 
-    /// Completes when this node has applied everything that any node had acknowledged before the call: it has caught up, and reads
-    /// with [`Consistency::Stale`] see at least that. Costs a round like a linearizable read, and asks the state machine nothing. The
-    /// reply is like that of [`until_applied`](Node::until_applied).
+    /// Completes when this node has applied everything that any node had acknowledged before the
+    /// call: it has caught up, and reads with [`Consistency::Stale`] see at least that. Costs a
+    /// round like a linearizable read, and asks the state machine nothing. The reply is like that
+    /// of [`until_applied`](Node::until_applied).
     ///
     /// # Errors
     /// As a read with [`Consistency::Linearizable`].
@@ -377,16 +398,19 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Completes like [`until_caught_up`](Node::until_caught_up); the answer goes to `queue` with `tag`.
+    /// Completes like [`until_caught_up`](Node::until_caught_up); the answer goes to `queue` with
+    /// `tag`.
     pub(crate) fn until_caught_up_to(&self, queue: QueueId, tag: u64) -> Result<(), ReadError> {
         self.request_read(self.caller(queue, tag, true)?, &[], ReadLevel::CaughtUp)?;
         Ok(())
     }
 
-    /// Completes like [`until_applied`](Node::until_applied); the answer goes to `queue` with `tag`.
+    /// Completes like [`until_applied`](Node::until_applied); the answer goes to `queue` with
+    /// `tag`.
     ///
     /// # Errors
-    /// `Busy`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
+    /// `Busy`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive
+    /// there.
     pub fn until_applied_to(
         &self,
         queue: QueueId,
@@ -399,9 +423,10 @@ impl Node {
             .map_err(ReadError::from)
     }
 
-    /// Completes when there is room for another request, after one was refused with `Busy`. So a task can wait without trying again and
-    /// again; those that wait continue in turn. Never completes within the same millisecond: a node that is `Busy` needs a pause. Other
-    /// callers may take the room first, so call it in a loop. Also completes when the node stops.
+    /// Completes when there is room for another request, after one was refused with `Busy`. So a
+    /// task can wait without trying again and again; those that wait continue in turn. Never
+    /// completes within the same millisecond: a node that is `Busy` needs a pause. Other callers
+    /// may take the room first, so call it in a loop. Also completes when the node stops.
     ///
     /// Take the answers of earlier requests: a [`Pending`] that nobody polls keeps its place.
     ///
@@ -452,9 +477,9 @@ impl Node {
         Pending::new(self.inner.shared.table.clone(), token)
     }
 
-    /// Opens a queue for the answers to many requests, for one thread that handles them. `notify` is called when an answer
-    /// arrives while the reader sleeps (see [`CompletionQueue::sleep`]), on the apply or the reply stage; a panic in it is caught
-    /// and logged.
+    /// Opens a queue for the answers to many requests, for one thread that handles them. `notify`
+    /// is called when an answer arrives while the reader sleeps (see [`CompletionQueue::sleep`]),
+    /// on the apply or the reply stage; a panic in it is caught and logged.
     ///
     /// `None` while the node has 15 open queues; dropping one makes room.
     pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
@@ -465,9 +490,10 @@ impl Node {
 
 /// # Messages outside the log
 impl Node {
-    /// Sends a message to the leader of the group, which may be this node: it takes it with [`next_message`](Node::next_message).
-    /// The message is not replicated and does not wait for a disk, and it is lost if the leader changes or has no room. For what is
-    /// soon repeated, such as which clients are alive.
+    /// Sends a message to the leader of the group, which may be this node: it takes it with
+    /// [`next_message`](Node::next_message). The message is not replicated and does not wait for a
+    /// disk, and it is lost if the leader changes or has no room. For what is soon repeated, such
+    /// as which clients are alive.
     ///
     /// # Errors
     /// `TooLarge`, `Busy` and `Stopped`: the message was not sent.
@@ -486,16 +512,17 @@ impl Node {
         }
     }
 
-    /// Takes the next message of [`message_leader`](Node::message_leader), and the node that has sent it; `None` if there is none. Up to
-    /// 1,024 wait, and then the oldest are lost.
+    /// Takes the next message of [`message_leader`](Node::message_leader), and the node that has
+    /// sent it; `None` if there is none. Up to 1,024 wait, and then the oldest are lost.
     pub fn next_message(&self) -> Option<(NodeId, Box<[u8]>)> {
         let (from, message) = self.inner.shared.messages.next()?;
         Some((NodeId(from), message))
     }
 
-    /// Attaches `bytes`, at most 64, to every acknowledgement that this node sends to its leader from now on. On the leader they
-    /// appear in [`PeerStatus::ack_metadata`](crate::PeerStatus::ack_metadata). They are not replicated, and a message that
-    /// carries them may be lost.
+    /// Attaches `bytes`, at most 64, to every acknowledgement that this node sends to its leader
+    /// from now on. On the leader they appear in
+    /// [`PeerStatus::ack_metadata`](crate::PeerStatus::ack_metadata). They are not replicated, and
+    /// a message that carries them may be lost.
     ///
     /// # Errors
     /// More than 64 bytes: the metadata stays as it was.
@@ -511,8 +538,9 @@ impl Node {
 
 /// # Status and events
 impl Node {
-    /// Returns the node's status: role, indexes, peers, snapshots, faults. Takes a few locks; use [`watch`](Node::watch) to follow the
-    /// role and the leader, and [`leader`](Node::leader) on a fast path.
+    /// Returns the node's status: role, indexes, peers, snapshots, faults. Takes a few locks; use
+    /// [`watch`](Node::watch) to follow the role and the leader, and [`leader`](Node::leader) on a
+    /// fast path.
     pub fn status(&self) -> Status {
         self.inner.shared.status()
     }
@@ -520,8 +548,9 @@ impl Node {
     /// Whether this node can serve: it is a member, has a leader, has caught up, and no work has
     /// waited for its disk, its state machine or a commit for ten election timeouts.
     ///
-    /// Takes no lock, sends nothing and does not wake a quiescent group, so it can be asked for each
-    /// request. The answer is about a heartbeat old. A hung disk shows only once it has a write.
+    /// Takes no lock, sends nothing and does not wake a quiescent group, so it can be asked for
+    /// each request. The answer is about a heartbeat old. A hung disk shows only once it has a
+    /// write.
     ///
     /// # Errors
     /// The reason why the node cannot serve.
@@ -535,8 +564,9 @@ impl Node {
         self.inner.shared.leader()
     }
 
-    /// Whether this node, with its directory, is a member of the group as far as it knows. False while it waits to join, and once it is
-    /// removed or excluded: its state says nothing about the group's then, and a server should answer no client. Costs one load.
+    /// Whether this node, with its directory, is a member of the group as far as it knows. False
+    /// while it waits to join, and once it is removed or excluded: its state says nothing about the
+    /// group's then, and a server should answer no client. Costs one load.
     pub fn is_member(&self) -> bool {
         self.inner.shared.life_cycle.standing().is_member
     }
@@ -562,11 +592,13 @@ impl Node {
         Watch::new(self.inner.shared.clone(), self.inner.ending.clone())
     }
 
-    /// Subscribes to what happens to the group on this node: leadership, members, peers, a fault. Use it to react to each event in
-    /// order, or to record them; [`watch`](Node::watch) tells what holds now, and skips what lies in between.
+    /// Subscribes to what happens to the group on this node: leadership, members, peers, a fault.
+    /// Use it to react to each event in order, or to record them; [`watch`](Node::watch) tells what
+    /// holds now, and skips what lies in between.
     ///
-    /// Each group has events of its own, so that one whose leader changes all the time pushes none of another out.
-    /// [`Events::merge`] lets one thread or task follow the groups of a [`Host`](crate::Host).
+    /// Each group has events of its own, so that one whose leader changes all the time pushes none
+    /// of another out. [`Events::merge`] lets one thread or task follow the groups of a
+    /// [`Host`](crate::Host).
     ///
     /// ```no_run
     /// # async fn f(node: ringraft::Node) {
@@ -588,8 +620,8 @@ impl Node {
     /// Blocks until this node knows the leader, itself included, for `limit` at most.
     ///
     /// # Errors
-    /// [`WaitError`]: the limit has passed, the node has stopped, or the calling thread belongs to the node and would wait for
-    /// itself.
+    /// [`WaitError`]: the limit has passed, the node has stopped, or the calling thread belongs to
+    /// the node and would wait for itself.
     pub fn wait_for_leader(&self, limit: Duration) -> Result<NodeId, WaitError> {
         let deadline = deadline(limit);
         let mut watch = self.watch();
@@ -608,7 +640,8 @@ impl Node {
         &self.inner.shared
     }
 
-    /// Whether this thread runs user code of the node: its state machine, a callback, a waker or a `notify`; or polls its driver.
+    /// Whether this thread runs user code of the node: its state machine, a callback, a waker or a
+    /// `notify`; or polls its driver.
     pub(crate) fn refuses_wait(&self) -> bool {
         self.inner.shared.table.refuses_wait(Duration::MAX)
     }
@@ -616,26 +649,30 @@ impl Node {
 
 /// # Shutdown
 impl Node {
-    /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets another node lead if this one does
-    /// ([`transfer_leadership`](Node::transfer_leadership)), finishes the requests in flight, flushes the log, and waits for the node's
-    /// threads. What is not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends with an
-    /// error. A snapshot that is being written or restored is abandoned.
+    /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets
+    /// another node lead if this one does ([`transfer_leadership`](Node::transfer_leadership)),
+    /// finishes the requests in flight, flushes the log, and waits for the node's threads. What is
+    /// not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends
+    /// with an error. A snapshot that is being written or restored is abandoned.
     ///
-    /// After `Ok` or [`ShutdownError::Fault`] the node is gone: its directory and address are free, and a new node can start on
-    /// them at once. May be called more than once, also concurrently; each call waits. A call waits for at most twice the
-    /// proposal timeout, or for the proposal timeout plus two seconds if that is longer.
+    /// After `Ok` or [`ShutdownError::Fault`] the node is gone: its directory and address are free,
+    /// and a new node can start on them at once. May be called more than once, also concurrently;
+    /// each call waits. A call waits for at most twice the proposal timeout, or for the proposal
+    /// timeout plus two seconds if that is longer.
     ///
-    /// A driven node ([`Builder::driven`](crate::Builder::driven)) shuts down while its driver is polled.
+    /// A driven node ([`Builder::driven`](crate::Builder::driven)) shuts down while its driver is
+    /// polled.
     ///
     /// # Errors
-    /// [`ShutdownError`]: a fault stopped the node, earlier or during the shutdown; user code or the disk does not return; or the
-    /// calling thread belongs to the node and cannot wait for it.
+    /// [`ShutdownError`]: a fault stopped the node, earlier or during the shutdown; user code or
+    /// the disk does not return; or the calling thread belongs to the node and cannot wait for it.
     pub fn shutdown(&self) -> Result<(), ShutdownError> {
         self.inner.stop(Stop::Drain)
     }
 
-    /// Stops the node like a crash of its process: requests in flight are not finished, entries are not flushed. Blocks until the
-    /// threads have ended, like [`shutdown`](Node::shutdown). For tests and demonstrations of failures.
+    /// Stops the node like a crash of its process: requests in flight are not finished, entries are
+    /// not flushed. Blocks until the threads have ended, like [`shutdown`](Node::shutdown). For
+    /// tests and demonstrations of failures.
     pub fn abort(&self) {
         let _ = self.inner.stop(Stop::Now);
     }

@@ -1,4 +1,5 @@
-//! Submission: how a request gets its slot in the table, and reaches the stages. Nothing here blocks.
+//! Submission: how a request gets its slot in the table, and reaches the stages. Nothing here
+//! blocks.
 
 use std::sync::PoisonError;
 
@@ -13,7 +14,8 @@ use crate::request::token::Token;
 use crate::util::clock::micros;
 
 impl Node {
-    /// The caller of a request whose answer goes to a completion queue of this node; refuses a closed queue.
+    /// The caller of a request whose answer goes to a completion queue of this node; refuses a
+    /// closed queue.
     pub(super) fn caller(
         &self,
         queue: QueueId,

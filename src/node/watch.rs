@@ -26,9 +26,11 @@ pub struct NodeState {
     /// Whether the node lost acknowledged entries and is fetching them from its peers; see
     /// [`Status::healing`](crate::Status::healing).
     pub healing: bool,
-    /// Whether the node was removed from the group; see [`Status::removed`](crate::Status::removed).
+    /// Whether the node was removed from the group; see
+    /// [`Status::removed`](crate::Status::removed).
     pub removed: bool,
-    /// Set when a peer refuses this node's directory; see [`Status::excluded`](crate::Status::excluded).
+    /// Set when a peer refuses this node's directory; see
+    /// [`Status::excluded`](crate::Status::excluded).
     pub excluded: Option<Exclusion>,
     /// Whether the node is stopping or has stopped, on request or because of a fault.
     pub stopping: bool,
@@ -38,9 +40,10 @@ pub struct NodeState {
 
 /// Follows the [`NodeState`] of a node; see [`Node::watch`](crate::Node::watch).
 ///
-/// The first call of [`changed`](Watch::changed) or [`wait`](Watch::wait) returns the current state, each later one a state that may
-/// have changed since. Changes that follow each other quickly are reported as one: the newest state is never missed, an
-/// intermediate one may be. The watch ends with the node, and does not keep it running.
+/// The first call of [`changed`](Watch::changed) or [`wait`](Watch::wait) returns the current
+/// state, each later one a state that may have changed since. Changes that follow each other
+/// quickly are reported as one: the newest state is never missed, an intermediate one may be. The
+/// watch ends with the node, and does not keep it running.
 pub struct Watch {
     shared: Arc<Shared>,
     ending: Arc<Ending>,
@@ -65,7 +68,8 @@ impl Watch {
         }
     }
 
-    /// Returns the current state, without waiting. The next call of [`changed`](Watch::changed) or [`wait`](Watch::wait) is not affected.
+    /// Returns the current state, without waiting. The next call of [`changed`](Watch::changed) or
+    /// [`wait`](Watch::wait) is not affected.
     pub fn state(&self) -> NodeState {
         let shared = &self.shared;
         let (term, role, leader) = shared.leadership();
@@ -81,7 +85,8 @@ impl Watch {
         }
     }
 
-    /// Awaits the next state, on any runtime; `None` once the node has stopped and its last state was returned. Cancel safe.
+    /// Awaits the next state, on any runtime; `None` once the node has stopped and its last state
+    /// was returned. Cancel safe.
     ///
     /// The waker is called on the node's reply stage.
     pub fn changed(&mut self) -> impl Future<Output = Option<NodeState>> + Send {
@@ -102,8 +107,8 @@ impl Watch {
     /// Blocks until the next state, for `limit` at most.
     ///
     /// # Errors
-    /// [`WaitError`]: the limit has passed, the node has stopped and its last state was returned, or the calling thread belongs
-    /// to the node and would wait for itself.
+    /// [`WaitError`]: the limit has passed, the node has stopped and its last state was returned,
+    /// or the calling thread belongs to the node and would wait for itself.
     pub fn wait(&mut self, limit: Duration) -> Result<NodeState, WaitError> {
         let (is_own_thread, watcher) = (self.ending.is_own_thread(), self.watcher.clone());
         wait_for_next(limit, is_own_thread, &watcher.thread, || self.check())

@@ -2,30 +2,33 @@
 //!
 //! 1. A new node becomes a learner: one entry, since no quorum changes.
 //! 2. It catches up. [`Core::plan_change`] lets it vote only when it has.
-//! 3. A change of voters begins with a joint membership, which needs a majority of the voters before and one of those after.
-//!    So it begins only when the latter can commit.
+//! 3. A change of voters begins with a joint membership, which needs a majority of the voters
+//!    before and one of those after. So it begins only when the latter can commit.
 //! 4. When that is committed, the current leader appends the final membership.
 //!
-//! The core names the membership that is due ([`Core::due_membership`]), and the caller appends it: only the caller knows the
-//! addresses that the entry holds besides.
+//! The core names the membership that is due ([`Core::due_membership`]), and the caller appends it:
+//! only the caller knows the addresses that the entry holds besides.
 //!
 //! # Taking a change back
 //!
-//! If the new voters are silent, nothing can be committed. So a leader that hears no majority of them for an election timeout
-//! takes the change back: it appends the outgoing voters again as the sole set (`testdata/change_taken_back.txt`). Then three
-//! memberships may be in force on different nodes: the outgoing voters, the joint membership, the outgoing voters again. A
-//! majority of the outgoing voters is needed in all three, so two leaders of one term remain impossible.
+//! If the new voters are silent, nothing can be committed. So a leader that hears no majority of
+//! them for an election timeout takes the change back: it appends the outgoing voters again as the
+//! sole set (`testdata/change_taken_back.txt`). Then three memberships may be in force on different
+//! nodes: the outgoing voters, the joint membership, the outgoing voters again. A majority of the
+//! outgoing voters is needed in all three, so two leaders of one term remain impossible.
 //!
 //! An operator can ask for the same before that time ([`Core::take_back_change`]).
 //!
-//! Only the leader that appended the joint membership may do that, while it is uncommitted. With a joint membership of an
-//! earlier term it cannot know whether an earlier leader had committed it and appended the final one, with which the new
-//! voters could elect a leader among themselves (`testdata/change_of_an_earlier_term_stays.txt`).
+//! Only the leader that appended the joint membership may do that, while it is uncommitted. With a
+//! joint membership of an earlier term it cannot know whether an earlier leader had committed it
+//! and appended the final one, with which the new voters could elect a leader among themselves
+//! (`testdata/change_of_an_earlier_term_stays.txt`).
 //!
 //! # A leader that removes itself
 //!
-//! It leads until the final membership is committed, without counting itself, and then transfers its leadership
-//! (`testdata/leader_removed.txt`). Followers that learn of this commit do not wait for their full election timeout either.
+//! It leads until the final membership is committed, without counting itself, and then transfers
+//! its leadership (`testdata/leader_removed.txt`). Followers that learn of this commit do not wait
+//! for their full election timeout either.
 
 use crate::raft::quorum::contains_all;
 use crate::raft::trace::Step;
@@ -35,7 +38,8 @@ use crate::raft::{Core, EntrySizes, Membership, Proposed, Role};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeRefused {
     NotLeader,
-    /// Another change or a transfer is in progress, or the leader does not know yet what its predecessors have committed.
+    /// Another change or a transfer is in progress, or the leader does not know yet what its
+    /// predecessors have committed.
     InProgress,
     /// The membership in force is that of entry `index`, and the caller expected another one.
     Unexpected {
@@ -53,8 +57,9 @@ pub(crate) enum ChangeRefused {
 }
 
 impl Core {
-    /// The membership to append now in order to reach `target`, which is not joint: itself if the voters stay the same, otherwise
-    /// the joint membership that leads to it. `expected`: the index of the membership that the caller has changed.
+    /// The membership to append now in order to reach `target`, which is not joint: itself if the
+    /// voters stay the same, otherwise the joint membership that leads to it. `expected`: the index
+    /// of the membership that the caller has changed.
     pub(crate) fn plan_change(
         &mut self,
         now_us: u64,
@@ -67,8 +72,8 @@ impl Core {
         }
         self.wake(now_us);
         let (index, current) = self.membership();
-        // Before an entry of its own term is committed, two leaders could commit two changes of the same membership
-        // (Ongaro, raft-dev, July 2015).
+        // Before an entry of its own term is committed, two leaders could commit two changes of the
+        // same membership (Ongaro, raft-dev, July 2015).
         let is_changing = self.commit < index || current.is_joint();
         if !self.has_committed_in_term() || is_changing || self.is_transferring() {
             return Err(ChangeRefused::InProgress);
@@ -114,7 +119,8 @@ impl Core {
         (!self.hears_quorum_of(&new_voters)).then_some(before)
     }
 
-    /// The membership to append now in order to take back a change, whether the new voters answer or not.
+    /// The membership to append now in order to take back a change, whether the new voters answer
+    /// or not.
     pub(crate) fn take_back_change(&self) -> Result<Membership, ChangeRefused> {
         match self.role {
             Role::Leader => self.before_change().ok_or(ChangeRefused::NothingToTakeBack),
@@ -159,7 +165,8 @@ impl Core {
         self.commit >= index && !current.is_voter(self.id())
     }
 
-    /// As a leader that does not vote any more: lets another node lead, once everybody else can know that.
+    /// As a leader that does not vote any more: lets another node lead, once everybody else can
+    /// know that.
     pub(super) fn step_down_if_removed(&mut self) {
         let is_due = self.is_removed() && self.has_committed_in_term() && !self.is_transferring();
         if self.role == Role::Leader && is_due && self.transfer(self.now_us, None).is_err() {

@@ -1,9 +1,11 @@
 //! The commit rule (thesis §3.6.2, figure 3.7).
 //!
-//! An entry is committed when a quorum holds it durably *and* it is of the leader's own term. Entries before it are
-//! committed with it. `testdata/figure_8.txt` shows why counting is not enough for an entry of an earlier term.
+//! An entry is committed when a quorum holds it durably *and* it is of the leader's own term.
+//! Entries before it are committed with it. `testdata/figure_8.txt` shows why counting is not
+//! enough for an entry of an earlier term.
 //!
-//! The leader's disk is one voter among the others (§10.2.1): an entry can be committed before the leader's own flush.
+//! The leader's disk is one voter among the others (§10.2.1): an entry can be committed before the
+//! leader's own flush.
 
 use crate::raft::membership::Memberships;
 use crate::raft::trace::Step;
@@ -18,8 +20,8 @@ pub(super) struct Uncommitted {
 }
 
 impl Core {
-    /// As a leader: moves the commit index to the last entry that a quorum holds durably, if the rule allows it. Returns
-    /// whether it moved.
+    /// As a leader: moves the commit index to the last entry that a quorum holds durably, if the
+    /// rule allows it. Returns whether it moved.
     pub(super) fn advance_commit(&mut self) -> bool {
         let own = (self.id(), self.own_matched);
         let index = self.memberships.current().quorum_index(|id| {
@@ -48,13 +50,14 @@ impl Core {
         true
     }
 
-    /// As a leader: whether an entry of its own term is committed. Before that its commit index may be behind those of its
-    /// predecessors (§6.4).
+    /// As a leader: whether an entry of its own term is committed. Before that its commit index may
+    /// be behind those of its predecessors (§6.4).
     pub(super) fn has_committed_in_term(&self) -> bool {
         self.commit >= self.term_start
     }
 
-    /// As a follower: adopts the leader's commit index, as far as the caller knows the logs to match.
+    /// As a follower: adopts the leader's commit index, as far as the caller knows the logs to
+    /// match.
     pub(super) fn follow_commit(&mut self, index: u64) {
         if index > self.commit {
             let leader = self.leader;
@@ -66,7 +69,8 @@ impl Core {
             self.check_healed();
             self.update_follower_role();
             if could_lead && !may_lead(&self.memberships) {
-                self.expect_election(); // It was removed. It answers what it has been asked, and steps down.
+                // It was removed. It answers what it has been asked, and steps down.
+                self.expect_election();
             }
         }
     }

@@ -1,22 +1,27 @@
-//! Divergence: detects logs that contradict acknowledged or committed entries. Not in the paper, which assumes stable
-//! storage (thesis §3.8).
+//! Divergence: detects logs that contradict acknowledged or committed entries. Not in the paper,
+//! which assumes stable storage (thesis §3.8).
 //!
-//! A node that returns from an earlier copy of its directory has lost entries, and its recovery cannot see that. Its peers can:
+//! A node that returns from an earlier copy of its directory has lost entries, and its recovery
+//! cannot see that. Its peers can:
 //!
-//! - **Its leader** finds a conflict below what the node had acknowledged, and reports it ([`Output::FollowerLost`]). Its heartbeats
-//!   carry a commit index only as far as the node had acknowledged. So a node whose log ends before that index knows of its loss, and
-//!   heals like one that has found damage (`heal.rs`).
-//! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader without them. That cannot be undone.
-//!   The node excludes itself (`exclusion.rs`), and keeps its log for the operator. After a restart it knows these entries by its stored
-//!   commit index.
-//! - **The copy itself**, if it was the only voter then and leads again, in a term that the group has given to a later voter.
-//! - **A follower with entries of a term that the copy has led again.** The core cannot tell these from the leader's, see
-//!   `flow/network/comparison/term_check.rs`.
-//! - **A follower whose leader has only the front of one of its records.** Logs take records whole, so the leader has either led a
-//!   term again, or has a snapshot inside a committed record whose rest a majority has lost.
+//! - **Its leader** finds a conflict below what the node had acknowledged, and reports it
+//!   ([`Output::FollowerLost`]). Its heartbeats carry a commit index only as far as the node had
+//!   acknowledged. So a node whose log ends before that index knows of its loss, and heals like one
+//!   that has found damage (`heal.rs`).
+//! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader
+//!   without them. That cannot be undone. The node excludes itself (`exclusion.rs`), and keeps its
+//!   log for the operator. After a restart it knows these entries by its stored commit index.
+//! - **The copy itself**, if it was the only voter then and leads again, in a term that the group
+//!   has given to a later voter.
+//! - **A follower with entries of a term that the copy has led again.** The core cannot tell these
+//!   from the leader's, see `flow/network/comparison/term_check.rs`.
+//! - **A follower whose leader has only the front of one of its records.** Logs take records whole,
+//!   so the leader has either led a term again, or has a snapshot inside a committed record whose
+//!   rest a majority has lost.
 //!
-//! A conflict with a committed entry alone proves nothing: a deposed leader may still send entries that were never committed
-//! (figure 3.7). So such an append is ignored, and the node stops only if its sender has committed the conflicting entry too.
+//! A conflict with a committed entry alone proves nothing: a deposed leader may still send entries
+//! that were never committed (figure 3.7). So such an append is ignored, and the node stops only if
+//! its sender has committed the conflicting entry too.
 //!
 //! Tests: `tests/divergence.rs`.
 
@@ -29,8 +34,8 @@ impl Core {
         self.commit.max(self.stored_commit)
     }
 
-    /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here. Terms never fall along a log, so a
-    /// compacted entry was of the base term at most.
+    /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here.
+    /// Terms never fall along a log, so a compacted entry was of the base term at most.
     fn contradicts_committed(&self, index: u64, term: u64) -> bool {
         let base = self.log.base_index();
         index <= self.ever_committed()
@@ -43,8 +48,8 @@ impl Core {
             }
     }
 
-    /// Whether a valid append of the leader contradicts an entry that is committed here. If the leader has committed its own, this
-    /// node excludes itself.
+    /// Whether a valid append of the leader contradicts an entry that is committed here. If the
+    /// leader has committed its own, this node excludes itself.
     pub(super) fn rejects_as_diverged(&mut self, from: u64, append: &Append) -> bool {
         let commit = self.ever_committed();
         if append.prev_index > commit {
@@ -66,7 +71,8 @@ impl Core {
         conflict.is_some()
     }
 
-    /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so this node then excludes itself.
+    /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so
+    /// this node then excludes itself.
     pub(super) fn rejects_snapshot_as_diverged(&mut self, index: u64, term: u64) -> bool {
         let commit = self.ever_committed();
         let is_older = index > commit && Some(term) < self.log.term(commit);
@@ -77,7 +83,8 @@ impl Core {
         has_diverged
     }
 
-    /// Whether an append that follows this log replaces only the rest of a record. Then this node excludes itself.
+    /// Whether an append that follows this log replaces only the rest of a record. Then this node
+    /// excludes itself.
     pub(super) fn rejects_cut_record(
         &mut self,
         from: u64,
@@ -95,8 +102,9 @@ impl Core {
         inside.inspect(|index| self.diverge(from, *index)).is_some()
     }
 
-    /// Another node leads this node's term, so a voter has forgotten its vote. If the other one is no voter here, the members have
-    /// changed since this log ends: this is the earlier copy. Otherwise nothing tells which of the two is.
+    /// Another node leads this node's term, so a voter has forgotten its vote. If the other one is
+    /// no voter here, the members have changed since this log ends: this is the earlier copy.
+    /// Otherwise nothing tells which of the two is.
     pub(super) fn meet_second_leader(&mut self, other: u64) {
         if !self.memberships.current().is_voter(other) {
             self.diverge(other, self.commit);
@@ -108,8 +116,9 @@ impl Core {
         self.outputs.push_back(Output::Diverged { leader, index });
     }
 
-    /// Follows the commit index in a message without entries. Only a log that has an entry of this leader is certainly a part of the
-    /// leader's: an earlier copy may end with entries that were replaced since.
+    /// Follows the commit index in a message without entries. Only a log that has an entry of this
+    /// leader is certainly a part of the leader's: an earlier copy may end with entries that were
+    /// replaced since.
     pub(super) fn follow_bare_commit(&mut self, commit: u64) {
         if self.log.last_term() == self.term {
             self.follow_commit(commit.min(self.log.last()));
@@ -125,7 +134,8 @@ impl Core {
             .push_back(Output::FollowerLost { id, acknowledged });
     }
 
-    /// The leader says that this node has acknowledged the entries up to `index`. A voter that lacks them begins to heal.
+    /// The leader says that this node has acknowledged the entries up to `index`. A voter that
+    /// lacks them begins to heal.
     pub(super) fn check_acknowledged(&mut self, index: u64) {
         if index <= self.log.last() || index >= MAX_INDEX || self.is_healing() || !self.votes() {
             return;

@@ -1,25 +1,32 @@
-//! Exclusion: keeps a node out of its group if it may have been started with the wrong directory. Not in the paper.
+//! Exclusion: keeps a node out of its group if it may have been started with the wrong directory.
+//! Not in the paper.
 //!
-//! A node that starts with an empty directory cannot know whether its cluster is new or the volume with its log is not
-//! mounted. Its peers can: each has recorded the incarnations of its peers' directories, and refuses a member with a
-//! different one (`src/flow/network/admission/peers.rs`). Two rules build on that.
+//! A node that starts with an empty directory cannot know whether its cluster is new or the volume
+//! with its log is not mounted. Its peers can: each has recorded the incarnations of its peers'
+//! directories, and refuses a member with a different one (`src/flow/network/admission/peers.rs`).
+//! Two rules build on that.
 //!
-//! **Exclusion.** A node that a peer has refused for its incarnation may have made promises, in another directory, that this
-//! one does not record. It takes no part from then on: it steps down, neither campaigns nor votes, follows no leader and
-//! acknowledges nothing, and messages that wait for its disk are never sent. The core gets the refusal at once; the
-//! status shows it once it is durable. Only the operator lifts it.
+//! **Exclusion.** A node that a peer has refused for its incarnation may have made promises, in
+//! another directory, that this one does not record. It takes no part from then on: it steps down,
+//! neither campaigns nor votes, follows no leader and acknowledges nothing, and messages that wait
+//! for its disk are never sent. The core gets the refusal at once; the status shows it once it is
+//! durable. Only the operator lifts it.
 //!
-//! **Founding.** A node that has never met a peer with its directory first waits for a refusal that may still come. The directory
-//! may have been created just now, empty or from a backup, in the place of another one. So the node neither campaigns nor votes
-//! until it has been connected to every peer for a quarter of an election timeout (a refusal comes at once), or until
-//! `founding_wait_us` has passed. It also waits for as long as a listed node answers and has not shown whether it has
-//! history: that one may still be reading its log. It follows a leader at once.
+//! **Founding.** A node that has never met a peer with its directory first waits for a refusal that
+//! may still come. The directory may have been created just now, empty or from a backup, in the
+//! place of another one. So the node neither campaigns nor votes until it has been connected to
+//! every peer for a quarter of an election timeout (a refusal comes at once), or until
+//! `founding_wait_us` has passed. It also waits for as long as a listed node answers and has not
+//! shown whether it has history: that one may still be reading its log. It follows a leader at
+//! once.
 //!
-//! **Waiting to join.** A node without entries has promised nothing with this directory that the log of any group depends on. So
-//! instead of staying excluded it can forget its members, and wait until a leader adds it as a new one ([`Core::wait_to_join`]).
+//! **Waiting to join.** A node without entries has promised nothing with this directory that the
+//! log of any group depends on. So instead of staying excluded it can forget its members, and wait
+//! until a leader adds it as a new one ([`Core::wait_to_join`]).
 //!
-//! One case remains: a majority of empty directories that can reach none of the other members for that long elects a leader
-//! and acknowledges writes. They find out when they reach the first of the others.
+//! One case remains: a majority of empty directories that can reach none of the other members for
+//! that long elects a leader and acknowledges writes. They find out when they reach the first of
+//! the others.
 //!
 //! Tests: `tests/exclusion.rs`.
 
@@ -45,8 +52,8 @@ impl Core {
         self.excluded
     }
 
-    /// An excluded node without entries forgets its members, and takes part again as a node that is to join. The caller has made sure
-    /// that no message from before follows.
+    /// An excluded node without entries forgets its members, and takes part again as a node that is
+    /// to join. The caller has made sure that no message from before follows.
     pub(crate) fn wait_to_join(&mut self, now_us: u64) {
         self.now_us = now_us;
         let last = self.log.last();
@@ -68,7 +75,8 @@ impl Core {
         self.heartbeat_due_us = u64::MAX;
     }
 
-    /// Whether this node has never taken part in anything with this directory and a peer may still refuse it.
+    /// Whether this node has never taken part in anything with this directory and a peer may still
+    /// refuse it.
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);

@@ -341,8 +341,9 @@ impl Core {
         };
     }
 
-    /// An idle disk cannot show that its stall is over. So after a while it counts as only slow. That time
-    /// doubles with each stall in a row, so that a bad disk seldom gets the leadership back.
+    /// An idle disk cannot show that its stall is over. So after a while it counts as only slow.
+    /// That time doubles with each stall in a row, so that a bad disk seldom gets the leadership
+    /// back.
     fn expected_write_us(&self) -> u64 {
         let limit_us = self.fitness_limit_us();
         let took_us = self.writes.last_took_us().min(limit_us);

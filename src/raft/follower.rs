@@ -1,19 +1,21 @@
 //! Log matching: how a follower accepts its leader's entries (thesis §3.5).
 //!
-//! - Only entries that differ from the leader's are truncated, and never committed ones (`testdata/overlap_no_truncate.txt`).
-//! - A reply vouches for the log up to the end of the message that it answers, not for what else is in the log, and is sent
-//!   when all of that is durable (`ack_is_end_of_message.txt`).
-//! - The commit index follows the leader's only as far as this very message has shown the logs to be the same
-//!   (`stale_tail_commit.txt`).
+//! - Only entries that differ from the leader's are truncated, and never committed ones
+//!   (`testdata/overlap_no_truncate.txt`).
+//! - A reply vouches for the log up to the end of the message that it answers, not for what else is
+//!   in the log, and is sent when all of that is durable (`ack_is_end_of_message.txt`).
+//! - The commit index follows the leader's only as far as this very message has shown the logs to
+//!   be the same (`stale_tail_commit.txt`).
 //!
-//! `tests/exact.rs` checks [`Core::on_append`] against a slow definition, for every small pair of logs.
+//! `tests/exact.rs` checks [`Core::on_append`] against a slow definition, for every small pair of
+//! logs.
 
 use crate::raft::message::{Append, Outcome};
 use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
 
 impl Core {
-    /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if the sender cannot lead
-    /// it.
+    /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if
+    /// the sender cannot lead it.
     pub(super) fn accept_leader(&mut self, from: u64, term: u64) -> bool {
         if term < self.term {
             return false;
@@ -31,8 +33,9 @@ impl Core {
         {
             self.become_follower(term, Some(from));
         }
-        // Entries wait in other queues than the end of the connection that has brought them, so they may come later. Then they are no
-        // sign of life, and the next election does not wait for them.
+        // Entries wait in other queues than the end of the connection that has brought them, so
+        // they may come later. Then they are no sign of life, and the next election does not wait
+        // for them.
         if self.lost_peer != Some(from) {
             self.leader_contact_us = Some(self.now_us);
             self.reset_passes();
@@ -51,7 +54,8 @@ impl Core {
     ) {
         if !self.accept_leader(from, append.term) {
             if append.term < self.term {
-                self.reply_to_heartbeat(from, 0); // The sender does not know yet that its term has ended.
+                // The sender does not know yet that its term has ended.
+                self.reply_to_heartbeat(from, 0);
             }
             return;
         }
@@ -80,8 +84,8 @@ impl Core {
         self.send_when_durable(write, from, reply);
     }
 
-    /// The log matching check: whether this log agrees with the leader's up to `index`. What is committed is the same in
-    /// every leader's log, so only entries beyond need comparing.
+    /// The log matching check: whether this log agrees with the leader's up to `index`. What is
+    /// committed is the same in every leader's log, so only entries beyond need comparing.
     fn matches(&self, index: u64, term: u64) -> bool {
         index <= self.commit || self.log.term(index) == Some(term)
     }
@@ -97,8 +101,8 @@ impl Core {
         }
     }
 
-    /// Replaces this log's entries from the first that differs from the append's. Returns false if no correct peer can have
-    /// sent them.
+    /// Replaces this log's entries from the first that differs from the append's. Returns false if
+    /// no correct peer can have sent them.
     fn take_entries(&mut self, append: &Append, memberships: &[(u64, Membership)]) -> bool {
         let (first, last) = (append.prev_index.max(self.commit) + 1, append.last);
         let spans = append.spans.as_slice();
@@ -145,8 +149,8 @@ impl Core {
         true
     }
 
-    /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader sends a new commit index to those that
-    /// have just acknowledged the entries.
+    /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader
+    /// sends a new commit index to those that have just acknowledged the entries.
     pub(super) fn on_heartbeat(&mut self, from: u64, term: u64, commit: u64, round: u64) {
         let before = self.commit;
         if self.accept_leader(from, term) {
@@ -169,7 +173,8 @@ impl Core {
     }
 }
 
-/// Whether the terms of the entries are complete, rise and are at most the leader's, and no index is out of range.
+/// Whether the terms of the entries are complete, rise and are at most the leader's, and no index
+/// is out of range.
 fn is_valid(append: &Append) -> bool {
     let spans = append.spans.as_slice();
     if append.last <= append.prev_index {

@@ -1,71 +1,87 @@
-//! Recovery of a node that has lost durable data. Not in the paper, which assumes stable storage (thesis §3.8).
+//! Recovery of a node that has lost durable data. Not in the paper, which assumes stable storage
+//! (thesis §3.8).
 //!
-//! The node's disk holds less than the node once acknowledged, and recovery has reported it ([`DataLoss`]). A lost entry may
-//! have been committed *because* this node held it. So until the node certainly holds it again it does not campaign, and it
-//! compares candidates with the log that it may have had, not with the shortened one ([`Core::vote_floor`]). Apart from
-//! that it is a follower: it refetches the entries from its leader, and its new acknowledgements count as usual.
+//! The node's disk holds less than the node once acknowledged, and recovery has reported it
+//! ([`DataLoss`]). A lost entry may have been committed *because* this node held it. So until the
+//! node certainly holds it again it does not campaign, and it compares candidates with the log that
+//! it may have had, not with the shortened one ([`Core::vote_floor`]). Apart from that it is a
+//! follower: it refetches the entries from its leader, and its new acknowledgements count as usual.
 //!
-//! The node is healed when its commit index has reached the last entry that it may have acknowledged (`upto`), or when the
-//! entry there is of a later term than any in which it acknowledged something (`term`): the leader elected in that term
-//! had every entry committed before, and no shortened log helped to elect it.
+//! The node is healed when its commit index has reached the last entry that it may have
+//! acknowledged (`upto`), or when the entry there is of a later term than any in which it
+//! acknowledged something (`term`): the leader elected in that term had every entry committed
+//! before, and no shortened log helped to elect it.
 //!
 //! # Lost vote
 //!
-//! If term and vote are lost too, the node may have voted, and acknowledged entries, in terms that it does not know. Until
-//! that is settled it replies to nothing, since a reply to an old leader could contradict a promise to a newer one:
+//! If term and vote are lost too, the node may have voted, and acknowledged entries, in terms that
+//! it does not know. Until that is settled it replies to nothing, since a reply to an old leader
+//! could contradict a promise to a newer one:
 //!
 //! 1. It asks every other voter, not only a majority, for its term, and repeats the request.
-//! 2. A node that got its vote or acknowledgement in some term was in that term, and terms never fall. So the highest term
-//!    reported is at least as high as any in which this node promised something.
-//! 3. It adopts that term and votes for itself in it. So it votes for no other node in that term or an earlier one.
+//! 2. A node that got its vote or acknowledgement in some term was in that term, and terms never
+//!    fall. So the highest term reported is at least as high as any in which this node promised
+//!    something.
+//! 3. It adopts that term and votes for itself in it. So it votes for no other node in that term or
+//!    an earlier one.
 //!
-//! A voter that is healing too is no candidate: its own request counts as its reply, without a term. But the voters that do
-//! report a term must have a member in every quorum. Then a leader *elected* in any term is one of them or got a vote from
-//! one of them, and a mere candidate reports its term itself. Otherwise the node keeps waiting: more is lost than the others
-//! can reconstruct.
+//! A voter that is healing too is no candidate: its own request counts as its reply, without a
+//! term. But the voters that do report a term must have a member in every quorum. Then a leader
+//! *elected* in any term is one of them or got a vote from one of them, and a mere candidate
+//! reports its term itself. Otherwise the node keeps waiting: more is lost than the others can
+//! reconstruct.
 //!
-//! A reply from term 0 does not count. It comes from a member with an empty directory, which the other members refuse
-//! (`exclusion.rs`); a node that has forgotten its peers' incarnations must not readmit it.
+//! A reply from term 0 does not count. It comes from a member with an empty directory, which the
+//! other members refuse (`exclusion.rs`); a node that has forgotten its peers' incarnations must
+//! not readmit it.
 //!
-//! The voters that it asks must be the right ones. So its request names the entry of its membership, and a node that has a later
-//! one does not reply: a majority of the voters has the entry that changed them, so at least one other voter does. A node that has
-//! lost its vote and does not know the members any more stays out until it is removed from the group.
+//! The voters that it asks must be the right ones. So its request names the entry of its
+//! membership, and a node that has a later one does not reply: a majority of the voters has the
+//! entry that changed them, so at least one other voter does. A node that has lost its vote and
+//! does not know the members any more stays out until it is removed from the group.
 //!
 //! # Lost directory
 //!
-//! A node that has lost everything heals in the same way: `upto` is unknown, the vote is lost, and the log is empty. It asks
-//! the learners, too: one that has not met the new directory before the node is healed would refuse it later, and a refusal
-//! excludes the node (`exclusion.rs`). This is safe for everything that the old directory may have promised:
+//! A node that has lost everything heals in the same way: `upto` is unknown, the vote is lost, and
+//! the log is empty. It asks the learners, too: one that has not met the new directory before the
+//! node is healed would refuse it later, and a refusal excludes the node (`exclusion.rs`). This is
+//! safe for everything that the old directory may have promised:
 //!
 //! - *Votes*: steps 1 to 3.
-//! - *Acknowledgements* were of terms up to the settled one, since their receivers were in those terms. The vote floor is
-//!   (that term, `u64::MAX`), no lower than the log that the node had. So the argument for leader completeness (thesis
-//!   §3.6.3) holds with its vote as before: a candidate that gets it has an entry of a later term, and with it everything
-//!   that was committed before that term.
-//! - *Acknowledgements that are not counted yet*: a leader may have one in `matched` and reach a quorum with it later, when
-//!   its own disk is done. The vote floor makes that harmless; the next section is about the time after it.
-//! - *Leases*: after a start a node grants no vote for an election timeout, whatever its directory holds (`lease.rs`). By
-//!   then a lease that the previous process granted has expired.
-//! - *Read rounds*: a reply to a round says that its sender had not voted in a later term before. Its later votes come after
-//!   the read was requested, with the new directory as with the old one, and it replies to no round of an earlier term
-//!   than the settled one.
+//! - *Acknowledgements* were of terms up to the settled one, since their receivers were in those
+//!   terms. The vote floor is (that term, `u64::MAX`), no lower than the log that the node had. So
+//!   the argument for leader completeness (thesis §3.6.3) holds with its vote as before: a
+//!   candidate that gets it has an entry of a later term, and with it everything that was committed
+//!   before that term.
+//! - *Acknowledgements that are not counted yet*: a leader may have one in `matched` and reach a
+//!   quorum with it later, when its own disk is done. The vote floor makes that harmless; the next
+//!   section is about the time after it.
+//! - *Leases*: after a start a node grants no vote for an election timeout, whatever its directory
+//!   holds (`lease.rs`). By then a lease that the previous process granted has expired.
+//! - *Read rounds*: a reply to a round says that its sender had not voted in a later term before.
+//!   Its later votes come after the read was requested, with the new directory as with the old one,
+//!   and it replies to no round of an earlier term than the settled one.
 //! - *Messages to and from the old process* end with its connections.
 //!
 //! # How far to heal
 //!
-//! If `upto` is unknown, or was never committed, the node would stay in this state until the next election, and could not
-//! help to win that one. So once its vote is settled it asks its leader how far it must catch up ([`Message::HealRequest`]).
-//! The leader first discards this node's earlier acknowledgements ([`Core::on_heal_request`]), then replies as to a read:
-//! with its commit index, confirmed by a round. No entry beyond that index was or will be committed with the help of a lost
-//! one:
+//! If `upto` is unknown, or was never committed, the node would stay in this state until the next
+//! election, and could not help to win that one. So once its vote is settled it asks its leader how
+//! far it must catch up ([`Message::HealRequest`]). The leader first discards this node's earlier
+//! acknowledgements ([`Core::on_heal_request`]), then replies as to a read: with its commit index,
+//! confirmed by a round. No entry beyond that index was or will be committed with the help of a
+//! lost one:
 //!
-//! - Entries of earlier terms are within it, since the leader has committed an entry of its own term.
-//! - Entries of its own term are within it if the lost acknowledgements were counted; the others no longer count.
+//! - Entries of earlier terms are within it, since the leader has committed an entry of its own
+//!   term.
+//! - Entries of its own term are within it if the lost acknowledgements were counted; the others no
+//!   longer count.
 //!
-//! The reply names the request, whose id no other process of this node has used. So a late reply to an earlier process is ignored:
-//! it says nothing about later losses.
+//! The reply names the request, whose id no other process of this node has used. So a late reply to
+//! an earlier process is ignored: it says nothing about later losses.
 //!
-//! Tests: `tests/heal.rs` has each step; the random runs of `tests/random` remove records, votes and whole directories.
+//! Tests: `tests/heal.rs` has each step; the random runs of `tests/random` remove records, votes
+//! and whole directories.
 
 use crate::raft::progress::Mode;
 use crate::raft::quorum::Tally;
@@ -153,8 +169,8 @@ impl Core {
         self.heal_requests = HealRequests::new(self.rng.below(u64::MAX), self.now_us);
     }
 
-    /// The last term and index that a candidate's log must reach to get this node's vote: those of this node's log, or of
-    /// the log it may have had.
+    /// The last term and index that a candidate's log must reach to get this node's vote: those of
+    /// this node's log, or of the log it may have had.
     pub(super) fn vote_floor(&self) -> (u64, u64) {
         let own = (self.log.last_term(), self.log.last());
         let had = self.data_loss.map_or(own, |loss| (loss.term, loss.upto));
@@ -175,7 +191,8 @@ impl Core {
         }
     }
 
-    /// Sends heal requests if they are due: to the members whose term is missing, then to the leader.
+    /// Sends heal requests if they are due: to the members whose term is missing, then to the
+    /// leader.
     pub(super) fn send_heal_requests(&mut self) {
         if self.now_us < self.heal_deadline() {
             return;
@@ -199,14 +216,16 @@ impl Core {
         }
     }
 
-    /// Takes the term of another member from its message, and settles the lost vote when all have reported.
+    /// Takes the term of another member from its message, and settles the lost vote when all have
+    /// reported.
     pub(super) fn settle_lost_vote(&mut self, from: u64, message: &Message) {
         let Some(lost) = &mut self.lost_vote else {
             return;
         };
         let (term, report) = match *message {
-            // Other messages may have been sent before their sender knew of the loss. A sender in term 0 has lost everything
-            // too without saying so: other members have been in some term.
+            // Other messages may have been sent before their sender knew of the loss. A sender in
+            // term 0 has lost everything too without saying so: other members have been in some
+            // term.
             Message::HealReply {
                 term, request_id, ..
             } if request_id == self.heal_requests.request_id && term > 0 => (term, Report::Term),
@@ -240,8 +259,8 @@ impl Core {
         self.check_healed();
     }
 
-    /// A peer is healing: it may have lost what it had acknowledged, so that no longer counts. A leader replies with the
-    /// index that the peer must reach, other nodes with their term only.
+    /// A peer is healing: it may have lost what it had acknowledged, so that no longer counts. A
+    /// leader replies with the index that the peer must reach, other nodes with their term only.
     pub(super) fn on_heal_request(
         &mut self,
         from: u64,
@@ -266,7 +285,8 @@ impl Core {
         self.lead_peer_read(Reader::HealingPeer(from), term, request_id);
     }
 
-    /// The leader of `term` says that everything committed with the help of lost entries is within `index`.
+    /// The leader of `term` says that everything committed with the help of lost entries is within
+    /// `index`.
     pub(super) fn on_heal_reply(&mut self, term: u64, request_id: u64, index: Option<u64>) {
         let is_current = request_id == self.heal_requests.request_id && term == self.term;
         if !self.needs_upto() || !is_current {

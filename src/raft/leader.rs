@@ -1,10 +1,13 @@
-//! The leader's role: it replicates, sends heartbeats, and steps down when it cannot lead (thesis §3.5, §6.2).
+//! The leader's role: it replicates, sends heartbeats, and steps down when it cannot lead (thesis
+//! §3.5, §6.2).
 //!
-//! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances, followers get it at once, each
-//! only up to the entry that it has acknowledged. A leader steps down when it hears from no quorum for an election timeout
+//! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances,
+//! followers get it at once, each only up to the entry that it has acknowledged. A leader steps
+//! down when it hears from no quorum for an election timeout
 //! (`testdata/check_quorum_step_down.txt`). It hands over when it is stalled (`successor.rs`).
 //!
-//! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search for lost appends in `slow_links.rs`.
+//! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search
+//! for lost appends in `slow_links.rs`.
 
 use crate::raft::commit::Uncommitted;
 use crate::raft::message::{Append, Outcome};
@@ -12,8 +15,8 @@ use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, Membership, Message, Output, Role};
 
-/// Limit on the appends to one peer per input. The next reply allows as many again, so the window still fills up, and the
-/// ring to the network needs room for only this many.
+/// Limit on the appends to one peer per input. The next reply allows as many again, so the window
+/// still fills up, and the ring to the network needs room for only this many.
 const BURST: usize = 8;
 
 /// Leadership.
@@ -165,8 +168,8 @@ impl Core {
         self.send_commit(at);
     }
 
-    /// Sends a peer the commit index if it lacks it. It does not wait for an append that would carry
-    /// it: readers, watches and feeds on the peer would wait as long.
+    /// Sends a peer the commit index if it lacks it. It does not wait for an append that would
+    /// carry it: readers, watches and feeds on the peer would wait as long.
     pub(super) fn send_commit(&mut self, at: usize) {
         let peer = &self.peers[at];
         if peer.sent_commit < self.commit.min(peer.matched) {
@@ -231,8 +234,8 @@ impl Core {
         }
     }
 
-    /// The next append for a peer, without entries if it lacks none. `None` if a long entry must wait for an empty window,
-    /// or the entries are not in memory.
+    /// The next append for a peer, without entries if it lacks none. `None` if a long entry must
+    /// wait for an empty window, or the entries are not in memory.
     fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
         let (peer, last) = (&self.peers[at], self.log.last());
         let mut append = self.empty_append(peer.next - 1);
@@ -256,8 +259,8 @@ impl Core {
 
 /// Replies.
 impl Core {
-    /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the reply is not for the
-    /// current leadership; a later term ends it.
+    /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the
+    /// reply is not for the current leadership; a later term ends it.
     pub(super) fn accept_reply(&mut self, from: u64, term: u64, round: u64) -> Option<usize> {
         if term > self.term {
             self.become_follower(term, None);
@@ -335,7 +338,9 @@ impl Core {
     fn probe_below(&mut self, at: usize, prev: u64, hint: (u64, u64)) {
         let upto = hint.0.min(prev.saturating_sub(1));
         let agree = if upto < self.log.base_index() {
-            upto // The entries that the peer needs are compacted, so no probe can match: it gets a snapshot.
+            // The entries that the peer needs are compacted, so no probe can match: it gets a
+            // snapshot.
+            upto
         } else {
             self.log.last_with_term_at_most(upto, hint.1)
         };

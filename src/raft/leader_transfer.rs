@@ -1,30 +1,37 @@
-//! Leadership transfer (thesis §3.10): a leader lets a peer of its choice replace it, without an election timeout in between.
+//! Leadership transfer (thesis §3.10): a leader lets a peer of its choice replace it, without an
+//! election timeout in between.
 //!
-//! 1. The leader ends its lease, takes no proposals any more, and asks all peers to hold theirs back ([`Message::Pause`]).
-//! 2. They confirm, behind the last proposals that they have forwarded. So the log is complete when all have confirmed, or after
-//!    a quarter of an election timeout.
-//! 3. When a voter has the whole log, the leader asks it to campaign ([`Message::TimeoutNow`]). It goes on with heartbeats.
-//! 4. The voter campaigns without a pre-vote. Its vote requests say that the leader has asked for the election, so that they count
-//!    also with nodes that hear from the leader, and with the leader itself.
-//! 5. Every node holds proposals back until it knows the new leader. Then they are forwarded there, in order.
+//! 1. The leader ends its lease, takes no proposals any more, and asks all peers to hold theirs
+//!    back ([`Message::Pause`]).
+//! 2. They confirm, behind the last proposals that they have forwarded. So the log is complete when
+//!    all have confirmed, or after a quarter of an election timeout.
+//! 3. When a voter has the whole log, the leader asks it to campaign ([`Message::TimeoutNow`]). It
+//!    goes on with heartbeats.
+//! 4. The voter campaigns without a pre-vote. Its vote requests say that the leader has asked for
+//!    the election, so that they count also with nodes that hear from the leader, and with the
+//!    leader itself.
+//! 5. Every node holds proposals back until it knows the new leader. Then they are forwarded there,
+//!    in order.
 //!
-//! If there is no new leader after an election timeout, the old one goes on. Slow disks and a backlog
-//! of entries extend that time.
+//! If there is no new leader after an election timeout, the old one goes on. Slow disks and a
+//! backlog of entries extend that time.
 //!
 //! # The successor
 //!
-//! If the caller names none, the voters that are fit to lead come first (`successor.rs`), then those
-//! with the highest priority. The leader waits for one of these for half of the time. Among equals
-//! that have the log, it takes the one that can serve soonest: by the round trip of steps 1 and 2,
-//! and the delay of its state machine.
+//! If the caller names none, the voters that are fit to lead come first (`successor.rs`), then
+//! those with the highest priority. The leader waits for one of these for half of the time. Among
+//! equals that have the log, it takes the one that can serve soonest: by the round trip of steps 1
+//! and 2, and the delay of its state machine.
 //!
 //! # Leases
 //!
-//! A voter that has granted a lease votes for no other node. It may do so in a transfer, but only if the leader ended *that* lease:
-//! a `TimeoutNow` may arrive late, when the old leader has long gone on with a new lease. So `TimeoutNow` and the vote requests name
-//! the leader's latest lease request before the transfer, and a voter that has granted a later one does not vote
-//! (`testdata/late_timeout_now.txt`). Grants to leaders of earlier terms do not matter: their leases had ended when the leader that
-//! transfers was elected. A voter that started within the last election timeout does not know what it has granted, and does not vote.
+//! A voter that has granted a lease votes for no other node. It may do so in a transfer, but only
+//! if the leader ended *that* lease: a `TimeoutNow` may arrive late, when the old leader has long
+//! gone on with a new lease. So `TimeoutNow` and the vote requests name the leader's latest lease
+//! request before the transfer, and a voter that has granted a later one does not vote
+//! (`testdata/late_timeout_now.txt`). Grants to leaders of earlier terms do not matter: their
+//! leases had ended when the leader that transfers was elected. A voter that started within the
+//! last election timeout does not know what it has granted, and does not vote.
 
 use std::cmp::Reverse;
 
@@ -36,7 +43,8 @@ use crate::types::rank;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransferRefused {
     NotLeader,
-    /// Another transfer or a change of the members is in progress: the next leader might not know the newest members.
+    /// Another transfer or a change of the members is in progress: the next leader might not know
+    /// the newest members.
     InProgress,
     /// The node does not vote in this group.
     NotVoter,
@@ -157,7 +165,8 @@ impl Core {
         self.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    /// Whether a leader appends what followers have forwarded: during a transfer only until the next leader campaigns.
+    /// Whether a leader appends what followers have forwarded: during a transfer only until the
+    /// next leader campaigns.
     pub(crate) fn takes_forwarded(&self) -> bool {
         let transfer = self.transfer.as_ref();
         self.role == Role::Leader && transfer.is_none_or(|transfer| transfer.successor.is_none())
@@ -249,7 +258,8 @@ impl Core {
         }
     }
 
-    /// Whether there is a connection to the peer. It is assumed for one that was added since the start.
+    /// Whether there is a connection to the peer. It is assumed for one that was added since the
+    /// start.
     pub(super) fn is_connected(&self, id: u64) -> bool {
         let mut connections = self.connections.iter();
         let since_us = connections.find(|peer| peer.0 == id).map(|peer| peer.1);
@@ -340,13 +350,15 @@ impl Core {
 
 /// The side of the others.
 impl Core {
-    /// Whether proposals wait: leadership is being transferred, and the new leader is not known yet.
+    /// Whether proposals wait: leadership is being transferred, and the new leader is not known
+    /// yet.
     pub(crate) fn is_paused(&self) -> bool {
         let is_over = |pause: Pause| pause.term < self.term && self.leader.is_some();
         self.pause.is_some_and(|pause| !is_over(pause))
     }
 
-    /// Whether a transfer is in progress, or was just now. What the earlier leader has refused can then be asked of the next one.
+    /// Whether a transfer is in progress, or was just now. What the earlier leader has refused can
+    /// then be asked of the next one.
     pub(crate) fn is_changing_leader(&self) -> bool {
         self.pause.is_some_and(|pause| self.now_us < pause.until_us)
     }

@@ -1,39 +1,48 @@
 //! Leader lease: linearizable reads without a round of messages (thesis §6.4.1).
 //!
-//! With its heartbeats a leader sends the voters lease requests. A voter that grants one votes for no other node, and does
-//! not campaign, for one election timeout from when it got the request. The leader's lease runs from when it *sent* the
-//! latest request that a quorum has granted, for an election timeout less the possible clock drift: clocks whose rates are
-//! off by at most `d` agree on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the election timeout
-//! times `(1 - d) / (1 + d)`. It has ended before the first voter is free again.
+//! With its heartbeats a leader sends the voters lease requests. A voter that grants one votes for
+//! no other node, and does not campaign, for one election timeout from when it got the request. The
+//! leader's lease runs from when it *sent* the latest request that a quorum has granted, for an
+//! election timeout less the possible clock drift: clocks whose rates are off by at most `d` agree
+//! on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the election timeout times
+//! `(1 - d) / (1 + d)`. It has ended before the first voter is free again.
 //!
-//! In the thesis a reply to a heartbeat implies the grant. Here it is explicit, since a voter may have another
-//! configuration, restart, or shorten its timeout.
+//! In the thesis a reply to a heartbeat implies the grant. Here it is explicit, since a voter may
+//! have another configuration, restart, or shorten its timeout.
 //!
 //! # Invariants
 //!
-//! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a vote for the node itself.
-//! - A node that starts may have granted a lease in its previous process, so it does not vote for an election timeout. It grants
-//!   nothing longer than that, and nothing at all if leases are not configured. So nodes with different configurations
-//!   have no lease rather than a wrong one.
-//! - The leader reads its clock before the request is sent, a voter after it has arrived ([`Core::observe_clock`]). A thread
-//!   that is paused in between only shortens the lease or lengthens the grant.
-//! - A leader that steps down has no lease. Check-quorum, which a lease depends on, cannot be switched off.
-//! - A new membership ends the lease: the next leader may need no voter that has granted it (`membership.rs`). So does a transfer
-//!   of the leadership, in which these voters vote nevertheless (`leader_transfer.rs`).
+//! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a
+//!   vote for the node itself.
+//! - A node that starts may have granted a lease in its previous process, so it does not vote for
+//!   an election timeout. It grants nothing longer than that, and nothing at all if leases are not
+//!   configured. So nodes with different configurations have no lease rather than a wrong one.
+//! - The leader reads its clock before the request is sent, a voter after it has arrived
+//!   ([`Core::observe_clock`]). A thread that is paused in between only shortens the lease or
+//!   lengthens the grant.
+//! - A leader that steps down has no lease. Check-quorum, which a lease depends on, cannot be
+//!   switched off.
+//! - A new membership ends the lease: the next leader may need no voter that has granted it
+//!   (`membership.rs`). So does a transfer of the leadership, in which these voters vote
+//!   nevertheless (`leader_transfer.rs`).
 //!
 //! # Why such a read is linearizable
 //!
-//! Let the leader read its clock at a moment `m` after the read has arrived, and find the lease valid. Then no other node was
-//! elected before `m`, since a quorum for it would include a voter that has granted the lease. So everything that was
-//! acknowledged anywhere before `m` was committed by this leader or its predecessors, and is covered by its commit index at
-//! `m`, given that an entry of its own term is committed. The read is answered from a state that has this index applied: it
-//! sees every write that was acknowledged before it arrived, and nothing uncommitted.
+//! Let the leader read its clock at a moment `m` after the read has arrived, and find the lease
+//! valid. Then no other node was elected before `m`, since a quorum for it would include a voter
+//! that has granted the lease. So everything that was acknowledged anywhere before `m` was
+//! committed by this leader or its predecessors, and is covered by its commit index at `m`, given
+//! that an entry of its own term is committed. The read is answered from a state that has this
+//! index applied: it sees every write that was acknowledged before it arrived, and nothing
+//! uncommitted.
 //!
-//! That stays true however late the answer is given. So a pause after `m` is harmless, and the deadline need not be checked
-//! again. A pause *before* `m` must be noticed: hence the clock is read after the read was taken from its ring, never
-//! before, and it is a clock that advances while the machine is suspended.
+//! That stays true however late the answer is given. So a pause after `m` is harmless, and the
+//! deadline need not be checked again. A pause *before* `m` must be noticed: hence the clock is
+//! read after the read was taken from its ring, never before, and it is a clock that advances while
+//! the machine is suspended.
 //!
-//! Tests: `testdata/lease.txt`, `lease_grant.txt`, `tests/votes.rs`; random runs check each valid lease at every step.
+//! Tests: `testdata/lease.txt`, `lease_grant.txt`, `tests/votes.rs`; random runs check each valid
+//! lease at every step.
 
 use std::collections::VecDeque;
 
@@ -89,7 +98,8 @@ pub(super) struct LeaseRequestId {
 }
 
 impl Lease {
-    /// The state after a start. In its previous process the node may have granted a lease, unless it is the only voter.
+    /// The state after a start. In its previous process the node may have granted a lease, unless
+    /// it is the only voter.
     pub(super) fn new(config: &CoreConfig, is_sole_voter: bool, now_us: u64) -> Self {
         let forgotten_until_us = match config.lease_us {
             Some(_) if !is_sole_voter => now_us + config.election_timeout_us,
@@ -107,8 +117,8 @@ impl Lease {
     }
 }
 
-/// How long a lease may last if the other nodes vote for no other node for `timeout_us`, and clock rates are off by at most
-/// `drift_ppm`.
+/// How long a lease may last if the other nodes vote for no other node for `timeout_us`, and clock
+/// rates are off by at most `drift_ppm`.
 pub(crate) fn lease_duration_us(timeout_us: u64, drift_ppm: u32) -> u64 {
     let (timeout, drift) = (u128::from(timeout_us), u128::from(drift_ppm));
     let certain = timeout * 1_000_000_u128.saturating_sub(drift) / (1_000_000 + drift);
@@ -118,8 +128,8 @@ pub(crate) fn lease_duration_us(timeout_us: u64, drift_ppm: u32) -> u64 {
 
 /// The leader's side.
 impl Core {
-    /// The index that a linearizable read must see, if the lease is valid. `now_us` must have been read from the clock after
-    /// the read arrived.
+    /// The index that a linearizable read must see, if the lease is valid. `now_us` must have been
+    /// read from the clock after the read arrived.
     pub(crate) fn lease_index(&self, now_us: u64) -> Option<u64> {
         let is_valid = self.role == Role::Leader && now_us < self.lease.until_us;
         (is_valid && self.has_committed_in_term()).then_some(self.commit)
@@ -202,8 +212,8 @@ impl Core {
 
 /// The voter's side.
 impl Core {
-    /// Records the time after a message has arrived; a lease grant runs from it. The time passed to [`Core::receive`] may be
-    /// from before the message was sent.
+    /// Records the time after a message has arrived; a lease grant runs from it. The time passed to
+    /// [`Core::receive`] may be from before the message was sent.
     pub(crate) fn observe_clock(&mut self, now_us: u64) {
         self.lease.observed_us = now_us;
     }
@@ -223,8 +233,8 @@ impl Core {
         self.send_when_durable(self.writes.vote(), from, grant);
     }
 
-    /// When this node may vote and campaign again, if a lease that it granted forbids it now. `ended`: the last lease
-    /// request of a leader that has ended its lease.
+    /// When this node may vote and campaign again, if a lease that it granted forbids it now.
+    /// `ended`: the last lease request of a leader that has ended its lease.
     pub(super) fn vote_blocked_until(&self, ended: Option<LeaseRequestId>) -> Option<u64> {
         let lease = &self.lease;
         let until_us = match ended {

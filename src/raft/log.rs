@@ -1,5 +1,5 @@
-//! The terms of the log's entries, as spans: a span is the consecutive entries of one term. The core stores nothing else of the log (thesis §3.5). Log matching is in
-//! `follower.rs`.
+//! The terms of the log's entries, as spans: a span is the consecutive entries of one term. The
+//! core stores nothing else of the log (thesis §3.5). Log matching is in `follower.rs`.
 //!
 //! ```text
 //!   compacted │ term 2        │ term 5 │ term 6
@@ -7,8 +7,9 @@
 //!   base_index│ spans[0].1 ...│spans[1]│ spans[2] ... last
 //! ```
 //!
-//! Invariants: terms and first indexes of the spans rise, and the indexes are in `base_index + 1 ..= last`. There is one span
-//! per leadership, so this stays small however long the log is.
+//! Invariants: terms and first indexes of the spans rise, and the indexes are in
+//! `base_index + 1 ..= last`. There is one span per leadership, so this stays small however long
+//! the log is.
 
 use crate::raft::message::{MAX_SPANS, Spans};
 
@@ -62,7 +63,8 @@ impl TermSpans {
         self.spans.partition_point(|span| span.1 <= index) - 1
     }
 
-    /// The term of entry `index`; `None` if the log has no such entry. The term of the last compacted entry is known too.
+    /// The term of entry `index`; `None` if the log has no such entry. The term of the last
+    /// compacted entry is known too.
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
         if index == self.base_index {
             return Some(self.base_term);
@@ -123,8 +125,8 @@ impl TermSpans {
         (self.base_index, self.base_term, self.last) = (index, term, index);
     }
 
-    /// The last entry up to `index` whose term is at most `term`: the last at which two logs that differ at `index` can agree
-    /// (etcd's `findConflictByTerm`).
+    /// The last entry up to `index` whose term is at most `term`: the last at which two logs that
+    /// differ at `index` can agree (etcd's `findConflictByTerm`).
     pub(crate) fn last_with_term_at_most(&self, index: u64, term: u64) -> u64 {
         let index = index.min(self.last);
         if index <= self.base_index {
@@ -150,8 +152,8 @@ impl TermSpans {
             .map_or(self.last, |next| next.1 - 1)
     }
 
-    /// The first of the entries `first ..= last`, whose terms are in `spans`, that this log lacks or has with another term.
-    /// `None` if it has them all.
+    /// The first of the entries `first ..= last`, whose terms are in `spans`, that this log lacks
+    /// or has with another term. `None` if it has them all.
     pub(crate) fn first_difference(
         &self,
         first: u64,
@@ -173,8 +175,8 @@ impl TermSpans {
         None
     }
 
-    /// The terms of the entries from `first` on, as many spans as fit into a message, and the last entry that they cover, at
-    /// most `last`.
+    /// The terms of the entries from `first` on, as many spans as fit into a message, and the last
+    /// entry that they cover, at most `last`.
     pub(crate) fn spans_from(&self, first: u64, last: u64) -> (Spans, u64) {
         let mut out = Spans::default();
         let mut index = first;

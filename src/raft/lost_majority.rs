@@ -1,13 +1,15 @@
-//! Recovery from a lost majority: by order of its operator, a node continues alone after most voters were permanently
-//! lost. Not in the paper.
+//! Recovery from a lost majority: by order of its operator, a node continues alone after most
+//! voters were permanently lost. Not in the paper.
 //!
-//! Without a majority nothing can be committed, not even a change of the members. So the node appends a membership of its own, in a
-//! new term, and elects itself by it. That commits all that is in its log, acknowledged or not, and whatever only the others had is
-//! lost.
+//! Without a majority nothing can be committed, not even a change of the members. So the node
+//! appends a membership of its own, in a new term, and elects itself by it. That commits all that
+//! is in its log, acknowledged or not, and whatever only the others had is lost.
 //!
-//! Nothing here protects against the others: among themselves they can still elect a leader, and its log contradicts this one. So the
-//! caller makes sure that the node hears no earlier member again, before it calls [`Core::begin_reset`]: the group has a new number
-//! (`src/flow/network/presence.rs`), and messages that had arrived before are dropped (`src/flow/consensus/reset_members.rs`).
+//! Nothing here protects against the others: among themselves they can still elect a leader, and
+//! its log contradicts this one. So the caller makes sure that the node hears no earlier member
+//! again, before it calls [`Core::begin_reset`]: the group has a new number
+//! (`src/flow/network/presence.rs`), and messages that had arrived before are dropped
+//! (`src/flow/consensus/reset_members.rs`).
 //!
 //! `testdata/members_reset.txt`
 

@@ -1,43 +1,50 @@
 //! The membership in force: the latest in the log, committed or not (thesis §4.1).
 //!
-//! An entry holds the whole membership, not a difference. It takes effect on this node when it is appended. A truncation
-//! brings back the one before it; a snapshot replaces all of them with its own (`testdata/membership_truncated.txt`).
+//! An entry holds the whole membership, not a difference. It takes effect on this node when it is
+//! appended. A truncation brings back the one before it; a snapshot replaces all of them with its
+//! own (`testdata/membership_truncated.txt`).
 //!
 //! Invariants: the indexes rise, and only the first membership is known to be committed.
 //!
 //! # Nodes that may campaign
 //!
-//! A voter of the membership in force, *or of any since the last one known to be committed*; it counts its own vote only where
-//! it is a voter. Otherwise a group could be stuck permanently: if 1 of two voters removes itself and only its own log has that
-//! entry, 2 cannot win against the longer log of 1, and 1 would no longer try (`testdata/leaving_node_campaigns.txt`).
+//! A voter of the membership in force, *or of any since the last one known to be committed*; it
+//! counts its own vote only where it is a voter. Otherwise a group could be stuck permanently: if 1
+//! of two voters removes itself and only its own log has that entry, 2 cannot win against the
+//! longer log of 1, and 1 would no longer try (`testdata/leaving_node_campaigns.txt`).
 //!
 //! # Nodes that are heard
 //!
-//! Every node of the cluster that connects for this group, member or not. A follower may have missed the entry that added its
-//! new leader, and a candidate may need the vote of a node that does not know yet that it votes. Replies count only from
-//! members of the membership in force.
+//! Every node of the cluster that connects for this group, member or not. A follower may have
+//! missed the entry that added its new leader, and a candidate may need the vote of a node that
+//! does not know yet that it votes. Replies count only from members of the membership in force.
 //!
 //! # The identity of a member
 //!
-//! A member is a node with its directory. A node that comes back without it has forgotten its votes and its log, and is another
-//! member, although it has the same id. It may be added again. Then it receives the log from the beginning, with memberships in which
-//! its id means the earlier node, perhaps as the only voter. By such a membership it must not elect itself. So the caller, who knows the
-//! directories, gives the earlier node another name ([`Membership::with_namesake`], `testdata/history_elects_nobody.txt`).
+//! A member is a node with its directory. A node that comes back without it has forgotten its votes
+//! and its log, and is another member, although it has the same id. It may be added again. Then it
+//! receives the log from the beginning, with memberships in which its id means the earlier node,
+//! perhaps as the only voter. By such a membership it must not elect itself. So the caller, who
+//! knows the directories, gives the earlier node another name ([`Membership::with_namesake`],
+//! `testdata/history_elects_nobody.txt`).
 //!
 //! # How a node learns of its removal
 //!
-//! A leader sends its log to a former member until that knows, or for ten election timeouts. A node that has missed this campaigns,
-//! and is told by every member that it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters that it knows were
-//! removed too, it asks them for ever, which disturbs nobody.
+//! A leader sends its log to a former member until that knows, or for ten election timeouts. A node
+//! that has missed this campaigns, and is told by every member that it asks for a pre-vote
+//! (`testdata/removed_node_is_told.txt`). If all voters that it knows were removed too, it asks
+//! them for ever, which disturbs nobody.
 
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
 use crate::raft::{Core, MAX_INDEX, Membership, Message, Role};
 
-/// For how many election timeouts a leader still sends the log to a node that is no longer a member, so that it learns that.
+/// For how many election timeouts a leader still sends the log to a node that is no longer a
+/// member, so that it learns that.
 const FAREWELL_TIMEOUTS: u64 = 10;
 
-/// The memberships from the last one that is known to be committed, each with the index of its entry.
+/// The memberships from the last one that is known to be committed, each with the index of its
+/// entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Memberships(Vec<(u64, Membership)>);
 
@@ -133,7 +140,8 @@ impl Core {
         }
     }
 
-    /// Another membership is in force: follows it with the peers, the role, the lease and the waiting reads.
+    /// Another membership is in force: follows it with the peers, the role, the lease and the
+    /// waiting reads.
     pub(super) fn on_membership(&mut self) {
         self.record(Step::FollowMembers);
         let (own, now_us, next) = (self.id(), self.now_us, self.log.last() + 1);
@@ -180,7 +188,8 @@ impl Core {
         }
     }
 
-    /// As a leader: stops sending to former members that know that they are, or had the time to learn it.
+    /// As a leader: stops sending to former members that know that they are, or had the time to
+    /// learn it.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
         self.peers.retain(|peer| {
@@ -189,7 +198,8 @@ impl Core {
         });
     }
 
-    /// A node campaigns. If it was removed, it does not know that: a follower tells it too, because the node may not know the leader.
+    /// A node campaigns. If it was removed, it does not know that: a follower tells it too, because
+    /// the node may not know the leader.
     pub(super) fn inform_former_member(&mut self, id: u64) {
         let (membership, current) = self.membership();
         if membership > 0 && membership <= self.commit && !current.has(id) {
@@ -206,8 +216,9 @@ impl Core {
         }
     }
 
-    /// A peer says that this node was removed by one of the entries up to `index`, which are committed. If this node has them, it
-    /// sees for itself now. Otherwise it campaigns no more, until a leader brings it that far.
+    /// A peer says that this node was removed by one of the entries up to `index`, which are
+    /// committed. If this node has them, it sees for itself now. Otherwise it campaigns no more,
+    /// until a leader brings it that far.
     pub(super) fn on_removed(&mut self, index: u64, index_term: u64) {
         if self.role == Role::Leader || index >= MAX_INDEX {
             return;
@@ -217,7 +228,8 @@ impl Core {
         } else {
             self.removed_by = self.removed_by.max(index);
         }
-        // The node may have been added again since, by entries that the peer lacks. Then its campaign goes on: nobody else can lead.
+        // The node may have been added again since, by entries that the peer lacks. Then its
+        // campaign goes on: nobody else can lead.
         let campaigns = matches!(self.role, Role::PreCandidate | Role::Candidate);
         let role = self.follower_role();
         if role != self.role && !(campaigns && role == Role::Follower) {

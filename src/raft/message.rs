@@ -1,4 +1,5 @@
-//! The messages between nodes (thesis figure 3.1). They carry terms and indexes; the caller adds the bytes of entries.
+//! The messages between nodes (thesis figure 3.1). They carry terms and indexes; the caller adds
+//! the bytes of entries.
 
 use std::fmt;
 
@@ -36,7 +37,8 @@ impl Spans {
     }
 }
 
-/// Entries for a follower: those after `prev_index`, up to and including `last`. None if the two are equal.
+/// Entries for a follower: those after `prev_index`, up to and including `last`. None if the two
+/// are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Append {
     pub(crate) term: u64,
@@ -57,8 +59,8 @@ pub(crate) struct Append {
 pub(crate) enum Outcome {
     /// The follower's log is the leader's up to `index`, durably.
     Matched { index: u64 },
-    /// The follower's entry `prev` is missing or differs. The logs can agree up to `hint_index` at most, where the follower
-    /// has an entry of `hint_term`.
+    /// The follower's entry `prev` is missing or differs. The logs can agree up to `hint_index` at
+    /// most, where the follower has an entry of `hint_term`.
     Conflict {
         prev: u64,
         hint_index: u64,
@@ -66,7 +68,8 @@ pub(crate) enum Outcome {
     },
 }
 
-/// A message. `term` is the sender's, except that a pre-vote and its grant name the term of the election that would follow.
+/// A message. `term` is the sender's, except that a pre-vote and its grant name the term of the
+/// election that would follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     /// RequestVote, or a pre-vote (§9.6).
@@ -75,7 +78,8 @@ pub(crate) enum Message {
         pre: bool,
         last_index: u64,
         last_term: u64,
-        /// The leader of the term before has asked for this election, and has no lease since this request for one.
+        /// The leader of the term before has asked for this election, and has no lease since this
+        /// request for one.
         transfer: Option<u64>,
     },
     VoteReply {
@@ -100,8 +104,8 @@ pub(crate) enum Message {
         term: u64,
         round: u64,
     },
-    /// In place of a heartbeat: the leader has nothing to do, its log ends with the committed entry `commit`, and it will send no
-    /// heartbeats when all have accepted this offer (`quiesce.rs`).
+    /// In place of a heartbeat: the leader has nothing to do, its log ends with the committed entry
+    /// `commit`, and it will send no heartbeats when all have accepted this offer (`quiesce.rs`).
     Rest {
         term: u64,
         commit: u64,
@@ -123,8 +127,8 @@ pub(crate) enum Message {
         request_id: u64,
         index: Option<u64>,
     },
-    /// A node that has lost durable data asks for the receiver's term, and its leader for the index that it must reach
-    /// (`heal.rs`).
+    /// A node that has lost durable data asks for the receiver's term, and its leader for the index
+    /// that it must reach (`heal.rs`).
     HealRequest {
         term: u64,
         request_id: u64,
@@ -148,24 +152,27 @@ pub(crate) enum Message {
         term: u64,
         number: u64,
     },
-    /// A leader that transfers its leadership asks all peers to hold proposals back, for `duration_us` at most. 0: it leads on.
+    /// A leader that transfers its leadership asks all peers to hold proposals back, for
+    /// `duration_us` at most. 0: it leads on.
     Pause {
         term: u64,
         duration_us: u64,
     },
-    /// The sender holds proposals back. It goes on the bulk lane, behind those that were forwarded before.
+    /// The sender holds proposals back. It goes on the bulk lane, behind those that were forwarded
+    /// before.
     Paused {
         term: u64,
     },
-    /// A leader asks the receiver to replace it (§3.10). It has no lease since its request `lease_request`.
+    /// A leader asks the receiver to replace it (§3.10). It has no lease since its request
+    /// `lease_request`.
     TimeoutNow {
         term: u64,
         lease_request: u64,
         /// A caller has asked for the transfer.
         by_request: bool,
     },
-    /// The candidate that asks for a pre-vote is no member any more, by the entries up to `index`, which is of `index_term` and
-    /// committed.
+    /// The candidate that asks for a pre-vote is no member any more, by the entries up to `index`,
+    /// which is of `index_term` and committed.
     Removed {
         term: u64,
         index: u64,
@@ -197,8 +204,9 @@ impl Message {
         }
     }
 
-    /// Whether the message may help to a quorum: it says what its sender has stored, or promises something. An offer to quiesce promises
-    /// that the end of the leader will be noticed, which is so only for peers whose connections are reported.
+    /// Whether the message may help to a quorum: it says what its sender has stored, or promises
+    /// something. An offer to quiesce promises that the end of the leader will be noticed, which is
+    /// so only for peers whose connections are reported.
     pub(crate) fn is_promise(&self) -> bool {
         match self {
             Self::VoteReply { .. }

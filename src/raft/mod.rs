@@ -1,13 +1,15 @@
 //! The Raft core: a pure state machine that takes an input and says what to do.
 //!
-//! It has no clock, thread, file, socket or ring, and sees no payload, so its behaviour is a function of its inputs and the seed. The
-//! caller invokes one of the entry points of [`Core`], then takes the [`Output`]s and carries them out in order. Writes are
-//! numbered; [`Core::persisted`] reports them as durable. No input from a peer makes the core panic: what a correct peer
-//! cannot have sent is ignored (`tests/hostile.rs`).
+//! It has no clock, thread, file, socket or ring, and sees no payload, so its behaviour is a
+//! function of its inputs and the seed. The caller invokes one of the entry points of [`Core`],
+//! then takes the [`Output`]s and carries them out in order. Writes are numbered;
+//! [`Core::persisted`] reports them as durable. No input from a peer makes the core panic: what a
+//! correct peer cannot have sent is ignored (`tests/hostile.rs`).
 //!
 //! # Reading order
 //!
-//! Sections are those of Ongaro, "Consensus: Bridging Theory and Practice" (the thesis). `docs/paper.md` lists the differences.
+//! Sections are those of Ongaro, "Consensus: Bridging Theory and Practice" (the thesis).
+//! `docs/paper.md` lists the differences.
 //!
 //! | file | contents | thesis |
 //! |---|---|---|
@@ -40,8 +42,8 @@
 //! | `lost_majority.rs` | a node that goes on alone | not there |
 //! | `trace.rs` | a record of the steps, for the simulator | |
 //!
-//! `testdata/*.txt` are short stories in which every message can be followed; `figure_8.txt` and `election_3.txt` are good
-//! ones to begin with.
+//! `testdata/*.txt` are short stories in which every message can be followed; `figure_8.txt` and
+//! `election_3.txt` are good ones to begin with.
 
 mod change;
 mod commit;
@@ -110,8 +112,9 @@ const MAX_INDEX: u64 = 1 << 62;
 
 /// The sizes of the log's entries, which the core does not store.
 pub(crate) trait EntrySizes {
-    /// The last of the entries `first ..= last` that fits into `max_bytes` together with those before it, at least `first`,
-    /// and their total size. Entries that are stored as one record are not divided.
+    /// The last of the entries `first ..= last` that fits into `max_bytes` together with those
+    /// before it, at least `first`, and their total size. Entries that are stored as one record are
+    /// not divided.
     fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64);
 
     /// The last of the entries `first ..= last` that can be sent to `peer` without waiting for the
@@ -132,7 +135,8 @@ pub(crate) struct CoreConfig {
     pub(crate) id: u64,
     pub(crate) election_timeout_us: u64,
     pub(crate) heartbeat_us: u64,
-    /// The least time between a transfer of the leadership and one to a voter with a higher priority.
+    /// The least time between a transfer of the leadership and one to a voter with a higher
+    /// priority.
     pub(crate) fail_back_us: u64,
     pub(crate) seed: u64,
     pub(crate) max_append_bytes: u64,
@@ -140,9 +144,11 @@ pub(crate) struct CoreConfig {
     pub(crate) max_inflight_bytes: u64,
     /// The shortest wait for the disk or the state machine that counts as a stall (`successor.rs`).
     pub(crate) disk_stall_us: u64,
-    /// How long a node with an untried directory waits for a connection to every peer before it campaigns or votes.
+    /// How long a node with an untried directory waits for a connection to every peer before it
+    /// campaigns or votes.
     pub(crate) founding_wait_us: u64,
-    /// The duration of a leader lease, less than an election timeout. `None`: this node neither requests nor grants leases.
+    /// The duration of a leader lease, less than an election timeout. `None`: this node neither
+    /// requests nor grants leases.
     pub(crate) lease_us: Option<u64>,
     /// A group quiesces when it has had nothing to do for this long; `u64::MAX`: never.
     pub(crate) quiesce_after_us: u64,
@@ -166,8 +172,9 @@ pub(crate) struct InitialState {
     /// The terms of the log's entries: `(term, first index)`.
     pub(crate) term_spans: Vec<(u64, u64)>,
     pub(crate) last_index: u64,
-    /// The last entry known to be committed: a snapshot covers it, or the state machine has applied it. It may be beyond
-    /// `last_index`: a state machine with a disk of its own can keep an entry that the log had written but not flushed.
+    /// The last entry known to be committed: a snapshot covers it, or the state machine has applied
+    /// it. It may be beyond `last_index`: a state machine with a disk of its own can keep an entry
+    /// that the log had written but not flushed.
     pub(crate) committed: u64,
     /// The commit index that an earlier process has stored; at most `last_index`.
     pub(crate) stored_commit: u64,
@@ -176,8 +183,8 @@ pub(crate) struct InitialState {
     pub(crate) excluded: bool,
     /// No peer has ever connected to this node with this directory.
     pub(crate) has_met_nobody: bool,
-    /// The founding membership (index 0; without members if the node joins) or that of the snapshot, and those in the log after
-    /// it, each with the index of its entry.
+    /// The founding membership (index 0; without members if the node joins) or that of the
+    /// snapshot, and those in the log after it, each with the index of its entry.
     pub(crate) memberships: Vec<(u64, Membership)>,
 }
 
@@ -215,7 +222,8 @@ pub(crate) struct Proposed {
 pub(crate) struct Core {
     config: CoreConfig,
     memberships: Memberships,
-    /// A peer has said that this node was removed by one of the entries up to this one, which it lacks; 0 if none has.
+    /// A peer has said that this node was removed by one of the entries up to this one, which it
+    /// lacks; 0 if none has.
     removed_by: u64,
     log: TermSpans,
     term: u64,
@@ -223,13 +231,14 @@ pub(crate) struct Core {
     role: Role,
     leader: Option<u64>,
     commit: u64,
-    /// The last entry known to be committed at the start; the log may end before it. Every leader has it, so a node that
-    /// lacks it, this one included, is no candidate.
+    /// The last entry known to be committed at the start; the log may end before it. Every leader
+    /// has it, so a node that lacks it, this one included, is no candidate.
     known_committed: u64,
-    /// The commit index of an earlier process. It only keeps these entries from being replaced (`divergence.rs`): they are applied
-    /// when a leader has committed them again.
+    /// The commit index of an earlier process. It only keeps these entries from being replaced
+    /// (`divergence.rs`): they are applied when a leader has committed them again.
     stored_commit: u64,
-    /// All other members. On a leader, also former ones that may not know yet that they were removed.
+    /// All other members. On a leader, also former ones that may not know yet that they were
+    /// removed.
     peers: Vec<Progress>,
     writes: Writes,
 
@@ -262,7 +271,8 @@ pub(crate) struct Core {
     /// As a leader: another node is to lead.
     transfer: Option<Box<Transfer>>,
     pause: Option<Pause>,
-    /// The term in which this node campaigns because the leader before has asked for it, and the last lease request of that leader.
+    /// The term in which this node campaigns because the leader before has asked for it, and the
+    /// last lease request of that leader.
     asked_to_lead: Option<(u64, u64)>,
     /// The last term that this node was to lead because a caller wanted it.
     requested_term: u64,
@@ -272,7 +282,8 @@ pub(crate) struct Core {
     comparison: Comparison,
 
     excluded: bool,
-    /// The term of a directory that may be the wrong one, until the node is in a later one ([`Core::awaits_refusal`]).
+    /// The term of a directory that may be the wrong one, until the node is in a later one
+    /// ([`Core::awaits_refusal`]).
     untried_term: Option<u64>,
     /// End of the wait in [`Core::awaits_refusal`].
     founding_until_us: u64,
@@ -309,7 +320,8 @@ impl Core {
             initial.term_spans,
             last_index,
         );
-        // Entries and vote are in different files: a crash may have kept an entry of a term that the vote file lacks.
+        // Entries and vote are in different files: a crash may have kept an entry of a term that
+        // the vote file lacks.
         let term = initial.term.max(log.last_term());
         let vote = initial.vote.filter(|_| term == initial.term);
 
@@ -411,8 +423,9 @@ impl Core {
             .min(self.forwarded_reads_deadline())
     }
 
-    /// Takes a message from another node of the cluster. The caller must keep the entries of an append until it has taken the
-    /// outputs. `memberships`: those among the entries, each with its index.
+    /// Takes a message from another node of the cluster. The caller must keep the entries of an
+    /// append until it has taken the outputs. `memberships`: those among the entries, each with its
+    /// index.
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
@@ -589,9 +602,10 @@ impl Core {
         self.on_successor_lost(id);
     }
 
-    // Further entry points: `read` in `read.rs`; `observe_clock` in `lease.rs`; `compact` and `snapshot_*` in `snapshot.rs`;
-    // `exclude` and `wait_to_join` in `exclusion.rs`; `plan_change`, `due_membership` and `append_membership` in `change.rs`; `transfer` in
-    // `leader_transfer.rs`; `check_reset`, `begin_reset` and `reset_members` in `lost_majority.rs`.
+    // Further entry points: `read` in `read.rs`; `observe_clock` in `lease.rs`; `compact` and
+    // `snapshot_*` in `snapshot.rs`; `exclude` and `wait_to_join` in `exclusion.rs`; `plan_change`,
+    // `due_membership` and `append_membership` in `change.rs`; `transfer` in `leader_transfer.rs`;
+    // `check_reset`, `begin_reset` and `reset_members` in `lost_majority.rs`.
 
     /// The next action for the caller.
     pub(crate) fn pop_output(&mut self) -> Option<Output> {
@@ -684,7 +698,8 @@ impl Core {
         connected.map(|peer| peer.0)
     }
 
-    /// The leader's view of the peers: `(id, matched, next, bytes in flight, has replied within an election timeout)`.
+    /// The leader's view of the peers: `(id, matched, next, bytes in flight, has replied within an
+    /// election timeout)`.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (u64, u64, u64, u64, bool)> {
         self.peers.iter().map(|peer| {
             let is_active = peer.connected && self.is_heard(peer);
@@ -719,15 +734,16 @@ impl Core {
     fn release_deferred(&mut self, sizes: &impl EntrySizes) {
         while let Some(action) = self.writes.next_released(self.term) {
             match action {
-                _ if self.excluded => {} // A promise made in the node's other directory may contradict it.
+                // A promise made in the node's other directory may contradict it.
+                _ if self.excluded => {}
                 Action::StartElection => self.start_election(sizes),
                 Action::Send { to, message } => self.send_or_replace(to, message),
             }
         }
     }
 
-    /// Sends a message, in place of the one before it if that became superfluous: acknowledgements are cumulative, so of
-    /// those that one flush releases only the last is needed.
+    /// Sends a message, in place of the one before it if that became superfluous: acknowledgements
+    /// are cumulative, so of those that one flush releases only the last is needed.
     fn send_or_replace(&mut self, to: u64, message: Message) {
         if let Some(Output::Send {
             to: last_to,

@@ -1,19 +1,20 @@
 //! Priorities: which voters should lead, if it makes no other difference. Not in the paper.
 //!
-//! The members have them (`storage::Member::priority`), so all nodes know the same. Voters ignore them when they vote: the log decides.
-//! Their order is 0, none, 1, 2 and so on ([`rank`]). A node without a priority campaigns as in the
-//! paper, so rules 1 to 3 are for the others:
+//! The members have them (`storage::Member::priority`), so all nodes know the same. Voters ignore
+//! them when they vote: the log decides. Their order is 0, none, 1, 2 and so on ([`rank`]). A node
+//! without a priority campaigns as in the paper, so rules 1 to 3 are for the others:
 //!
-//! 1. When its election timer expires, a node campaigns if no voter *that is connected* has a higher priority. So a preferred node that
-//!    is down costs no time.
-//! 2. Otherwise it lets the timer pass. The preferred node may be unable to win, for lack of entries. So every second time the bar sinks
-//!    by a fifth, and by 10 at least.
-//! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter has the log, and then transfers the
-//!    leadership at once.
-//! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead (`successor.rs`) for ten election
-//!    timeouts: once in `fail_back_us` at most, and after each attempt that fails in twice that time.
-//! 5. A leader to which the leadership was transferred does not do that before `fail_back_us` has passed: an operator, or a restart, had a
-//!    reason.
+//! 1. When its election timer expires, a node campaigns if no voter *that is connected* has a
+//!    higher priority. So a preferred node that is down costs no time.
+//! 2. Otherwise it lets the timer pass. The preferred node may be unable to win, for lack of
+//!    entries. So every second time the bar sinks by a fifth, and by 10 at least.
+//! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter
+//!    has the log, and then transfers the leadership at once.
+//! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead
+//!    (`successor.rs`) for ten election timeouts: once in `fail_back_us` at most, and after each
+//!    attempt that fails in twice that time.
+//! 5. A leader to which the leadership was transferred does not do that before `fail_back_us` has
+//!    passed: an operator, or a restart, had a reason.
 //!
 //! `tests/priority.rs` has the rules as tables.
 
@@ -23,7 +24,8 @@ use crate::types::rank;
 /// How often a node with priority 0 lets its election timer pass.
 const CARETAKER_PASSES: u32 = 5;
 
-/// For how many election timeouts a voter must have been ready before the leadership is transferred to it.
+/// For how many election timeouts a voter must have been ready before the leadership is transferred
+/// to it.
 const READY_TIMEOUTS: u64 = 10;
 
 /// A node's state for elections and transfers by priority.
@@ -39,8 +41,8 @@ pub(super) struct Preference {
     failures: u32,
 }
 
-/// Rules 1 to 3: whether a node with priority `own` campaigns after `passes` of its election timer. `highest`: the highest priority among
-/// the other voters that are connected.
+/// Rules 1 to 3: whether a node with priority `own` campaigns after `passes` of its election timer.
+/// `highest`: the highest priority among the other voters that are connected.
 pub(super) fn campaigns(own: Option<u16>, highest: Option<u16>, passes: u32) -> bool {
     let Some(own) = own else {
         return true;
@@ -52,8 +54,8 @@ pub(super) fn campaigns(own: Option<u16>, highest: Option<u16>, passes: u32) -> 
     own >= (0..passes / 2).fold(highest.unwrap_or(0), lowered)
 }
 
-/// Rules 3 and 4: for how many election timeouts a voter with priority `other` must have been ready until a leader with priority `own`
-/// lets it lead. `None`: it leads on.
+/// Rules 3 and 4: for how many election timeouts a voter with priority `other` must have been ready
+/// until a leader with priority `own` lets it lead. `None`: it leads on.
 pub(super) fn yields_after(own: Option<u16>, other: Option<u16>) -> Option<u64> {
     match own {
         _ if rank(other) <= rank(own) => None,
@@ -67,7 +69,8 @@ impl Core {
         self.memberships.current().priority(id)
     }
 
-    /// Whether this node leaves the election to others for now. Called when its election timer expires.
+    /// Whether this node leaves the election to others for now. Called when its election timer
+    /// expires.
     pub(super) fn defers_to_others(&mut self) -> bool {
         let members = self.memberships.current();
         let others = self.peers.iter().map(|peer| peer.id);
@@ -78,7 +81,8 @@ impl Core {
         defers
     }
 
-    /// Before this time the leader lets no other node lead because of its priority; for the simulator's checks.
+    /// Before this time the leader lets no other node lead because of its priority; for the
+    /// simulator's checks.
     #[cfg(feature = "sim")]
     pub(crate) fn may_yield_from_us(&self) -> u64 {
         self.preference.not_before_us
@@ -103,7 +107,8 @@ impl Core {
         }
     }
 
-    /// As a leader: lets a voter with a higher priority lead, if one is ready. Called with every heartbeat.
+    /// As a leader: lets a voter with a higher priority lead, if one is ready. Called with every
+    /// heartbeat.
     pub(super) fn yield_to_preferred(&mut self) {
         let own = self.priority(self.id());
         if self.role != Role::Leader || self.is_transferring() {

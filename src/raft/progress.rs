@@ -1,7 +1,9 @@
-//! The leader's view of a peer: which entries it has, and which are in flight (thesis §3.5, §10.2.2).
+//! The leader's view of a peer: which entries it has, and which are in flight (thesis §3.5,
+//! §10.2.2).
 //!
-//! Invariants: `matched < next`, and while replicating, the entries `matched + 1 .. next` are in flight. The window is
-//! bounded in messages and in bytes, but one message always fits, however large its entry.
+//! Invariants: `matched < next`, and while replicating, the entries `matched + 1 .. next` are in
+//! flight. The window is bounded in messages and in bytes, but one message always fits, however
+//! large its entry.
 
 use std::collections::VecDeque;
 
@@ -73,11 +75,13 @@ pub(crate) enum Mode {
     Probe { sent: bool },
     /// The logs agree up to `matched`: entries are pipelined as far as the window allows.
     Replicate,
-    /// The log, compacted up to `base` then, lacks the peer's next entry: the peer gets a snapshot, and no entries meanwhile.
+    /// The log, compacted up to `base` then, lacks the peer's next entry: the peer gets a snapshot,
+    /// and no entries meanwhile.
     Snapshot { base: u64 },
 }
 
-/// The long frames of a peer that have stood for its heartbeats since its last message (`slow_links.rs`).
+/// The long frames of a peer that have stood for its heartbeats since its last message
+/// (`slow_links.rs`).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LongFrames {
     pub(crate) count: u32,
@@ -97,8 +101,8 @@ pub(crate) struct SlowLink {
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) id: u64,
-    /// Last entry that the peer has acknowledged as durable in this term. Used by the commit rule. Never falls within a
-    /// term, unless the peer's disk has lost entries.
+    /// Last entry that the peer has acknowledged as durable in this term. Used by the commit rule.
+    /// Never falls within a term, unless the peer's disk has lost entries.
     pub(crate) matched: u64,
     /// Next entry to send.
     pub(crate) next: u64,
@@ -112,9 +116,11 @@ pub(crate) struct Progress {
     pub(crate) reports_delays: bool,
     /// When the peer last replied in this term.
     pub(crate) contact_us: u64,
-    /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in flight.
+    /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in
+    /// flight.
     pub(crate) progress_us: u64,
-    /// Until then the link to the peer counts as full ([`Core::peer_congested`](crate::raft::Core::peer_congested)).
+    /// Until then the link to the peer counts as full
+    /// ([`Core::peer_congested`](crate::raft::Core::peer_congested)).
     pub(crate) congested_until_us: u64,
     /// The entry for which the last probe behind entries has asked.
     pub(crate) probed: u64,
@@ -126,7 +132,8 @@ pub(crate) struct Progress {
     pub(crate) sent_commit: u64,
     /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
     pub(crate) backlog_end: u64,
-    /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since; 0 for none.
+    /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since;
+    /// 0 for none.
     pub(crate) accepted_quiescence: u64,
     /// The peer is no member any more, and is sent the log until then; `u64::MAX` for a member.
     pub(crate) leaves_us: u64,
@@ -178,8 +185,9 @@ impl Progress {
         }
     }
 
-    /// The messages in flight were lost with their connection. A probe is repeated where it was: `matched` is not known yet, so
-    /// going back to it would mean starting at the beginning of the log.
+    /// The messages in flight were lost with their connection. A probe is repeated where it was:
+    /// `matched` is not known yet, so going back to it would mean starting at the beginning of the
+    /// log.
     pub(crate) fn assume_lost(&mut self) {
         match self.mode {
             Mode::Probe { .. } => self.probe(self.next),

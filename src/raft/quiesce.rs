@@ -1,37 +1,44 @@
 //! Quiescence: a group with nothing to do sends no heartbeats. Not in the paper.
 //!
-//! 1. For some time a leader has had nothing in progress, and every connected peer has its whole log. In place of a heartbeat it offers to
-//!    quiesce ([`Message::Rest`]).
-//! 2. A follower with exactly this log accepts ([`Message::Resting`]), and expects no heartbeat for a long time.
-//! 3. When all connected peers have accepted, the leader sends none either. Peers that are down are no obstacle.
+//! 1. For some time a leader has had nothing in progress, and every connected peer has its whole
+//!    log. In place of a heartbeat it offers to quiesce ([`Message::Rest`]).
+//! 2. A follower with exactly this log accepts ([`Message::Resting`]), and expects no heartbeat for
+//!    a long time.
+//! 3. When all connected peers have accepted, the leader sends none either. Peers that are down are
+//!    no obstacle.
 //!
-//! Meanwhile the connection between the two hosts stands for the heartbeats. The caller reports when it ends ([`Core::peer_down`]), and
-//! when the thread that runs the peer's core has shown no sign of life for about an election timeout ([`Core::peer_silent`]).
+//! Meanwhile the connection between the two hosts stands for the heartbeats. The caller reports
+//! when it ends ([`Core::peer_down`]), and when the thread that runs the peer's core has shown no
+//! sign of life for about an election timeout ([`Core::peer_silent`]).
 //!
 //! # How quiescence ends
 //!
-//! - The leader has something to do, or gets any message but an acceptance: it goes on with heartbeats at once.
-//! - A follower gets any message but the leader's offers: its election timer runs again, and it tells the leader, so that heartbeats
-//!   arrive before it expires.
-//! - The leader steps down: it tells the followers. If that is lost, they wake when the first node of the group campaigns. The former
-//!   leader does so itself, unless it hears of another leader.
+//! - The leader has something to do, or gets any message but an acceptance: it goes on with
+//!   heartbeats at once.
+//! - A follower gets any message but the leader's offers: its election timer runs again, and it
+//!   tells the leader, so that heartbeats arrive before it expires.
+//! - The leader steps down: it tells the followers. If that is lost, they wake when the first node
+//!   of the group campaigns. The former leader does so itself, unless it hears of another leader.
 //! - The leader's process or host ends, or closes the group: the connection reports it.
 //! - After [`FOLLOWER_TIMEOUTS`] at the latest. The leader renews its offer before that.
 //!
 //! # Invariants
 //!
-//! Only the timer by which a follower finds out that its leader is gone is replaced. Votes, commits and reads have the same rules. A
-//! leader has no lease while it is quiescent, because it does not renew it. It quiesces only with a quorum, and wakes when it loses any
-//! peer of that; then it checks its quorum as usual.
+//! Only the timer by which a follower finds out that its leader is gone is replaced. Votes, commits
+//! and reads have the same rules. A leader has no lease while it is quiescent, because it does not
+//! renew it. It quiesces only with a quorum, and wakes when it loses any peer of that; then it
+//! checks its quorum as usual.
 //!
 //! `testdata/rest*.txt`
 
 use crate::raft::progress::{Mode, Progress};
 use crate::raft::{Core, Message, Role};
 
-/// A follower stays quiescent for this many election timeouts at most: a minute, with the default timeout.
+/// A follower stays quiescent for this many election timeouts at most: a minute, with the default
+/// timeout.
 const FOLLOWER_TIMEOUTS: u64 = 60;
-/// The leader renews its offer after this many election timeouts, and up to a quarter more, so that many groups do not do so together.
+/// The leader renews its offer after this many election timeouts, and up to a quarter more, so that
+/// many groups do not do so together.
 const LEADER_TIMEOUTS: u64 = 40;
 
 /// The quiescence of a node, with its leader or with its followers.
@@ -90,8 +97,8 @@ impl Core {
         }
     }
 
-    /// The host of a connected peer has shown no sign of life for `silent_us`: heartbeats and timers have to show whether the peer is
-    /// there.
+    /// The host of a connected peer has shown no sign of life for `silent_us`: heartbeats and
+    /// timers have to show whether the peer is there.
     pub(crate) fn peer_silent(&mut self, now_us: u64, id: u64, silent_us: u64) {
         self.now_us = now_us;
         if !self.quiescence.is_quiescent {
@@ -106,7 +113,8 @@ impl Core {
         } else if self.leader == Some(id) {
             self.quiescence.is_quiescent = false;
             self.leader_contact_us = Some(heard_us);
-            // It has been silent for long. If it answers now, that arrives before the timer expires.
+            // It has been silent for long. If it answers now, that arrives before the timer
+            // expires.
             let timeout_us = self.config.election_timeout_us;
             let silent_until_us = now_us.max(heard_us + timeout_us);
             let quarter = timeout_us / 4;
@@ -118,12 +126,14 @@ impl Core {
 
 /// As a leader.
 impl Core {
-    /// Keeps the group from quiescing for now: work is in progress that no entry and no message shows.
+    /// Keeps the group from quiescing for now: work is in progress that no entry and no message
+    /// shows.
     pub(crate) fn stay_awake(&mut self, now_us: u64) {
         self.quiescence.busy_us = now_us;
     }
 
-    /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the heartbeat.
+    /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the
+    /// heartbeat.
     pub(super) fn offer_quiescence(&mut self) -> bool {
         if self.quiescence.is_offered {
             self.quiescence.busy_us = self.now_us; // Not all peers have accepted the last offer.
@@ -195,7 +205,8 @@ impl Core {
         self.now_us < silent_from_us || self.quiescence.is_quiescent && self.is_present(peer)
     }
 
-    /// Whether nothing has been in progress for long enough, and the peers that are there have everything.
+    /// Whether nothing has been in progress for long enough, and the peers that are there have
+    /// everything.
     fn may_quiesce(&self) -> bool {
         let (last, members) = (self.log.last(), self.memberships.current());
         let is_idle = self.commit == last

@@ -1,4 +1,5 @@
-//! Quorums: a majority of the voters, or of both sets of voters during joint consensus (thesis §4.3).
+//! Quorums: a majority of the voters, or of both sets of voters during joint consensus (thesis
+//! §4.3).
 //!
 //! Elections, commits, read rounds, leases and check-quorum all decide through [`Membership`].
 
@@ -13,8 +14,9 @@ pub(crate) enum Tally {
     Pending,
 }
 
-/// The members of a group. During joint consensus `outgoing` holds the old voters, and every decision needs a majority of
-/// `voters` and one of `outgoing`. Learners (§4.2.1) get the log and never count.
+/// The members of a group. During joint consensus `outgoing` holds the old voters, and every
+/// decision needs a majority of `voters` and one of `outgoing`. Learners (§4.2.1) get the log and
+/// never count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) voters: Vec<u64>,
@@ -70,8 +72,8 @@ impl Membership {
         }
     }
 
-    /// The highest index that a quorum has reached; `index_of` returns the index of each voter. Rounds and other numbers
-    /// that only rise are counted in the same way.
+    /// The highest index that a quorum has reached; `index_of` returns the index of each voter.
+    /// Rounds and other numbers that only rise are counted in the same way.
     pub(crate) fn quorum_index(&self, index_of: impl Fn(u64) -> u64) -> u64 {
         majority_index(&self.voters, &index_of).min(majority_index(&self.outgoing, &index_of))
     }
@@ -98,7 +100,8 @@ impl Membership {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Returns these members with `id` renamed, because it means an earlier node with the same id and another directory.
+    /// Returns these members with `id` renamed, because it means an earlier node with the same id
+    /// and another directory.
     pub(crate) fn with_namesake(&self, id: u64) -> Self {
         let renamed = |ids: &[u64]| -> Vec<u64> {
             let name = |&one: &u64| if one == id { one | NAMESAKE } else { one };
@@ -125,8 +128,8 @@ impl Membership {
         }
     }
 
-    /// The voters before a joint membership. Its new voters are learners again, and outgoing voters that were to be learners
-    /// vote again.
+    /// The voters before a joint membership. Its new voters are learners again, and outgoing voters
+    /// that were to be learners vote again.
     pub(super) fn before_joint(&self) -> Self {
         let voters = self.outgoing.clone();
         let others = self.voters.iter().chain(&self.learners);

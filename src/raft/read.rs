@@ -1,22 +1,28 @@
 //! Read index: which index a linearizable read must see, without a log entry for it (thesis §6.4).
 //!
-//! The leader notes its commit index, confirms with a round of heartbeats that a quorum still follows it, and the read may
-//! be answered once that index is applied. All waiting reads share a round. Rounds are numbered, and a follower echoes the
-//! number of the message that it answers, so a reply to an earlier round confirms nothing newer. Until an entry of its own
-//! term is committed a leader does not know how far its predecessors had committed, so reads wait for that, in a group of
-//! one too. A follower or learner asks its leader, with one request for all reads that arrived together.
+//! The leader notes its commit index, confirms with a round of heartbeats that a quorum still
+//! follows it, and the read may be answered once that index is applied. All waiting reads share a
+//! round. Rounds are numbered, and a follower echoes the number of the message that it answers, so
+//! a reply to an earlier round confirms nothing newer. Until an entry of its own term is committed
+//! a leader does not know how far its predecessors had committed, so reads wait for that, in a
+//! group of one too. A follower or learner asks its leader, with one request for all reads that
+//! arrived together.
 //!
-//! Rounds overlap, and so do the requests of a follower: a read does not wait for the round trip of an earlier one. They keep a
-//! distance ([`next_due_us`]), so their number does not grow with the load. For each node and round the leader keeps one request, since
-//! the reply to a later request answers the earlier ones too.
+//! Rounds overlap, and so do the requests of a follower: a read does not wait for the round trip of
+//! an earlier one. They keep a distance ([`next_due_us`]), so their number does not grow with the
+//! load. For each node and round the leader keeps one request, since the reply to a later request
+//! answers the earlier ones too.
 //!
-//! A follower's request shows that the follower was still in the leader's term after its reads had arrived. If the two are a quorum, no
-//! later leader was elected before those reads, and the leader replies without a round.
+//! A follower's request shows that the follower was still in the leader's term after its reads had
+//! arrived. If the two are a quorum, no later leader was elected before those reads, and the leader
+//! replies without a round.
 //!
-//! A reply also is a fact that stays true: when the read was requested, nothing beyond its index was committed anywhere.
-//! Reads with bounded staleness use the newest such fact if it is recent enough ([`Core::bounded_staleness_index`]).
+//! A reply also is a fact that stays true: when the read was requested, nothing beyond its index
+//! was committed anywhere. Reads with bounded staleness use the newest such fact if it is recent
+//! enough ([`Core::bounded_staleness_index`]).
 //!
-//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed when it was requested.
+//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed when it
+//! was requested.
 
 use std::collections::VecDeque;
 
@@ -25,16 +31,20 @@ use crate::raft::{Core, Message, Output, Role};
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
-/// Limit on the rounds, or the requests to the leader, in flight; reads that arrive meanwhile share the next one.
+/// Limit on the rounds, or the requests to the leader, in flight; reads that arrive meanwhile share
+/// the next one.
 const MAX_IN_FLIGHT: usize = 64;
-/// Limit on reads that wait for a round. With 32 members it is reached only if a peer's request ids do not rise.
+/// Limit on reads that wait for a round. With 32 members it is reached only if a peer's request ids
+/// do not rise.
 const MAX_PENDING: usize = 32 * (MAX_IN_FLIGHT + 1);
-/// The least distance between overlapping rounds. On a faster network, further rounds would cost more time than they save.
+/// The least distance between overlapping rounds. On a faster network, further rounds would cost
+/// more time than they save.
 const MIN_DISTANCE_US: u64 = 500;
 /// The rounds in a round trip, under load. A read waits for this part of a round trip at most.
 const ROUNDS_PER_TRIP: u64 = 8;
 
-/// When the next round or request may follow the `count` in flight, which began from `oldest_us` to `newest_us`.
+/// When the next round or request may follow the `count` in flight, which began from `oldest_us` to
+/// `newest_us`.
 fn next_due_us(count: usize, oldest_us: u64, newest_us: u64) -> u64 {
     if MAX_IN_FLIGHT <= count {
         return u64::MAX;
@@ -167,8 +177,8 @@ impl Reads {
 
 /// Reads of this node.
 impl Core {
-    /// Requests the index that reads up to `request_id` must see. [`Output::ReadReady`] or [`Output::ReadFailed`] will name
-    /// this id or a later one. Ids must rise.
+    /// Requests the index that reads up to `request_id` must see. [`Output::ReadReady`] or
+    /// [`Output::ReadFailed`] will name this id or a later one. Ids must rise.
     pub(crate) fn read(&mut self, now_us: u64, request_id: u64) {
         self.wake(now_us);
         if self.role == Role::Leader {
@@ -179,8 +189,9 @@ impl Core {
         }
     }
 
-    /// The index that a read must see if it may miss what was committed within the last `max_age_us`; `None` if no index
-    /// that recent is known. `now_us` must have been read from the clock after the read arrived.
+    /// The index that a read must see if it may miss what was committed within the last
+    /// `max_age_us`; `None` if no index that recent is known. `now_us` must have been read from the
+    /// clock after the read arrived.
     pub(crate) fn bounded_staleness_index(&self, now_us: u64, max_age_us: u64) -> Option<u64> {
         let (when_us, index) = self.reads.commit_bound?;
         (now_us <= when_us.saturating_add(max_age_us)).then_some(index)
@@ -243,8 +254,9 @@ impl Core {
         }
     }
 
-    /// Sends the request that is due. After an election timeout without one, it repeats the latest: a full queue may have dropped that
-    /// or its reply. The reads go on waiting, since the reply may only be late.
+    /// Sends the request that is due. After an election timeout without one, it repeats the latest:
+    /// a full queue may have dropped that or its reply. The reads go on waiting, since the reply
+    /// may only be late.
     pub(super) fn tick_forwarded_reads(&mut self) {
         self.forward_reads();
         if self.forwarded_reads_deadline() <= self.now_us
@@ -278,14 +290,16 @@ impl Core {
         }
     }
 
-    /// Takes the request of a peer whose promises do not count, even if they did earlier on its connection.
+    /// Takes the request of a peer whose promises do not count, even if they did earlier on its
+    /// connection.
     pub(crate) fn read_by_round(&mut self, now_us: u64, from: u64, term: u64, request_id: u64) {
         self.wake(now_us);
         self.lead_peer_read(Reader::Peer(from), term, request_id);
     }
 
-    /// Whether this node and `peers[at]` are a quorum. A directory that does not count may request reads too, but the caller
-    /// passes on none of its acknowledgements, so the peer has to have acknowledged an entry on its present connection.
+    /// Whether this node and `peers[at]` are a quorum. A directory that does not count may request
+    /// reads too, but the caller passes on none of its acknowledgements, so the peer has to have
+    /// acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];
         let is_one = |id| u64::from(id == self.id() || id == peer.id);
@@ -293,7 +307,8 @@ impl Core {
         counts && self.memberships.current().quorum_index(is_one) > 0
     }
 
-    /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not so.
+    /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not
+    /// so.
     pub(super) fn lead_peer_read(&mut self, reader: Reader, term: u64, request_id: u64) {
         if self.role == Role::Leader && term == self.term {
             self.lead_read(reader, request_id);
@@ -303,7 +318,8 @@ impl Core {
     }
 
     fn lead_read(&mut self, reader: Reader, request_id: u64) {
-        // The reply to a later request answers the earlier ones, but a healing peer waits for the reply to that very one.
+        // The reply to a later request answers the earlier ones, but a healing peer waits for the
+        // reply to that very one.
         let is_covered = |read: &&mut PendingRead| {
             let is_earlier = match reader {
                 Reader::HealingPeer(_) => read.request_id == request_id,

@@ -1,11 +1,11 @@
 //! Slow links: tells a message that is late from one that is lost. Not in the paper, which repeats
 //! every request that has no answer.
 //!
-//! A connection loses nothing while it stays up; only a full queue of a node does. So no timer sends
-//! entries again: on a full link the copies would delay the next entries, and the timer would fire
-//! for those too. When an acknowledgement is overdue, the leader sends a *probe*, an append without
-//! entries. It travels behind the entries in flight, so its reply says whether they have arrived.
-//! Only a conflict, or a new connection, makes the leader send an entry a second time.
+//! A connection loses nothing while it stays up; only a full queue of a node does. So no timer
+//! sends entries again: on a full link the copies would delay the next entries, and the timer would
+//! fire for those too. When an acknowledgement is overdue, the leader sends a *probe*, an append
+//! without entries. It travels behind the entries in flight, so its reply says whether they have
+//! arrived. Only a conflict, or a new connection, makes the leader send an entry a second time.
 //!
 //! Tests: `tests/slow.rs`, `testdata/lost_appends.txt`.
 

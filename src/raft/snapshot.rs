@@ -1,11 +1,12 @@
 //! Log compaction and snapshots (thesis §5). Their bytes are transferred by the caller.
 //!
-//! A node may discard the front of its log once a snapshot covers it. When a leader no longer has a follower's next entry, it
-//! asks the caller to send a snapshot, and sends no entries meanwhile. A follower that has received one either learns from
-//! it that its own entries are committed, if its log holds the snapshot's last entry, or replaces its whole log with it.
+//! A node may discard the front of its log once a snapshot covers it. When a leader no longer has a
+//! follower's next entry, it asks the caller to send a snapshot, and sends no entries meanwhile. A
+//! follower that has received one either learns from it that its own entries are committed, if its
+//! log holds the snapshot's last entry, or replaces its whole log with it.
 //!
-//! Invariant: replaced entries are either committed, and covered by the snapshot, or conflict with committed ones. A snapshot
-//! of entries that are already committed here changes nothing.
+//! Invariant: replaced entries are either committed, and covered by the snapshot, or conflict with
+//! committed ones. A snapshot of entries that are already committed here changes nothing.
 
 use crate::raft::membership::Memberships;
 use crate::raft::message::Outcome;
@@ -31,8 +32,8 @@ impl Core {
         }
     }
 
-    /// Whether a snapshot up to entry `index` of `term` may replace the log. The caller asks before it stores one, because a start
-    /// installs every snapshot that is stored.
+    /// Whether a snapshot up to entry `index` of `term` may replace the log. The caller asks before
+    /// it stores one, because a start installs every snapshot that is stored.
     pub(crate) fn admits_snapshot(&mut self, now_us: u64, index: u64, term: u64) -> bool {
         self.now_us = now_us;
         let takes_no_part = self.excluded || self.lost_vote.is_some();
@@ -41,8 +42,8 @@ impl Core {
         !is_refused && !self.rejects_snapshot_as_diverged(index, term)
     }
 
-    /// Installs a snapshot that was received and is durable here. It covers everything up to entry `index` of `term`.
-    /// `membership`: the one at that entry, with the index of its own.
+    /// Installs a snapshot that was received and is durable here. It covers everything up to entry
+    /// `index` of `term`. `membership`: the one at that entry, with the index of its own.
     pub(crate) fn snapshot_received(
         &mut self,
         now_us: u64,
@@ -93,7 +94,8 @@ impl Core {
         self.outputs.push_back(Output::SendSnapshot { to });
     }
 
-    /// A peer has a snapshot of everything up to `index`. A probe finds out whether it can continue from there.
+    /// A peer has a snapshot of everything up to `index`. A probe finds out whether it can continue
+    /// from there.
     pub(crate) fn snapshot_sent(
         &mut self,
         now_us: u64,
@@ -110,7 +112,8 @@ impl Core {
         }
     }
 
-    /// A snapshot could not be sent. The next attempt follows a heartbeat reply of the peer after an election timeout.
+    /// A snapshot could not be sent. The next attempt follows a heartbeat reply of the peer after
+    /// an election timeout.
     pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: u64) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {

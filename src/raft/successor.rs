@@ -12,9 +12,11 @@ use crate::unfit::Unfit;
 /// One write can take this many times as long as another on the same disk: a vote or a new segment
 /// needs several flushes.
 const WRITE_SPREAD: u64 = 4;
-/// The flushes of a transfer, one after the other: two for the log, and three for each of two votes.
+/// The flushes of a transfer, one after the other: two for the log, and three for each of two
+/// votes.
 const TRANSFER_FLUSHES: u64 = 8;
-/// A reported wait counts for this many election timeouts: longer than a silent peer counts as heard.
+/// A reported wait counts for this many election timeouts: longer than a silent peer counts as
+/// heard.
 const REPORT_TIMEOUTS: u64 = 2;
 
 /// A leader's knowledge for the comparison.
@@ -89,7 +91,8 @@ impl Core {
         report.map_or_else(Delays::default, |report| report.delays)
     }
 
-    /// Whether work waits on a peer, or its disk has just stalled, so that the group must not quiesce.
+    /// Whether work waits on a peer, or its disk has just stalled, so that the group must not
+    /// quiesce.
     pub(super) fn has_delayed_peer(&self) -> bool {
         let reports = self.comparison.reports.iter();
         let mut delays = reports.map(|report| self.delays_of(report.from));
@@ -105,8 +108,8 @@ impl Core {
         slowest_us.min(self.config.disk_stall_us)
     }
 
-    /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks that
-    /// it needs count: those of this node, of the successor `to`, and of the fastest quorum.
+    /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks
+    /// that it needs count: those of this node, of the successor `to`, and of the fastest quorum.
     pub(super) fn transfer_time_us(&self, to: Option<u64>) -> u64 {
         let write_us = |id| match self.comparison.reports.iter().find(|it| it.from == id) {
             _ if id == self.id() => self.own_delays().write_us,
@@ -189,7 +192,8 @@ impl Core {
         id == self.id() || self.has_caught_up(id) && !is_stalled
     }
 
-    /// A voter of `members` that the commands would have to wait for; one that answers, if possible.
+    /// A voter of `members` that the commands would have to wait for; one that answers, if
+    /// possible.
     pub(super) fn awaited_voter(&self, members: &Membership) -> Option<u64> {
         let mut voters = members.voters.iter().copied();
         if voters.clone().all(|id| self.is_stalled(id)) {
@@ -242,7 +246,8 @@ impl Core {
                 .peer(id)
                 .is_some_and(|peer| peer.reports_delays || peer.matched > self.own_matched);
             let assumed_us = if is_known { 0 } else { own.write_us };
-            // Its last write may be from an outage of all disks, and this leader sends no further one.
+            // Its last write may be from an outage of all disks, and this leader sends no further
+            // one.
             let write_us = other.write_us.min(self.config.disk_stall_us);
             let other_us = other.disk_us.max(write_us).max(assumed_us);
             self.is_active(id) && self.is_stall(own.disk_us, other_us)
@@ -253,7 +258,8 @@ impl Core {
                 .active_voters()
                 .filter(|id| has_better_disk(*id))
                 .collect();
-            // Entries that the disk does not even take are not sent, and a transfer would wait for them.
+            // Entries that the disk does not even take are not sent, and a transfer would wait for
+            // them.
             let is_replicating = self.commit > self.own_matched;
             if !(is_replicating && self.try_hand_over(successors)) {
                 self.become_follower(self.term, None);

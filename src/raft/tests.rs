@@ -12,7 +12,8 @@
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `priority`, `fitness`, `slow` and `random` share the model in `cluster`, which checks the invariants at every step.
+//! `golden`, `priority`, `fitness`, `slow` and `random` share the model in `cluster`, which checks
+//! the invariants at every step.
 
 mod cluster;
 mod divergence;

@@ -1,7 +1,8 @@
-//! A trace of the core's steps for the simulator, which compares runs with a specification (`docs/testing.md`).
+//! A trace of the core's steps for the simulator, which compares runs with a specification
+//! (`docs/testing.md`).
 //!
-//! Recording changes nothing, and without the feature `sim` there is none. A step is recorded where it happens, with the state at that
-//! moment. A message that the core ignores counts as lost.
+//! Recording changes nothing, and without the feature `sim` there is none. A step is recorded where
+//! it happens, with the state at that moment. A message that the core ignores counts as lost.
 
 #[cfg(feature = "sim")]
 use crate::raft::Role;

@@ -1,19 +1,23 @@
 //! The vote rule: which candidate gets this node's vote (thesis §3.4, §3.6.1).
 //!
-//! - One vote per term, whatever role the node takes in between: the vote is stored with the term, durably before the reply,
-//!   and never cleared within it (`testdata/no_second_vote.txt`, `vote_persisted_before_reply.txt`).
-//! - Only for a log that is at least as up to date: last term first, then last index (`tests/votes.rs`). A node that lost
-//!   entries compares with the log it may have had (`heal.rs`).
-//! - A node that hears from its leader ignores candidates of later terms and does not adopt their term (stickiness, §4.2.3;
-//!   `testdata/stickiness.txt`). So does a node that has granted its leader a lease (`lease.rs`). An election for which the leader
-//!   itself has asked is the exception (`leader_transfer.rs`).
+//! - One vote per term, whatever role the node takes in between: the vote is stored with the term,
+//!   durably before the reply, and never cleared within it (`testdata/no_second_vote.txt`,
+//!   `vote_persisted_before_reply.txt`).
+//! - Only for a log that is at least as up to date: last term first, then last index
+//!   (`tests/votes.rs`). A node that lost entries compares with the log it may have had
+//!   (`heal.rs`).
+//! - A node that hears from its leader ignores candidates of later terms and does not adopt their
+//!   term (stickiness, §4.2.3; `testdata/stickiness.txt`). So does a node that has granted its
+//!   leader a lease (`lease.rs`). An election for which the leader itself has asked is the
+//!   exception (`leader_transfer.rs`).
 
 use crate::raft::lease::LeaseRequestId;
 use crate::raft::trace::Step;
 use crate::raft::{Core, Message, Role};
 
 impl Core {
-    /// Whether this node heard from its leader within the last election timeout, or is quiescent with it.
+    /// Whether this node heard from its leader within the last election timeout, or is quiescent
+    /// with it.
     pub(super) fn has_live_leader(&self) -> bool {
         let is_recent = |at: u64| self.now_us < at + self.config.election_timeout_us;
         let is_heard =
@@ -21,13 +25,15 @@ impl Core {
         self.leader.is_some() && is_heard
     }
 
-    /// Whether a log that ends with this term and index may get the vote. A candidate that lacks what is known to be
-    /// committed could be elected only if a disk has lost what it had acknowledged.
+    /// Whether a log that ends with this term and index may get the vote. A candidate that lacks
+    /// what is known to be committed could be elected only if a disk has lost what it had
+    /// acknowledged.
     fn is_up_to_date(&self, last: (u64, u64)) -> bool {
         last >= self.vote_floor() && last.1 >= self.known_committed
     }
 
-    /// The vote rule: whether the candidate `from`, whose log ends with the term and index `last`, may get the vote in `term`.
+    /// The vote rule: whether the candidate `from`, whose log ends with the term and index `last`,
+    /// may get the vote in `term`.
     fn may_vote_for(&self, from: u64, term: u64, last: (u64, u64)) -> bool {
         let has_vote = match self.vote {
             _ if term > self.term => true,
@@ -37,8 +43,8 @@ impl Core {
         term >= self.term && has_vote && self.is_up_to_date(last)
     }
 
-    /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term before, with this last request for
-    /// a lease, has asked for the election.
+    /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term
+    /// before, with this last request for a lease, has asked for the election.
     fn ignores_candidate(&self, from: u64, term: u64, ended: Option<LeaseRequestId>) -> bool {
         let has_live_leader = match (self.role, ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
@@ -49,8 +55,9 @@ impl Core {
         has_live_leader || self.vote_blocked_until(ended).is_some()
     }
 
-    /// A candidate whose log ends with the term and index `last` requests a vote, or a pre-vote. `transfer`: the leader of the term
-    /// before has asked for the election, after this request for a lease.
+    /// A candidate whose log ends with the term and index `last` requests a vote, or a pre-vote.
+    /// `transfer`: the leader of the term before has asked for the election, after this request for
+    /// a lease.
     pub(super) fn on_vote(
         &mut self,
         from: u64,
@@ -80,7 +87,8 @@ impl Core {
         }
         if pre {
             let granted = term > self.term && self.is_up_to_date(last);
-            // A grant names the requested term. A refusal names this node's own, for a candidate that is behind.
+            // A grant names the requested term. A refusal names this node's own, for a candidate
+            // that is behind.
             let term = if granted { term } else { self.term };
             self.reply_to_vote(from, term, pre, granted);
             if granted {

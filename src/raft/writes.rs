@@ -1,26 +1,28 @@
 //! Numbers each write, and defers messages until the writes they depend on are durable.
 //!
-//! A vote, a candidacy, an acknowledgement and a newly adopted term are promises: each depends on a write (thesis §3.8).
-//! The core numbers its writes, the disk reports "all writes up to number n are durable", and messages that depend on `n`
-//! or less are sent.
+//! A vote, a candidacy, an acknowledgement and a newly adopted term are promises: each depends on a
+//! write (thesis §3.8). The core numbers its writes, the disk reports "all writes up to number n
+//! are durable", and messages that depend on `n` or less are sent.
 //!
-//! Why numbers and not log indexes (compare etcd's `newStorageAppendRespMsg` and openraft's `IOId`):
+//! Why numbers and not log indexes (compare etcd's `newStorageAppendRespMsg` and openraft's
+//! `IOId`):
 //!
 //! 1. A follower appends entry 5 of term 1 (write 7). The write is in progress.
 //! 2. The leader of term 2 truncates it (write 8) and replaces it with its own entry 5 (write 9).
 //! 3. The disk finishes write 7: "index 5 is durable". The entry of term 2 is not.
-//! 4. If that report counted for the new entry 5, the node would acknowledge an entry that a power failure can still erase.
+//! 4. If that report counted for the new entry 5, the node would acknowledge an entry that a power
+//!    failure can still erase.
 //!
-//! With numbers the report of step 3 is "7", and messages that depend on write 9 keep waiting. The acknowledgement to the
-//! old leader, which depends on write 7, is dropped because its term has ended. `testdata/async_append_aba.txt` replays
-//! this.
+//! With numbers the report of step 3 is "7", and messages that depend on write 9 keep waiting. The
+//! acknowledgement to the old leader, which depends on write 7, is dropped because its term has
+//! ended. `testdata/async_append_aba.txt` replays this.
 
 use std::collections::VecDeque;
 
 use crate::raft::Message;
 
-/// Limit on deferred messages. Further ones are dropped, as the network may drop any message: a peer that keeps sending
-/// requests while the disk is stalled costs no memory.
+/// Limit on deferred messages. Further ones are dropped, as the network may drop any message: a
+/// peer that keeps sending requests while the disk is stalled costs no memory.
 const MAX_DEFERRED: usize = 1024;
 
 /// An action that waits for a write.
@@ -146,7 +148,8 @@ impl Writes {
         self.deferred.len()
     }
 
-    /// Marks all writes up to `upto` as durable. Returns the last own entry of `term` that became durable with them.
+    /// Marks all writes up to `upto` as durable. Returns the last own entry of `term` that became
+    /// durable with them.
     pub(crate) fn mark_durable(&mut self, upto: u64, term: u64, now_us: u64) -> Option<u64> {
         assert!(
             upto <= self.last_issued,
@@ -174,7 +177,8 @@ impl Writes {
         own
     }
 
-    /// Takes the next action whose write is durable, in the order they were deferred. Those of earlier terms are dropped.
+    /// Takes the next action whose write is durable, in the order they were deferred. Those of
+    /// earlier terms are dropped.
     pub(crate) fn next_released(&mut self, term: u64) -> Option<Action> {
         while let Some(&deferred) = self.deferred.front()
             && deferred.write <= self.last_durable

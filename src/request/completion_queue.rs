@@ -1,4 +1,5 @@
-//! The completion queue: collects the answers to many requests, for a server that reads them itself.
+//! The completion queue: collects the answers to many requests, for a server that reads them
+//! itself.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,11 +14,13 @@ use crate::request::table::Table;
 /// The answers to many requests, read by one thread.
 ///
 /// For servers: a request made with [`Node::propose_to`](crate::Node::propose_to),
-/// [`Node::propose_many_to`](crate::Node::propose_many_to) or [`Node::read_to`](crate::Node::read_to)
-/// carries a tag of the caller's choice, and its answer arrives here with that tag, without a lock, an allocation or a wake-up
-/// per request. A group's replies to commands arrive in log order; errors may arrive earlier. Opened with
+/// [`Node::propose_many_to`](crate::Node::propose_many_to) or
+/// [`Node::read_to`](crate::Node::read_to) carries a tag of the caller's choice, and its answer
+/// arrives here with that tag, without a lock, an allocation or a wake-up per request. A group's
+/// replies to commands arrive in log order; errors may arrive earlier. Opened with
 /// [`Node::completion_queue`](crate::Node::completion_queue) for one group, or with
-/// [`Host::completion_queue`](crate::Host::completion_queue) for all. Dropping it discards the answers that are still to come.
+/// [`Host::completion_queue`](crate::Host::completion_queue) for all. Dropping it discards the
+/// answers that are still to come.
 pub struct CompletionQueue(Source);
 
 enum Source {
@@ -39,8 +42,8 @@ impl fmt::Debug for CompletionQueue {
     }
 }
 
-/// The id of a [`CompletionQueue`], for requests. Never reused: a request with the id of a dropped queue, or of a queue of
-/// another node or host, is refused with `QueueClosed`.
+/// The id of a [`CompletionQueue`], for requests. Never reused: a request with the id of a dropped
+/// queue, or of a queue of another node or host, is refused with `QueueClosed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueId {
     pub(crate) table: u64,
@@ -51,7 +54,8 @@ pub struct QueueId {
 const ALL_TABLES: u64 = 0;
 
 impl QueueId {
-    /// The sink of this queue in a group's table; `None` if it is closed, or does not serve the group.
+    /// The sink of this queue in a group's table; `None` if it is closed, or does not serve the
+    /// group.
     #[inline]
     pub(crate) fn sink_in(self, table: &Table) -> Option<SinkId> {
         match self.table {
@@ -85,8 +89,8 @@ impl CompletionQueue {
         QueueId { table, sink }
     }
 
-    /// Passes up to `limit` answers to `each`, without blocking, and returns their number. A panic in `each` propagates; that
-    /// answer counts as taken.
+    /// Passes up to `limit` answers to `each`, without blocking, and returns their number. A panic
+    /// in `each` propagates; that answer counts as taken.
     pub fn drain(&mut self, limit: usize, each: impl FnMut(Completion<'_>)) -> usize {
         match &mut self.0 {
             Source::Group(queue) => queue.drain(limit, each),
@@ -94,9 +98,9 @@ impl CompletionQueue {
         }
     }
 
-    /// Runs `sleep` unless an answer is available, and returns whether it did. An answer that arrives from then on calls the
-    /// `notify` that the queue was opened with, which should end the sleep. `notify` may also be called without an answer: drain,
-    /// and sleep again.
+    /// Runs `sleep` unless an answer is available, and returns whether it did. An answer that
+    /// arrives from then on calls the `notify` that the queue was opened with, which should end the
+    /// sleep. `notify` may also be called without an answer: drain, and sleep again.
     pub fn sleep(&mut self, sleep: impl FnOnce()) -> bool {
         match &mut self.0 {
             Source::Group(queue) => queue.sleep(sleep),

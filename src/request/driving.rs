@@ -1,4 +1,5 @@
-//! Records which thread of the embedder polls a driven host. That thread cannot wait for the host or for one of its groups.
+//! Records which thread of the embedder polls a driven host. That thread cannot wait for the host
+//! or for one of its groups.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -45,7 +46,8 @@ impl Driving {
         self.was_polled.store(true, Ordering::Relaxed);
     }
 
-    /// Wakes the driver. Another thread may be the last to leave a group, and the embedder may wait for that.
+    /// Wakes the driver. Another thread may be the last to leave a group, and the embedder may wait
+    /// for that.
     pub(crate) fn group_ended(&self) {
         self.has_ended_group.store(true, Ordering::Release);
         self.waker.wake();
@@ -84,8 +86,9 @@ impl Driving {
         self.may_be_this_thread() && self.was_polled.load(Ordering::Relaxed)
     }
 
-    /// Whether a wait of this thread for `limit` would stall the host. The move of a driver to another thread shows only with its
-    /// next poll, so a thread's first call waits for that. A wait that is shorter than that is let through.
+    /// Whether a wait of this thread for `limit` would stall the host. The move of a driver to
+    /// another thread shows only with its next poll, so a thread's first call waits for that. A
+    /// wait that is shorter than that is let through.
     pub(crate) fn would_stall(&self, limit: Duration) -> bool {
         if limit < HANDOVER_TIMEOUT || !self.is_this_thread() {
             return false;

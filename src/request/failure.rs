@@ -1,5 +1,5 @@
-//! The failure of a request: the reason why it has no reply, as the stages record it. The caller gets it as the error
-//! type of its operation.
+//! The failure of a request: the reason why it has no reply, as the stages record it. The caller
+//! gets it as the error type of its operation.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub(crate) enum Failure {
     ElectionOnly,
     /// The completion queue was dropped, or belongs to another node.
     QueueClosed,
-    /// The leader that had the entry lost its leadership, and the log of a later term lacks the entry.
+    /// The leader that had the entry lost its leadership, and the log of a later term lacks the
+    /// entry.
     Dropped,
     /// The leader did not confirm a read in time.
     Unconfirmed,
@@ -36,7 +37,8 @@ pub(crate) enum Failure {
     Installing,
     /// The timeout has expired.
     TimedOut,
-    /// The command may have been applied, and its reply is lost: a snapshot has replaced the state, or the connection to the leader ended.
+    /// The command may have been applied, and its reply is lost: a snapshot has replaced the state,
+    /// or the connection to the leader ended.
     AnswerLost,
     /// The node stopped before it took the request.
     Stopped,
@@ -100,7 +102,8 @@ impl From<Failure> for ReadError {
             Failure::QueryPanicked => Self::QueryPanicked,
             Failure::Behind { entries } => Self::Behind { entries },
             Failure::Installing => Self::InstallingSnapshot,
-            // The first two happen to reads through the log, those from `SnapshotRunning` on to no read.
+            // The first two happen to reads through the log, those from `SnapshotRunning` on to no
+            // read.
             Failure::Dropped
             | Failure::AnswerLost
             | Failure::Unconfirmed
@@ -153,7 +156,8 @@ impl From<Failure> for ChangeError {
             )),
             Failure::Stopped => Self::Stopped,
             Failure::WouldDeadlock => Self::WouldDeadlock,
-            // The next leader may have the entry, or finish the change. Those from `Unconfirmed` on happen to no change.
+            // The next leader may have the entry, or finish the change. Those from `Unconfirmed` on
+            // happen to no change.
             Failure::Dropped
             | Failure::AnswerLost
             | Failure::TimedOut

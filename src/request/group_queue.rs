@@ -31,7 +31,8 @@ pub struct Completion<'a> {
     pub group: u32,
     /// The tag of the request.
     pub tag: u64,
-    /// For a command its log index; for a read the index up to which this node had applied when it answered.
+    /// For a command its log index; for a read the index up to which this node had applied when it
+    /// answered.
     pub result: Result<Index, RequestError>,
     /// The bytes that the state machine wrote; empty after an error.
     pub reply: &'a [u8],

@@ -1,7 +1,8 @@
-//! A completion queue for all groups of a host: a queue in each group, and marks for those that have answers.
+//! A completion queue for all groups of a host: a queue in each group, and marks for those that
+//! have answers.
 //!
-//! Invariant: a group's queue is either *due*, and is read in its turn, or *armed*, and its next answer marks it. So the reader never
-//! looks at an idle group.
+//! Invariant: a group's queue is either *due*, and is read in its turn, or *armed*, and its next
+//! answer marks it. So the reader never looks at an idle group.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +29,8 @@ pub(crate) struct HostQueue {
 
 #[derive(Default)]
 struct GroupQueues {
-    /// Several if a closed group, which had the same number, may still have answers. The oldest is first.
+    /// Several if a closed group, which had the same number, may still have answers. The oldest is
+    /// first.
     queues: Vec<GroupQueue>,
     is_due: bool,
 }
@@ -42,7 +44,8 @@ pub(crate) struct QueueInbox {
 }
 
 impl QueueInbox {
-    /// Lets the queue serve a group, unless it does already. False if the group has no room for another queue.
+    /// Lets the queue serve a group, unless it does already. False if the group has no room for
+    /// another queue.
     pub(crate) fn add(&self, mark: usize, group: u32, table: &Arc<Table>) -> bool {
         let mut arrivals = self.arrivals();
         if table.sinks().of_host_queue(self.number).is_some() {
@@ -86,7 +89,8 @@ impl HostQueue {
         &self.inbox
     }
 
-    /// Gives each group with answers one turn at most. The next call begins with those that got none.
+    /// Gives each group with answers one turn at most. The next call begins with those that got
+    /// none.
     pub(super) fn drain(&mut self, limit: usize, mut each: impl FnMut(Completion<'_>)) -> usize {
         self.take_marks();
         let mut count = 0;
@@ -127,7 +131,8 @@ impl HostQueue {
         }
     }
 
-    /// Adds the new queues, and forgets the groups that are gone, so that opening and closing does not accumulate memory.
+    /// Adds the new queues, and forgets the groups that are gone, so that opening and closing does
+    /// not accumulate memory.
     #[cold]
     fn take_arrivals(&mut self) {
         for slot in &mut self.slots {

@@ -1,16 +1,17 @@
-//! Buffers for commands that are too long for a slot of the propose ring. They are reused, so only the first command of its size costs
-//! an allocation.
+//! Buffers for commands that are too long for a slot of the propose ring. They are reused, so only
+//! the first command of its size costs an allocation.
 //!
-//! Invariants: the bytes of waiting commands are within the budget, which is reserved before a buffer is taken; the number of spare
-//! buffers of each size class is limited.
+//! Invariants: the bytes of waiting commands are within the budget, which is reserved before a
+//! buffer is taken; the number of spare buffers of each size class is limited.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::util::lazy_queue::Queue;
 
-/// Size classes: the length of a buffer, and the most spare ones (4 MiB, 8 MiB and 16 MiB in total), or fewer if all of them could not
-/// wait at the same time. A longer command gets a buffer of its own length, which is not reused.
+/// Size classes: the length of a buffer, and the most spare ones (4 MiB, 8 MiB and 16 MiB in
+/// total), or fewer if all of them could not wait at the same time. A longer command gets a buffer
+/// of its own length, which is not reused.
 const CLASSES: [(usize, usize); 3] = [(4 << 10, 1024), (64 << 10, 128), (1 << 20, 16)];
 
 /// Bytes of all spare buffers.
@@ -51,7 +52,8 @@ impl LargeCommands {
         Some(buffer)
     }
 
-    /// An empty buffer for `len` bytes, outside of the budget: for a run of short commands, which the ring's capacity limits.
+    /// An empty buffer for `len` bytes, outside of the budget: for a run of short commands, which
+    /// the ring's capacity limits.
     pub(crate) fn buffer(&self, len: usize) -> Vec<u8> {
         let class = CLASSES.iter().position(|class| len <= class.0);
         let kept = class.and_then(|class| self.kept(class).pop());

@@ -1,8 +1,9 @@
 //! Measures where commands spend their time.
 //!
-//! One command at a time is measured, on a leader where it was proposed. Each hop stamps it, and when its caller has the answer, the
-//! times between the stamps go into histograms. For all other commands a hop costs one comparison per poll. The leader's own flush and
-//! the first acknowledgement happen in parallel, so both are measured from the write.
+//! One command at a time is measured, on a leader where it was proposed. Each hop stamps it, and
+//! when its caller has the answer, the times between the stamps go into histograms. For all other
+//! commands a hop costs one comparison per poll. The leader's own flush and the first
+//! acknowledgement happen in parallel, so both are measured from the write.
 //!
 //! ```text
 //!  proposed ─ queue ─▶ sequenced ─ write ─▶ written ┬─ flush ─▶ own disk     ┬─▶ committed ─ apply ─▶ applied ─ answer ─▶
@@ -152,8 +153,8 @@ impl Hops {
             let ever = ever.get_or_insert_default();
             for (hop, (_, from, to)) in HOPS.iter().enumerate() {
                 let (from, to) = (at(*from), to.map_or(now_us, at));
-                // A stamp may be missing: of a flush that is slower than the quorum, or of an answer that was taken before the apply stage
-                // had stamped it.
+                // A stamp may be missing: of a flush that is slower than the quorum, or of an
+                // answer that was taken before the apply stage had stamped it.
                 if from != 0 && to != 0 {
                     let time_us = to.saturating_sub(from).clamp(1, LONGEST_US);
                     now[hop].record(time_us).expect("it grows");

@@ -1,5 +1,5 @@
-//! The life of a request: it takes a slot in the table, its token travels with it, it is answered once, and the answer goes to a
-//! `Pending` or a completion queue.
+//! The life of a request: it takes a slot in the table, its token travels with it, it is answered
+//! once, and the answer goes to a `Pending` or a completion queue.
 
 pub(crate) mod completion_queue;
 pub(crate) mod driving;

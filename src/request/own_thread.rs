@@ -1,5 +1,5 @@
-//! Marks a thread while it runs a part of a group, so that user code there is not made to wait for a group of the same host: the two
-//! may share the thread.
+//! Marks a thread while it runs a part of a group, so that user code there is not made to wait for
+//! a group of the same host: the two may share the thread.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -22,8 +22,9 @@ impl Wake for Unpark {
     }
 }
 
-/// Parks this thread until `check` returns a value, or until `deadline`. `check` registers the waker, then checks: a change
-/// after that must wake it. The waker may stay registered; a thread that is woken for nothing checks and parks again.
+/// Parks this thread until `check` returns a value, or until `deadline`. `check` registers the
+/// waker, then checks: a change after that must wake it. The waker may stay registered; a thread
+/// that is woken for nothing checks and parks again.
 pub(crate) fn park_until<T>(
     deadline: Option<Instant>,
     mut check: impl FnMut(&Waker) -> Option<T>,
@@ -42,8 +43,9 @@ pub(crate) fn park_until<T>(
     })
 }
 
-/// Waits for the next item of a stream, for `limit` at most. `check` returns it, `Some(None)` at the end of the stream, and `None` as long
-/// as there is nothing new; then `wakes` is woken. `is_own_thread`: the items come from this thread, which therefore does not wait.
+/// Waits for the next item of a stream, for `limit` at most. `check` returns it, `Some(None)` at
+/// the end of the stream, and `None` as long as there is nothing new; then `wakes` is woken.
+/// `is_own_thread`: the items come from this thread, which therefore does not wait.
 pub(crate) fn wait_for_next<T>(
     limit: Duration,
     is_own_thread: bool,

@@ -18,16 +18,19 @@ use crate::util::panic;
 
 type Callback<E, T> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// A request in flight: yields its [`Reply`] or another result `T`, or the error type of its operation.
+/// A request in flight: yields its [`Reply`] or another result `T`, or the error type of its
+/// operation.
 ///
-/// Block on it ([`wait`](Pending::wait), [`wait_timeout`](Pending::wait_timeout)), attach a callback
-/// ([`on_complete`](Pending::on_complete)), or await it: it is a `Future` for any runtime, and panics when polled again after
-/// completion. Dropping it does not cancel the request; the answer is discarded.
+/// Block on it ([`wait`](Pending::wait), [`wait_timeout`](Pending::wait_timeout)), attach a
+/// callback ([`on_complete`](Pending::on_complete)), or await it: it is a `Future` for any runtime,
+/// and panics when polled again after completion. Dropping it does not cancel the request; the
+/// answer is discarded.
 #[must_use = "a request that nobody waits for may still be applied"]
 pub struct Pending<E = ProposeError, T = Reply> {
     table: Arc<Table>,
     pub(super) token: Token,
-    /// The answer was taken, or the slot was handed to a callback: the slot no longer belongs to this request.
+    /// The answer was taken, or the slot was handed to a callback: the slot no longer belongs to
+    /// this request.
     taken: bool,
     /// The slot may contain a task's waker.
     registered: bool,
@@ -97,8 +100,8 @@ impl<E, T> Pending<E, T> {
         self.slot().waker.register(waker);
     }
 
-    /// Removes the waker while the slot still belongs to this request. A waker left behind would be woken for another
-    /// request, and would keep its task alive until then.
+    /// Removes the waker while the slot still belongs to this request. A waker left behind would be
+    /// woken for another request, and would keep its task alive until then.
     fn forget_waker(&mut self) {
         if std::mem::take(&mut self.registered) {
             drop(self.slot().waker.take());
@@ -107,24 +110,26 @@ impl<E, T> Pending<E, T> {
 
     /// Blocks until the answer arrives. Every request is answered within its timeout
     /// ([`Builder::proposal_timeout`](crate::Builder::proposal_timeout),
-    /// [`Node::with_timeout`](crate::Node::with_timeout)), even if the state machine hangs. The exception is a snapshot
-    /// that has begun: it has no timeout.
+    /// [`Node::with_timeout`](crate::Node::with_timeout)), even if the state machine hangs. The
+    /// exception is a snapshot that has begun: it has no timeout.
     ///
     /// # Errors
-    /// The error type of the operation. `WouldDeadlock` at once on a thread of the node's host (in the state machine, a
-    /// callback, a waker or a `notify`); the request remains in flight.
-    /// The same on the thread that polls the host's [`Driver`](crate::Driver), unless the answer has arrived.
+    /// The error type of the operation. `WouldDeadlock` at once on a thread of the node's host (in
+    /// the state machine, a callback, a waker or a `notify`); the request remains in flight. The
+    /// same on the thread that polls the host's [`Driver`](crate::Driver), unless the answer has
+    /// arrived.
     pub fn wait(self) -> Result<T, E> {
         let waited = self.wait_timeout(Duration::MAX);
         waited.unwrap_or_else(|pending| Err((pending.convert)(Failure::WouldDeadlock)))
     }
 
-    /// Blocks like [`wait`](Pending::wait), for `limit` at most. `Duration::MAX` sets no limit. `Duration::ZERO` only
-    /// checks whether the answer has arrived, and is allowed on any thread.
+    /// Blocks like [`wait`](Pending::wait), for `limit` at most. `Duration::MAX` sets no limit.
+    /// `Duration::ZERO` only checks whether the answer has arrived, and is allowed on any thread.
     ///
     /// # Errors
-    /// Returns the request itself when the limit has passed: it is still in flight. The thread that polls the host's
-    /// [`Driver`](crate::Driver) gets it back early, because no answer can arrive while that thread waits.
+    /// Returns the request itself when the limit has passed: it is still in flight. The thread that
+    /// polls the host's [`Driver`](crate::Driver) gets it back early, because no answer can arrive
+    /// while that thread waits.
     pub fn wait_timeout(mut self, limit: Duration) -> Result<Result<T, E>, Self> {
         if !limit.is_zero() && self.table.host().runs_here() {
             return Ok(Err((self.convert)(Failure::WouldDeadlock)));
@@ -145,9 +150,10 @@ impl<E, T> Pending<E, T> {
         })
     }
 
-    /// Calls `callback` with the answer: on the reply stage, or on this thread if the answer has already arrived. The
-    /// callback should be short: it delays other callbacks, and with [`Threads::Shared`](crate::Threads::Shared) the
-    /// whole node. It cannot wait for the node. A panic in it is caught and logged.
+    /// Calls `callback` with the answer: on the reply stage, or on this thread if the answer has
+    /// already arrived. The callback should be short: it delays other callbacks, and with
+    /// [`Threads::Shared`](crate::Threads::Shared) the whole node. It cannot wait for the node. A
+    /// panic in it is caught and logged.
     pub fn on_complete(mut self, callback: impl FnOnce(Result<T, E>) + Send + 'static)
     where
         E: 'static,
@@ -205,12 +211,14 @@ impl<E, T> Drop for Pending<E, T> {
     }
 }
 
-/// A callback in the form of a waker. A wake-up is only a hint: a stage that delivers the answer to the slot's previous
-/// request may wake this one. So each wake-up checks for the answer, and registers again when there is none.
+/// A callback in the form of a waker. A wake-up is only a hint: a stage that delivers the answer to
+/// the slot's previous request may wake this one. So each wake-up checks for the answer, and
+/// registers again when there is none.
 struct RunOnce<E, T> {
     table: Arc<Table>,
     token: Token,
-    /// Wake-ups since the current check began; 0 while no check runs. Stays above 0 once the callback has run.
+    /// Wake-ups since the current check began; 0 while no check runs. Stays above 0 once the
+    /// callback has run.
     wakes: AtomicU32,
     callback: Mutex<Option<Callback<E, T>>>,
     convert: fn(Failure) -> E,
@@ -219,7 +227,8 @@ struct RunOnce<E, T> {
 
 impl<E: 'static, T: 'static> Wake for RunOnce<E, T> {
     fn wake(self: Arc<Self>) {
-        // One check at a time, and no recursion: registering may wake at once. The running check repeats for later wake-ups.
+        // One check at a time, and no recursion: registering may wake at once. The running check
+        // repeats for later wake-ups.
         if self.wakes.fetch_add(1, Ordering::AcqRel) > 0 {
             return;
         }
@@ -247,8 +256,8 @@ impl<E, T> RunOnce<E, T> {
                 return false;
             }
         }
-        // Until the answer is collected the slot is ours. A waker left in it would keep this callback, and with it the
-        // table, alive until the slot's next waiter registers.
+        // Until the answer is collected the slot is ours. A waker left in it would keep this
+        // callback, and with it the table, alive until the slot's next waiter registers.
         drop(slot.waker.take());
         let callback = self
             .callback

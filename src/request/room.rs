@@ -1,8 +1,9 @@
 //! Tasks that wait until there is room for another request, or only for a pause.
 //!
-//! A thread that makes room notifies no task: that would cost every request something. Instead the thread `limits` looks once in a while,
-//! as long as tasks wait, and lets as many of them continue as there is room for, in the order in which they came. The reply stage wakes
-//! them, because wakers are user code.
+//! A thread that makes room notifies no task: that would cost every request something. Instead the
+//! thread `limits` looks once in a while, as long as tasks wait, and lets as many of them continue
+//! as there is room for, in the order in which they came. The reply stage wakes them, because
+//! wakers are user code.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +24,8 @@ const MOST_AT_ONCE: usize = 256;
 pub(crate) struct WaitingTasks {
     /// In the order in which they came. As long as the list of tasks that the embedder lets wait.
     waiting: Mutex<Vec<Arc<Turn>>>,
-    /// When the thread `limits` looks again; `u64::MAX` while no task waits. Written under the lock of `waiting`.
+    /// When the thread `limits` looks again; `u64::MAX` while no task waits. Written under the lock
+    /// of `waiting`.
     next_look_us: AtomicU64,
     /// The tasks that the reply stage has to wake.
     released: Mutex<Vec<Arc<Turn>>>,
@@ -80,8 +82,8 @@ impl WaitingTasks {
         self.next_look_us.load(Ordering::Acquire)
     }
 
-    /// Lets tasks continue whose time has come, as many as there is `room` for. Runs no user code, unless the node has ended. Returns how
-    /// many there were.
+    /// Lets tasks continue whose time has come, as many as there is `room` for. Runs no user code,
+    /// unless the node has ended. Returns how many there were.
     pub(super) fn look(&self, now_us: u64, room: usize) -> usize {
         self.release(self.take_due(now_us, room))
     }

@@ -1,14 +1,17 @@
-//! Sinks, the destinations of answers: a ring of answered slots for callers with a `Pending`, and a list of them for each completion queue.
+//! Sinks, the destinations of answers: a ring of answered slots for callers with a `Pending`, and a
+//! list of them for each completion queue.
 //!
-//! The reply stage reads sink 0. Every other sink is a [`CompletionQueue`](crate::CompletionQueue), read by the embedder; the stage that
-//! answers calls its `notify`, or leaves that to the reply stage.
+//! The reply stage reads sink 0. Every other sink is a [`CompletionQueue`](crate::CompletionQueue),
+//! read by the embedder; the stage that answers calls its `notify`, or leaves that to the reply
+//! stage.
 //!
-//! A queue gets each answer at once, and takes all that have gathered together, for one wake-up. If the apply stage collected the
-//! answers instead, a slow command would hold back the answers before it. Sink 0 cannot be such a list: a caller may take its answer and
-//! free the slot before the reply stage gets there.
+//! A queue gets each answer at once, and takes all that have gathered together, for one wake-up. If
+//! the apply stage collected the answers instead, a slow command would hold back the answers before
+//! it. Sink 0 cannot be such a list: a caller may take its answer and free the slot before the
+//! reply stage gets there.
 //!
-//! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it while the node runs: no waker, no callback, no
-//! `notify`.
+//! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it while the
+//! node runs: no waker, no callback, no `notify`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -28,8 +31,8 @@ pub(crate) const MAX_QUEUES: usize = SINKS - 1;
 #[derive(Default)]
 pub(crate) struct Answered(pub(crate) AtomicU64);
 
-/// Names a sink and its reader: `generation << INDEX_BITS | index`. The reply stage is 0. The generation of a completion queue is above 0 and
-/// never reused at its index.
+/// Names a sink and its reader: `generation << INDEX_BITS | index`. The reply stage is 0. The
+/// generation of a completion queue is above 0 and never reused at its index.
 pub(crate) type SinkId = u64;
 
 const INDEX_BITS: u32 = SINKS.ilog2();
@@ -42,7 +45,8 @@ pub(super) fn sink_index(id: SinkId) -> usize {
     (id % SINKS as u64) as usize
 }
 
-/// The answered slots of each sink. A completion queue that is dropped leaves its list to the next one at its index.
+/// The answered slots of each sink. A completion queue that is dropped leaves its list to the next
+/// one at its index.
 pub(crate) struct Sinks {
     replied: ManySender<Answered>,
     /// The completion queues, by their indexes; index 0 has none. Made with the first queue.
@@ -128,8 +132,8 @@ impl Sinks {
     /// `capacity` is the number of slots in the table.
     pub(crate) fn new(capacity: usize, reply_stage: Waker) -> (Self, Receiver<Answered>) {
         let capacity = capacity.next_power_of_two();
-        // Writers: any stage that answers a request. Reader: the reply stage. It may be full, when callers take their answers before the
-        // reply stage reads them.
+        // Writers: any stage that answers a request. Reader: the reply stage. It may be full, when
+        // callers take their answers before the reply stage reads them.
         let (replied, receiver) =
             ringbuf::ring_many("replied", capacity, Answered::default, reply_stage.clone());
         let sinks = Self {
@@ -221,7 +225,8 @@ impl Sinks {
         id == 0 || self.queue(sink_index(id)).reader.load(Ordering::SeqCst) == id
     }
 
-    /// Notifies the queue at `index`: at once, or through the reply stage if this thread must not run user code.
+    /// Notifies the queue at `index`: at once, or through the reply stage if this thread must not
+    /// run user code.
     fn notifier(&self, index: usize) -> impl Notify + 'static {
         let (notifiers, reply_stage) = (self.notifiers.clone(), self.reply_stage.clone());
         move || {
@@ -247,14 +252,15 @@ impl Sinks {
         self.missed.load(Ordering::Acquire)
     }
 
-    /// Sends an answered slot to the reply stage. False if its ring is full: call [`miss`](Sinks::miss).
+    /// Sends an answered slot to the reply stage. False if its ring is full: call
+    /// [`miss`](Sinks::miss).
     pub(super) fn push_replied(&self, token: Token) -> bool {
         let fill = |answered: &mut Answered| answered.0.store(token.0, Ordering::Relaxed);
         self.replied.try_send(fill).is_ok()
     }
 
-    /// Sends an answered slot to a completion queue. False if that is closed. If it is closed right now and another one opened at its
-    /// index, that one gets the slot, and discards it.
+    /// Sends an answered slot to a completion queue. False if that is closed. If it is closed right
+    /// now and another one opened at its index, that one gets the slot, and discards it.
     #[inline]
     pub(super) fn push(&self, id: SinkId, token: Token, link: &Link) -> bool {
         self.is_open(id) && self.list(id).push(token.slot() as u32, link)

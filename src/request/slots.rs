@@ -37,7 +37,8 @@ struct Chunk<T> {
     /// The number of its first slot.
     first: usize,
     slots: Box<[T]>,
-    /// For the list of a completion queue. Apart from the slots, so that following them reads few cache lines.
+    /// For the list of a completion queue. Apart from the slots, so that following them reads few
+    /// cache lines.
     links: Box<[Link]>,
     /// A bit for each slot, which is set while it is free.
     free: Box<[Line<AtomicU64>]>,
@@ -158,7 +159,8 @@ impl<T> Slots<T> {
             .get_or_init(|| (0..=threads).map(|_| Line::default()).collect())
     }
 
-    /// Takes adjacent slots: at least one, and at most `most`. Returns the last of them, and their count.
+    /// Takes adjacent slots: at least one, and at most `most`. Returns the last of them, and their
+    /// count.
     #[inline]
     pub(super) fn take(&self, most: usize) -> Option<(Found<'_, T>, usize)> {
         self.take_for(own_stripe(), most)

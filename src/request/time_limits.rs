@@ -1,14 +1,14 @@
 //! Enforces the timeouts of requests, on a thread that waits for no other.
 //!
-//! A timeout matters most when user code or a disk hangs, and the stages with it. So a separate thread enforces them,
-//! whichever threads run the stages; it runs no user code and waits for no disk and no socket. It answers expired requests in the
-//! table and unparks the threads that wait for them. Wakers, callbacks and notifications are user code and left to the reply
-//! stage.
+//! A timeout matters most when user code or a disk hangs, and the stages with it. So a separate
+//! thread enforces them, whichever threads run the stages; it runs no user code and waits for no
+//! disk and no socket. It answers expired requests in the table and unparks the threads that wait
+//! for them. Wakers, callbacks and notifications are user code and left to the reply stage.
 //!
 //! It also lets tasks continue that wait for room (`room.rs`).
 //!
-//! The thread sleeps until the earliest deadline, and without requests as long as there are none. A request with an earlier
-//! deadline than that wakes it (`Table::take`).
+//! The thread sleeps until the earliest deadline, and without requests as long as there are none. A
+//! request with an earlier deadline than that wakes it (`Table::take`).
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ const SEARCH_EVERY_US: u64 = 10_000;
 
 pub(crate) struct Limits {
     table: Arc<Table>,
-    /// Unparking the threads that watch the node is this thread's work too: they need not wait for user code either.
+    /// Unparking the threads that watch the node is this thread's work too: they need not wait for
+    /// user code either.
     changes: Arc<Changes>,
     /// How many more commands the propose ring takes.
     ring_room: Box<dyn Fn() -> usize + Send>,
@@ -50,7 +51,8 @@ impl Limits {
         }
     }
 
-    /// Answers expired requests, and lets tasks continue. Returns how many there were, and whether threads were unparked.
+    /// Answers expired requests, and lets tasks continue. Returns how many there were, and whether
+    /// threads were unparked.
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
         let unparked = self.changes.unpark_threads();
         let mut expired = 0;

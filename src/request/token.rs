@@ -6,17 +6,21 @@ use crate::types::Index;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply {
-    /// For a command its log index; for a read the last entry that was applied when it was answered.
+    /// For a command its log index; for a read the last entry that was applied when it was
+    /// answered.
     pub index: Index,
     /// The bytes that the state machine wrote.
     pub bytes: Vec<u8>,
 }
 
-/// Bits of a token that name the slot, which limits `Builder::max_pending` to [`MAX_SLOTS`]; the others count the slot's rounds.
+/// Bits of a token that name the slot, which limits `Builder::max_pending` to [`MAX_SLOTS`]; the
+/// others count the slot's rounds.
 ///
-/// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's life. The table hands out all
-/// slots in turn, so a token repeats after `slots << 40` requests: at 1,000,000 per second after 570 years with 16,384 slots, and after
-/// 2 years with 64. A table has fewer slots while no more requests are in flight at a time; it takes years to use up their rounds, too.
+/// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's
+/// life. The table hands out all slots in turn, so a token repeats after `slots << 40` requests: at
+/// 1,000,000 per second after 570 years with 16,384 slots, and after 2 years with 64. A table has
+/// fewer slots while no more requests are in flight at a time; it takes years to use up their
+/// rounds, too.
 pub(super) const SLOT_BITS: u32 = 24;
 
 pub(super) const ROUND_MASK: u64 = u64::MAX >> SLOT_BITS;
@@ -43,7 +47,8 @@ impl Token {
         Self((state >> 8) << SLOT_BITS | slot as u64)
     }
 
-    /// The token of the command at `position` of the run that begins with this token. Each command uses up a round of the slot.
+    /// The token of the command at `position` of the run that begins with this token. Each command
+    /// uses up a round of the slot.
     #[inline]
     pub(crate) fn at(self, position: usize) -> Self {
         Self(self.0.wrapping_add(position as u64 * Self::STEP))

@@ -48,8 +48,8 @@ impl Agent for SharedAgent {
     const RUNS_USER_CODE: bool = true;
     type Common = Connections;
 
-    /// Polls in the order in which an entry passes the stages, so that one turn carries it as far as possible. Messages leave before
-    /// this node's own flush begins.
+    /// Polls in the order in which an entry passes the stages, so that one turn carries it as far
+    /// as possible. Messages leave before this node's own flush begins.
     fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
         let Stages {
             consensus,
@@ -367,7 +367,8 @@ impl Agent for BackgroundWorker<SharedDisk> {
         BackgroundWorker::deadline_us(self)
     }
     fn drained(&mut self) -> bool {
-        // A snapshot that is being written is given up. The apply stage waits until a machine that is being restored is back.
+        // A snapshot that is being written is given up. The apply stage waits until a machine that
+        // is being restored is back.
         !BackgroundWorker::has_work(self)
     }
     fn close(&mut self) {}

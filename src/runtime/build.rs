@@ -167,8 +167,8 @@ fn report_host(host: &HostThreads, config: &HostConfig, threads: &str) {
     }
 }
 
-/// Opens what a process has once. The directory before the port: "in use by another process" is the more helpful error for the
-/// directory.
+/// Opens what a process has once. The directory before the port: "in use by another process" is the
+/// more helpful error for the directory.
 fn open_host(
     listener: impl FnOnce() -> Result<Listener, StartError>,
     config: &HostConfig,
@@ -243,8 +243,8 @@ fn open_net(
     Net::with_listener(settings, listener).map_err(io_error("setting up the network"))
 }
 
-/// Opens the log and the state of a group, and hands the group to the threads under this number. `None`: it is the only
-/// group of the host.
+/// Opens the log and the state of a group, and hands the group to the threads under this number.
+/// `None`: it is the only group of the host.
 pub(crate) fn open_group(
     host: &HostThreads,
     number: Option<usize>,

@@ -1,5 +1,6 @@
-//! The connections of a host, which all its groups share: dials their members, and waits for everything that wakes the thread.
-//! `flow/network/multiplexer.rs` passes what arrives to the groups.
+//! The connections of a host, which all its groups share: dials their members, and waits for
+//! everything that wakes the thread. `flow/network/multiplexer.rs` passes what arrives to the
+//! groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ pub(crate) trait HasNetwork {
     fn network(&mut self) -> &mut Network;
 }
 
-/// Shows the thread of the connections that the one of the consensus stages is running, if these are two.
+/// Shows the thread of the connections that the one of the consensus stages is running, if these
+/// are two.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConsensusPulse(Arc<AtomicBool>);
 
@@ -70,13 +72,15 @@ impl Connections {
         }
     }
 
-    /// The consensus stages run on another thread. Without its pulse, no heartbeats are sent to other hosts.
+    /// The consensus stages run on another thread. Without its pulse, no heartbeats are sent to
+    /// other hosts.
     pub(super) fn with_consensus(mut self, pulse: ConsensusPulse, thread: Waker) -> Self {
         self.consensus = Some((pulse, thread));
         self
     }
 
-    /// Dials every node that is a member of an open group, or on its list. Its address is that of the group that was opened last.
+    /// Dials every node that is a member of an open group, or on its list. Its address is that of
+    /// the group that was opened last.
     fn dial_members(&mut self) {
         let groups = self.members.values();
         let members = groups.flat_map(|membership| membership.members());
@@ -116,7 +120,8 @@ impl Connections {
         self.refill();
     }
 
-    /// Writes frames of the outboxes. Afterwards frames wait only for a full socket, which wakes this thread when it has room.
+    /// Writes frames of the outboxes. Afterwards frames wait only for a full socket, which wakes
+    /// this thread when it has room.
     fn refill(&mut self) {
         while self.multiplexer.release(&mut self.net) > 0 {
             self.net.flush();

@@ -18,16 +18,19 @@ pub(crate) const NAME: &str = "driver";
 /// Runs the stages of a node, or of all groups of a host, on a thread of the embedder; made by
 /// a start with [`Builder::driven`](crate::Builder::driven).
 ///
-/// A command that is proposed on this thread is appended, applied and answered on it too, so no other thread has to wake up. The
-/// price: heartbeats and votes wait while the thread does anything else, be it [`StateMachine::apply`](crate::StateMachine::apply)
-/// or your own code. Poll at least ten times per election timeout.
+/// A command that is proposed on this thread is appended, applied and answered on it too, so no
+/// other thread has to wake up. The price: heartbeats and votes wait while the thread does anything
+/// else, be it [`StateMachine::apply`](crate::StateMachine::apply) or your own code. Poll at least
+/// ten times per election timeout.
 ///
-/// Call [`poll`](Driver::poll) in a loop, and [`wait`](Driver::wait) when you have nothing to do. A thread with an event loop of
-/// its own watches the driver's descriptor there, and calls [`prepare_sleep`](Driver::prepare_sleep) in place of `wait`.
+/// Call [`poll`](Driver::poll) in a loop, and [`wait`](Driver::wait) when you have nothing to do. A
+/// thread with an event loop of its own watches the driver's descriptor there, and calls
+/// [`prepare_sleep`](Driver::prepare_sleep) in place of `wait`.
 ///
-/// No stage runs while this thread blocks. So a call that would wait for the host or one of its groups fails at once, with
-/// `WouldDeadlock`, on the thread that polled last. That thread may just have moved the driver to another one, so its first wait for a request
-/// or a subscription gives the other thread 100 ms to poll. Such a wait with a shorter limit is not refused.
+/// No stage runs while this thread blocks. So a call that would wait for the host or one of its
+/// groups fails at once, with `WouldDeadlock`, on the thread that polled last. That thread may just
+/// have moved the driver to another one, so its first wait for a request or a subscription gives
+/// the other thread 100 ms to poll. Such a wait with a shorter limit is not refused.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -40,10 +43,12 @@ pub(crate) const NAME: &str = "driver";
 /// }
 /// ```
 ///
-/// A node that is asked to stop ([`Node::shutdown`](crate::Node::shutdown) or [`Host::shutdown`](crate::Host::shutdown) from another
-/// thread, [`Driver::shutdown`] from this one) stops while it is polled: it takes no new requests, finishes those in flight within
-/// `Builder::proposal_timeout`, flushes, and answers the rest. So keep polling until [`is_running`](Driver::is_running) is
-/// false. Dropping the driver earlier finishes no request: everything written is flushed, and every request is answered.
+/// A node that is asked to stop ([`Node::shutdown`](crate::Node::shutdown) or
+/// [`Host::shutdown`](crate::Host::shutdown) from another thread, [`Driver::shutdown`] from this
+/// one) stops while it is polled: it takes no new requests, finishes those in flight within
+/// `Builder::proposal_timeout`, flushes, and answers the rest. So keep polling until
+/// [`is_running`](Driver::is_running) is false. Dropping the driver earlier finishes no request:
+/// everything written is flushed, and every request is answered.
 pub struct Driver {
     /// `None` once it has ended.
     worker: Option<Worker<SharedAgent>>,
@@ -62,7 +67,8 @@ pub(crate) struct DrivenThread {
 
 /// The node or host that a driver runs.
 pub(crate) trait Driven: Send {
-    /// Asks all groups to end once their requests are done, and the threads to end with the last one. Returns the groups.
+    /// Asks all groups to end once their requests are done, and the threads to end with the last
+    /// one. Returns the groups.
     fn drain(&self) -> Vec<Handles>;
     /// The driver has dropped the stages and the connections.
     fn driver_left(&self) {}
@@ -70,7 +76,8 @@ pub(crate) trait Driven: Send {
     fn groups_ended(&self) {}
 }
 
-/// A node with a host of its own. It has ended only when its address is free too, so the driver counts as one of its threads.
+/// A node with a host of its own. It has ended only when its address is free too, so the driver
+/// counts as one of its threads.
 impl Driven for Handles {
     fn drain(&self) -> Vec<Handles> {
         self.shared.request_stop(Stop::Drain);
@@ -108,22 +115,23 @@ impl Driver {
         Self::new(thread, handles)
     }
 
-    /// Runs the stages that have work, without sleeping. Returns whether anything was done, or a group has ended; always false once the driver has
-    /// ended.
+    /// Runs the stages that have work, without sleeping. Returns whether anything was done, or a
+    /// group has ended; always false once the driver has ended.
     pub fn poll(&mut self) -> bool {
         let work = self.run(Worker::poll);
         work.is_some_and(|work| self.driving.take_ended_group() || work > 0)
     }
 
-    /// Blocks until there is work for [`poll`](Driver::poll), for `limit` at most. It stays awake as long as
-    /// [`Builder::idle`](crate::Builder::idle) says.
+    /// Blocks until there is work for [`poll`](Driver::poll), for `limit` at most. It stays awake
+    /// as long as [`Builder::idle`](crate::Builder::idle) says.
     pub fn wait(&mut self, limit: Duration) {
         self.run(|worker| worker.wait(limit));
     }
 
-    /// Prepares a sleep in your own event loop, and returns how long it may last: zero if [`poll`](Driver::poll) has work, and
-    /// [`Duration::MAX`] once the driver has ended. Any work that arrives earlier makes the [descriptor](Driver::as_fd) readable.
-    /// Call `poll` after the sleep.
+    /// Prepares a sleep in your own event loop, and returns how long it may last: zero if
+    /// [`poll`](Driver::poll) has work, and [`Duration::MAX`] once the driver has ended. Any work
+    /// that arrives earlier makes the [descriptor](Driver::as_fd) readable. Call `poll` after the
+    /// sleep.
     pub fn prepare_sleep(&mut self) -> Duration {
         self.run(Worker::prepare_sleep).unwrap_or(Duration::MAX)
     }
@@ -145,8 +153,8 @@ impl Driver {
     }
 
     /// Shuts the node or the host down gracefully, as [`Node::shutdown`](crate::Node::shutdown) and
-    /// [`Host::shutdown`](crate::Host::shutdown) do from other threads. Blocks: polls it to its end, and then waits for the threads
-    /// that write and send snapshots.
+    /// [`Host::shutdown`](crate::Host::shutdown) do from other threads. Blocks: polls it to its
+    /// end, and then waits for the threads that write and send snapshots.
     ///
     /// # Errors
     /// As those. User code that blocks this thread is not subject to a limit.
@@ -175,8 +183,8 @@ impl Driver {
     }
 }
 
-/// The descriptor for your event loop. Watch it for reading, by level or by edge, and never read it. See
-/// [`prepare_sleep`](Driver::prepare_sleep).
+/// The descriptor for your event loop. Watch it for reading, by level or by edge, and never read
+/// it. See [`prepare_sleep`](Driver::prepare_sleep).
 impl AsFd for Driver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.descriptor.as_fd()

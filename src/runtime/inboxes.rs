@@ -150,7 +150,8 @@ impl GroupThreads<'_> {
             apply,
             reply,
         } = stages;
-        // All parts are registered before the first one runs, so that none is mistaken for the last.
+        // All parts are registered before the first one runs, so that none is mistaken for the
+        // last.
         let limits = parts.register(&("limits", true), limits);
         let worker = parts.register(&("background", true), worker);
         let transfer = parts.register(&("transfer", true), transfer);

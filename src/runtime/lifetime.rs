@@ -17,7 +17,8 @@ pub(crate) struct Lifetime {
     fault: OnceLock<Fault>,
     /// Stays locked while a thread runs. With what the logs in it share.
     directory: Mutex<Option<(Arc<HostDirectory>, Env)>>,
-    /// For the thread of a single group: that of its host, whose directory has to stay locked as well.
+    /// For the thread of a single group: that of its host, whose directory has to stay locked as
+    /// well.
     _host: Option<Arc<Lifetime>>,
 }
 

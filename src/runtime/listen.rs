@@ -8,7 +8,9 @@ use net::Listener;
 use crate::config::host::HostConfig;
 use crate::error::StartError;
 
-/// Unless the embedder has `bound` a socket, listens on [`Builder::listen`](crate::Builder::listen), or else on the addresses to which this member's own address resolves here.
+/// Unless the embedder has `bound` a socket, listens on
+/// [`Builder::listen`](crate::Builder::listen), or else on the addresses to which this member's own
+/// address resolves here.
 pub(crate) fn listen(
     bound: Option<TcpListener>,
     config: &HostConfig,
@@ -33,8 +35,8 @@ pub(crate) fn listen(
     Ok(listener)
 }
 
-/// Warns if this node's name resolves to a loopback address here: nodes on other machines resolve it to another address, on which
-/// this node does not listen.
+/// Warns if this node's name resolves to a loopback address here: nodes on other machines resolve
+/// it to another address, on which this node does not listen.
 fn warn_of_loopback(config: &HostConfig, at: &str, listener: &Listener) {
     let is_name = at.parse::<SocketAddr>().is_err() && !at.starts_with("localhost:");
     let Ok(addr) = listener.local_addr() else {

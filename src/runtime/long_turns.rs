@@ -1,10 +1,12 @@
-//! Runs the long turns of a thread's groups elsewhere, so that one group's snapshot delays no other group.
+//! Runs the long turns of a thread's groups elsewhere, so that one group's snapshot delays no other
+//! group.
 //!
 //! ```text
 //!  the groups of the thread ── has_long_turn ──▶ waiting ──▶ a thread of its own: long_turn ── arrives anew ──▶ the groups of the thread
 //! ```
 //!
-//! The part of the group moves as a whole, so it still runs on one thread at a time, and the end of its group waits for it.
+//! The part of the group moves as a whole, so it still runs on one thread at a time, and the end of
+//! its group waits for it.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, SendError};
@@ -15,7 +17,8 @@ use ringbuf::Waker;
 
 use crate::runtime::scheduler::{Agent, Part};
 
-/// The most long turns at a time. Further ones wait in order, unless their group is stopping: those are short.
+/// The most long turns at a time. Further ones wait in order, unless their group is stopping: those
+/// are short.
 const MAX_RUNNING: usize = 16;
 
 /// A part after its long turn, by its number. `None`: it has panicked, and has left its group.
@@ -77,7 +80,8 @@ impl<A: Agent> LongTurns<A> {
             drop(returned);
             thread.wake();
         };
-        // The new thread has the priority of this one. If the system refuses it, the turn runs here.
+        // The new thread has the priority of this one. If the system refuses it, the turn runs
+        // here.
         let (send, receive) = mpsc::sync_channel::<Box<dyn FnOnce() + Send>>(1);
         let _ = thread::Builder::new()
             .name(name)

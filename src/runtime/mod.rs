@@ -1,9 +1,10 @@
 //! Runs groups on threads.
 //!
-//! Per process: the listener and the connections, the threads, the logs' shared resources, and the shutdown (`build`,
-//! `listen`, `connections`, `flushes`, `threads`, `worker`, `driver`, `lifetime`). Per group: its log, stages and rings
-//! (`group`). In between, each thread has its part of every group (`agents`, `scheduler`, `inboxes`). `resources` computes the
-//! descriptors and the memory for all that.
+//! Per process: the listener and the connections, the threads, the logs' shared resources, and the
+//! shutdown (`build`, `listen`, `connections`, `flushes`, `threads`, `worker`, `driver`,
+//! `lifetime`). Per group: its log, stages and rings (`group`). In between, each thread has its
+//! part of every group (`agents`, `scheduler`, `inboxes`). `resources` computes the descriptors and
+//! the memory for all that.
 
 pub(crate) mod agents;
 pub(crate) mod build;

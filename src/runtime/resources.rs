@@ -10,8 +10,8 @@ use crate::request::large::KEPT_BYTES;
 use crate::runtime::group::rings::{RingSizes, TRANSFER_SLOTS, first_buffer};
 use crate::util::memory_limit::Memory;
 
-/// Connections to the raft port that have not identified themselves: the most that are served at a time, if there are descriptors
-/// for them.
+/// Connections to the raft port that have not identified themselves: the most that are served at a
+/// time, if there are descriptors for them.
 const MAX_STRANGERS: u64 = 64;
 
 /// The number of unidentified connections that are served in any case.
@@ -27,15 +27,16 @@ const OF_LOG: u64 = storage::min_descriptors(1) as u64;
 const NETWORK: u64 = 4;
 
 impl Config {
-    /// The fewest descriptors (open files) with which this node starts: those of its log and its network, and two per peer. The
-    /// length of the log makes no difference, because closed segments are mapped and not open.
+    /// The fewest descriptors (open files) with which this node starts: those of its log and its
+    /// network, and two per peer. The length of the log makes no difference, because closed
+    /// segments are mapped and not open.
     pub fn min_descriptors(&self) -> u64 {
         OF_LOG + NETWORK + 2 * self.peers() + MIN_STRANGERS + STANDARD
     }
 
-    /// The most descriptors that this node uses at any time, with a snapshot transfer to each peer and unidentified connections to its
-    /// raft port. The rest of the process's limit (`ulimit -n`, RLIMIT_NOFILE) is available to the embedder, for clients and the state
-    /// machine's own files.
+    /// The most descriptors that this node uses at any time, with a snapshot transfer to each peer
+    /// and unidentified connections to its raft port. The rest of the process's limit (`ulimit -n`,
+    /// RLIMIT_NOFILE) is available to the embedder, for clients and the state machine's own files.
     pub fn max_descriptors(&self) -> u64 {
         self.descriptors_of_its_own() + MAX_STRANGERS
     }
@@ -48,7 +49,8 @@ impl Config {
         self.group.members.len().saturating_sub(1) as u64
     }
 
-    /// Connections of others than the members, identified or not, that are served at a time when the process may have `limit` descriptors.
+    /// Connections of others than the members, identified or not, that are served at a time when
+    /// the process may have `limit` descriptors.
     pub(crate) fn max_strangers(&self, limit: Option<u64>) -> usize {
         let left = limit.map_or(u64::MAX, |limit| {
             limit.saturating_sub(self.descriptors_of_its_own())
@@ -56,7 +58,8 @@ impl Config {
         (left / 4).clamp(MIN_STRANGERS, MAX_STRANGERS) as usize
     }
 
-    /// Refuses a limit that is too low for the node, and warns of one that leaves nothing to the embedder.
+    /// Refuses a limit that is too low for the node, and warns of one that leaves nothing to the
+    /// embedder.
     pub(crate) fn check_descriptors(&self, limit: Option<u64>) -> Result<(), StartError> {
         let Some(limit) = limit else {
             return Ok(());
@@ -112,7 +115,8 @@ impl Config {
         sum(&self.memory(), false)
     }
 
-    /// The part of [`Config::max_memory_bytes`] that a node under load always needs. It does not start with less.
+    /// The part of [`Config::max_memory_bytes`] that a node under load always needs. It does not
+    /// start with less.
     pub fn min_memory_bytes(&self) -> u64 {
         sum(&self.memory(), true)
     }
@@ -203,8 +207,8 @@ impl Config {
         ]
     }
 
-    /// Refuses a configuration whose buffers exceed the machine's memory at the start, and warns of one that exceeds it when they are
-    /// full.
+    /// Refuses a configuration whose buffers exceed the machine's memory at the start, and warns of
+    /// one that exceeds it when they are full.
     pub(crate) fn check_memory(&self, machine: Option<Memory>) -> Result<(), StartError> {
         let Some(Memory { bytes, limit }) = machine else {
             return Ok(());

@@ -1,7 +1,9 @@
-//! The scheduler of one thread: holds the thread's part of each group, and chooses the groups to poll next.
+//! The scheduler of one thread: holds the thread's part of each group, and chooses the groups to
+//! poll next.
 //!
-//! A group has the same number on every thread of its host. Its wakers mark that number, so a thread polls only the groups that
-//! have news, whose time has come, or that have not finished their work. The others cost nothing.
+//! A group has the same number on every thread of its host. Its wakers mark that number, so a
+//! thread polls only the groups that have news, whose time has come, or that have not finished
+//! their work. The others cost nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,8 +18,8 @@ use crate::request::own_thread::{Current, HostNumber};
 use crate::runtime::group::shutdown::Ending;
 use crate::util::panic;
 
-/// From so many groups on in one turn, each is done with before the next one begins: what belongs to a group has left the
-/// processor's cache when its thread comes back to it.
+/// From so many groups on in one turn, each is done with before the next one begins: what belongs
+/// to a group has left the processor's cache when its thread comes back to it.
 const MANY: usize = 4;
 
 /// A group that is draining is polled this often, whatever it waits for.
@@ -27,8 +29,9 @@ const DRAIN_POLL_US: u64 = 1_000;
 pub(crate) trait Agent: Sized + Send + 'static {
     /// Whether user code may run on its thread.
     const RUNS_USER_CODE: bool = false;
-    /// Whether [`Agent::has_work`] knows of everything that another turn would do. Then a group is not polled again only because it
-    /// has worked, or because its stages have woken each other: they have mostly done that work by the end of the turn.
+    /// Whether [`Agent::has_work`] knows of everything that another turn would do. Then a group is
+    /// not polled again only because it has worked, or because its stages have woken each other:
+    /// they have mostly done that work by the end of the turn.
     const KNOWS_ITS_WORK: bool = false;
     /// Whether it has work that may take long ([`Agent::long_turn`]).
     const HAS_LONG_TURNS: bool = false;
@@ -84,15 +87,17 @@ pub(crate) trait Common<A>: Send + 'static {
     fn tick(&mut self, _groups: &mut Groups<A>, _now_us: u64) -> usize {
         0
     }
-    /// Waits for input and for wake-ups, for `timeout` at most. Returns whether [`Common::receive`] has something to do. It touches no
-    /// group, so the thread may be announced as asleep meanwhile.
+    /// Waits for input and for wake-ups, for `timeout` at most. Returns whether [`Common::receive`]
+    /// has something to do. It touches no group, so the thread may be announced as asleep
+    /// meanwhile.
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         if !timeout.is_zero() {
             std::thread::park_timeout(timeout);
         }
         Ok(false)
     }
-    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own limit.
+    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own
+    /// limit.
     fn longest_wait(&mut self, timeout: Duration) -> Duration {
         timeout
     }
@@ -106,7 +111,8 @@ pub(crate) trait Common<A>: Send + 'static {
 
 impl<A: Agent> Common<A> for () {}
 
-/// The name under which a part is registered in its `Ending`, and whether it is a background stage: no request waits for that.
+/// The name under which a part is registered in its `Ending`, and whether it is a background stage:
+/// no request waits for that.
 pub(crate) type Label = (&'static str, bool);
 
 /// One thread's part of a group: the agent, and the handles needed to end it.
@@ -145,7 +151,8 @@ pub(crate) struct Groups<A> {
     current: Vec<usize>,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
-    /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more has no meaning.
+    /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more
+    /// has no meaning.
     timers: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
@@ -182,7 +189,8 @@ impl<A: Agent> Groups<A> {
         self.poll_next(number);
     }
 
-    /// Passes those groups of the next turn to `take` whose turn is a long one. They are gone until they are added again.
+    /// Passes those groups of the next turn to `take` whose turn is a long one. They are gone until
+    /// they are added again.
     pub(super) fn take_long_turns(&mut self, mut take: impl FnMut(usize, Part<A>)) {
         let is_long = |entry: &mut Box<Entry<A>>| {
             entry.part.agent.has_long_turn() && entry.part.shared.stop() != Stop::Now
@@ -209,7 +217,8 @@ impl<A: Agent> Groups<A> {
         self.numbers.values().map(|&number| number as usize)
     }
 
-    /// Runs something on what the thread has of a group, outside of its turn. `None`: the group is not here, or has panicked.
+    /// Runs something on what the thread has of a group, outside of its turn. `None`: the group is
+    /// not here, or has panicked.
     pub(crate) fn with<T>(&mut self, number: usize, run: impl FnOnce(&mut A) -> T) -> Option<T> {
         let entry = self.entries.get_mut(number)?.as_mut()?;
         let done = entry.part.guarded(run);
@@ -258,7 +267,8 @@ impl<A: Agent> Groups<A> {
         if due_us >= entry.timer_us {
             return;
         }
-        // Short timers come and go many times before a long one is due. The heap does not grow by that.
+        // Short timers come and go many times before a long one is due. The heap does not grow by
+        // that.
         if due_us != entry.superseded_us {
             self.timers.push(Reverse((due_us, number)));
         }
@@ -282,8 +292,9 @@ impl<A: Agent> Groups<A> {
         self.ended.pop()
     }
 
-    /// Gives a turn to each group that is to be polled. Returns how much they did. Many of them also end it here: then `unmark` is
-    /// called for each, to forget that its stages have woken each other.
+    /// Gives a turn to each group that is to be polled. Returns how much they did. Many of them
+    /// also end it here: then `unmark` is called for each, to forget that its stages have woken
+    /// each other.
     pub(crate) fn turn(
         &mut self,
         common: &mut A::Common,
@@ -311,7 +322,8 @@ impl<A: Agent> Groups<A> {
         work
     }
 
-    /// Asks for the flushes of the turn, after the messages of its groups have left. Returns how much was done.
+    /// Asks for the flushes of the turn, after the messages of its groups have left. Returns how
+    /// much was done.
     pub(crate) fn flush(&mut self, now_us: u64) -> usize {
         let mut work = 0;
         for at in 0..self.current.len() {
@@ -370,7 +382,8 @@ impl<A: Agent> Groups<A> {
         self.set_timer(number, due_us);
     }
 
-    /// Fails all groups of the thread, because a resource that they share has failed. They end in order at their next turn.
+    /// Fails all groups of the thread, because a resource that they share has failed. They end in
+    /// order at their next turn.
     pub(super) fn fail_all(&mut self, fault: &Fault) {
         for entry in self.entries.iter().flatten() {
             entry.part.shared.fail(fault.clone());
@@ -413,7 +426,8 @@ impl<A: Agent> Entry<A> {
         }
     }
 
-    /// False when the group is to end: a draining one ends once everything is done, or its time is up.
+    /// False when the group is to end: a draining one ends once everything is done, or its time is
+    /// up.
     fn continues(&mut self, now_us: u64, has_worked: bool) -> bool {
         let part = &mut self.part;
         match part.shared.stop() {
@@ -433,7 +447,8 @@ impl<A: Agent> Entry<A> {
 }
 
 impl<A: Agent> Part<A> {
-    /// Runs a part of the agent. `None` after a panic: the group has failed, and nothing of the agent may run again.
+    /// Runs a part of the agent. `None` after a panic: the group has failed, and nothing of the
+    /// agent may run again.
     fn guarded<T>(&mut self, run: impl FnOnce(&mut A) -> T) -> Option<T> {
         let _entered = self.current().enter();
         match catch_unwind(AssertUnwindSafe(|| run(&mut self.agent))) {

@@ -1,5 +1,5 @@
-//! The threads of a host: which thread runs which stage of all groups, on which core, at which priority. The stages know nothing of
-//! threads.
+//! The threads of a host: which thread runs which stage of all groups, on which core, at which
+//! priority. The stages know nothing of threads.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -365,8 +365,8 @@ impl<'a> Starter<'a> {
         Ok((inboxes, thread))
     }
 
-    /// Each background stage has a thread of its own: worker and transfer wait for disks, and `limits` must wait for nothing. They
-    /// are not pinned, and sleep whenever they have no work.
+    /// Each background stage has a thread of its own: worker and transfer wait for disks, and
+    /// `limits` must wait for nothing. They are not pinned, and sleep whenever they have no work.
     fn start_background(&mut self, stages: StageInboxes) -> Result<Inboxes, StartError> {
         Ok(Inboxes {
             stages,
@@ -458,7 +458,8 @@ fn spawn<A: Agent>(
     })
 }
 
-/// On fewer cores, a thread that stays awake for its sockets gains nothing by its system calls: the other threads need the core.
+/// On fewer cores, a thread that stays awake for its sockets gains nothing by its system calls: the
+/// other threads need the core.
 const CORES_FOR_POLLING: usize = 4;
 
 fn idle<A: Agent>(config: &HostConfig) -> Idle {

@@ -1,9 +1,10 @@
 //! The loop of one thread: polls the groups that have work, and sleeps while none has.
 //!
-//! It announces its sleep and checks for news once more before it sleeps (`ringbuf::Sleeper`). Groups arrive while it runs. It ends
-//! once its host is ending and no group is left on it.
+//! It announces its sleep and checks for news once more before it sleeps (`ringbuf::Sleeper`).
+//! Groups arrive while it runs. It ends once its host is ending and no group is left on it.
 //!
-//! No group runs while the sleep is announced: its stages would wake their own thread, with a system call.
+//! No group runs while the sleep is announced: its stages would wake their own thread, with a
+//! system call.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,7 +22,8 @@ use crate::util::panic;
 /// The most groups of a host.
 pub(crate) const MAX_GROUPS: usize = (16 << 10) - 1;
 
-/// The mark that stands for the thread itself: groups have arrived, or the host is ending. Groups are numbered from 1.
+/// The mark that stands for the thread itself: groups have arrived, or the host is ending. Groups
+/// are numbered from 1.
 const THREAD: usize = 0;
 
 /// Groups being handed to a thread; `None` once it has ended.
@@ -71,7 +73,8 @@ pub(crate) struct Worker<A: Agent> {
     lifetime: Arc<Lifetime>,
     /// Groups have arrived, or the host is ending.
     has_arrivals: bool,
-    /// The last turn has done something. Only a turn that does nothing shows that the thread may sleep.
+    /// The last turn has done something. Only a turn that does nothing shows that the thread may
+    /// sleep.
     is_busy: bool,
     /// A wait has ended since the last poll, so the input that is ready is known.
     has_waited: bool,
@@ -118,7 +121,8 @@ impl<A: Agent> Worker<A> {
         });
     }
 
-    /// Runs a part of the loop. `None` after a panic outside of any group: all of them have failed, and are gone.
+    /// Runs a part of the loop. `None` after a panic outside of any group: all of them have failed,
+    /// and are gone.
     pub(super) fn guarded<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(|| run(self))) {
             Ok(done) => Some(done),
@@ -136,7 +140,8 @@ impl<A: Agent> Worker<A> {
         self.groups.fail_all(fault);
     }
 
-    /// Whether the thread is to end: the host is ending, and no group is left here. Then none can arrive any more.
+    /// Whether the thread is to end: the host is ending, and no group is left here. Then none can
+    /// arrive any more.
     pub(super) fn has_ended(&self) -> bool {
         if !self.groups.is_empty() || !self.long_turns.is_empty() || !self.lifetime.is_ending() {
             return false;
@@ -152,14 +157,16 @@ impl<A: Agent> Worker<A> {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the input that is ready, and gives the groups with work their turn. Returns how much was done.
+    /// Takes the input that is ready, and gives the groups with work their turn. Returns how much
+    /// was done.
     pub(crate) fn poll(&mut self) -> usize {
         if !self.has_waited {
             self.wait_for_input(Duration::ZERO);
         }
         self.has_waited = false;
         let work = self.turn();
-        // A second turn finishes what the first one has caused. It rarely misses input, so it does not ask the system for any.
+        // A second turn finishes what the first one has caused. It rarely misses input, so it does
+        // not ask the system for any.
         self.is_busy = work > 0 && self.turn() > 0;
         if work > 0 {
             self.backoff.reset();
@@ -203,7 +210,8 @@ impl<A: Agent> Worker<A> {
         self.long_turns.start_due();
     }
 
-    /// Adds the groups that were woken to the next turn. Those of the present one are in [`Groups::end_turn`]'s hands.
+    /// Adds the groups that were woken to the next turn. Those of the present one are in
+    /// [`Groups::end_turn`]'s hands.
     fn take_marks(&mut self) {
         let Self {
             ready,
@@ -254,7 +262,8 @@ impl<A: Agent> Worker<A> {
         Duration::from_micros(due_us.saturating_sub(self.clock.now_us()))
     }
 
-    /// Waits until there is work, for `longest` at most: first awake, as long as the idle strategy says, and then asleep.
+    /// Waits until there is work, for `longest` at most: first awake, as long as the idle strategy
+    /// says, and then asleep.
     pub(super) fn wait(&mut self, longest: Duration) {
         let mut timeout = self.idle_time().min(longest);
         let mut begin_us = None;

@@ -6,10 +6,12 @@ use ringraft_session::{Answer, NUMBERED_BYTES};
 
 use crate::error::{ProposeError, ReadError, RequestError};
 
-/// A reply up to this length is never discarded. The limits of requests in flight bound the sum of those.
+/// A reply up to this length is never discarded. The limits of requests in flight bound the sum of
+/// those.
 const SHORT_REPLY_BYTES: usize = 256;
 
-/// The tag of a request: `purpose << 62 | connection << 33 | is a call << 32 | the client's id for it`.
+/// The tag of a request: `purpose << 62 | connection << 33 | is a call << 32 | the client's id for
+/// it`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tag(pub(super) u64);
 

@@ -1,9 +1,10 @@
-//! The event loop: the thread that serves the connections of clients. In each turn, a connection gets one read, and one
-//! write for all its answers.
+//! The event loop: the thread that serves the connections of clients. In each turn, a connection
+//! gets one read, and one write for all its answers.
 //!
 //! Invariants:
 //! - The thread waits for no socket, no disk and no user code, so one client delays no other.
-//! - The number of a connection is reused only after its last request has ended, so no answer reaches another client.
+//! - The number of a connection is reused only after its last request has ended, so no answer
+//!   reaches another client.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

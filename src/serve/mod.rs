@@ -5,7 +5,8 @@
 //!                                └─────▶ feeder, on a thread of its own ─────────────────────────────────┘
 //! ```
 //!
-//! A connection has no state that a client could lose: sessions are in the group, and their keys and the positions at the client.
+//! A connection has no state that a client could lose: sessions are in the group, and their keys
+//! and the positions at the client.
 
 mod answers;
 mod event_loop;
@@ -27,12 +28,15 @@ pub use options::ServeOptions;
 
 /// # Clients in other processes
 impl Node {
-    /// Serves clients of the crate `ringraft-client` at `addr`: their commands, reads and feeds. Call it on every node of the group.
+    /// Serves clients of the crate `ringraft-client` at `addr`: their commands, reads and feeds.
+    /// Call it on every node of the group.
     ///
-    /// With [`Sessions`](crate::Sessions) a client retries each command until it has its reply, and the command counts once. The server has
-    /// threads of its own, and takes one of the node's completion queues.
+    /// With [`Sessions`](crate::Sessions) a client retries each command until it has its reply, and
+    /// the command counts once. The server has threads of its own, and takes one of the node's
+    /// completion queues.
     ///
-    /// Commands reach the state machine unchecked. So `apply` has to answer an invalid one in its reply: an error would stop every node.
+    /// Commands reach the state machine unchecked. So `apply` has to answer an invalid one in its
+    /// reply: an error would stop every node.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -43,8 +47,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// `InvalidInput` for an option out of its range, or a certificate that clients would refuse. Otherwise the address cannot be bound,
-    /// the node has no free completion queue, or the system has no further thread or descriptor.
+    /// `InvalidInput` for an option out of its range, or a certificate that clients would refuse.
+    /// Otherwise the address cannot be bound, the node has no free completion queue, or the system
+    /// has no further thread or descriptor.
     pub fn serve(&self, addr: impl ToSocketAddrs, options: &ServeOptions) -> io::Result<Server> {
         options.check()?;
         let id = self.shared().id;
@@ -73,7 +78,8 @@ impl Node {
 
 /// A port for clients, from [`Node::serve`]. It keeps the node running, as a handle does.
 ///
-/// The port and its connections are closed when the node has stopped, or when this is dropped. The clients go on at another node.
+/// The port and its connections are closed when the node has stopped, or when this is dropped. The
+/// clients go on at another node.
 #[derive(Debug)]
 #[must_use = "dropping it closes the port"]
 pub struct Server {
@@ -93,8 +99,9 @@ impl Server {
         self.control.clients.load(Ordering::Relaxed)
     }
 
-    /// Blocks until the node has stopped. [`Node::shutdown`] then returns its fault, if it had one. On a thread of the node, which cannot
-    /// wait for it, the call closes the port and returns at once.
+    /// Blocks until the node has stopped. [`Node::shutdown`] then returns its fault, if it had one.
+    /// On a thread of the node, which cannot wait for it, the call closes the port and returns at
+    /// once.
     pub fn wait(mut self) {
         if !self.control.table.refuses_wait(std::time::Duration::MAX) {
             self.join();

@@ -39,14 +39,14 @@ impl ServeOptions {
         Self::default()
     }
 
-    /// Protects the port with a shared key or TLS. Use another key than that of the peers, with which a client could pose as a node.
-    /// Default: no protection, **also if the peers have one**.
+    /// Protects the port with a shared key or TLS. Use another key than that of the peers, with
+    /// which a client could pose as a node. Default: no protection, **also if the peers have one**.
     pub fn guard(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }
 
-    /// The most clients at a time; a further one is told so and closed. Each takes a file descriptor, as do up to 128 connections in their
-    /// handshake. Default: 512. Maximum: 2^24.
+    /// The most clients at a time; a further one is told so and closed. Each takes a file
+    /// descriptor, as do up to 128 connections in their handshake. Default: 512. Maximum: 2^24.
     pub fn max_connections(self, max_connections: usize) -> Self {
         Self {
             max_connections,
@@ -54,8 +54,9 @@ impl ServeOptions {
         }
     }
 
-    /// The most commands of one connection without an answer. The client keeps further ones back. Keep it below the group's
-    /// `max_pending`, or one client can make the node `Busy` for the others. Default: 4,096. Maximum: 2^24.
+    /// The most commands of one connection without an answer. The client keeps further ones back.
+    /// Keep it below the group's `max_pending`, or one client can make the node `Busy` for the
+    /// others. Default: 4,096. Maximum: 2^24.
     pub fn max_in_flight(self, max_in_flight: usize) -> Self {
         Self {
             max_in_flight,
@@ -63,7 +64,8 @@ impl ServeOptions {
         }
     }
 
-    /// The longest command or query. A command has to fit the group's `max_entry_bytes` too. Default: 1 MiB. Maximum: 16 MiB.
+    /// The longest command or query. A command has to fit the group's `max_entry_bytes` too.
+    /// Default: 1 MiB. Maximum: 16 MiB.
     pub fn max_request_bytes(self, max_request_bytes: usize) -> Self {
         Self {
             max_request_bytes,
@@ -71,8 +73,9 @@ impl ServeOptions {
         }
     }
 
-    /// The bytes of answers that wait for one client to read them. Beyond that, the node takes no requests of this client, and discards
-    /// its long replies; the client asks for them again. Default: 4 MiB. Maximum: 1 GiB.
+    /// The bytes of answers that wait for one client to read them. Beyond that, the node takes no
+    /// requests of this client, and discards its long replies; the client asks for them again.
+    /// Default: 4 MiB. Maximum: 1 GiB.
     pub fn max_unsent_bytes(self, max_unsent_bytes: usize) -> Self {
         Self {
             max_unsent_bytes,
@@ -80,8 +83,9 @@ impl ServeOptions {
         }
     }
 
-    /// The most bytes of log that clients may hold (`Client::hold_log`), beyond what the node keeps anyway. Holds overlap, so it bounds
-    /// all of them together. A lower value leaves the existing holds as they are. Default: 0, each hold is refused.
+    /// The most bytes of log that clients may hold (`Client::hold_log`), beyond what the node keeps
+    /// anyway. Holds overlap, so it bounds all of them together. A lower value leaves the existing
+    /// holds as they are. Default: 0, each hold is refused.
     pub fn max_hold_bytes(self, max_hold_bytes: u64) -> Self {
         Self {
             max_hold_bytes,
@@ -89,8 +93,8 @@ impl ServeOptions {
         }
     }
 
-    /// Closes a connection on which nothing was received or sent for so long. An idle client sends a ping every second. Default: 60 s.
-    /// Minimum: 1 s.
+    /// Closes a connection on which nothing was received or sent for so long. An idle client sends
+    /// a ping every second. Default: 60 s. Minimum: 1 s.
     pub fn idle_timeout(self, idle_timeout: Duration) -> Self {
         Self {
             idle_timeout,

@@ -1,8 +1,10 @@
 //! Passes the requests of clients on to the node.
 //!
-//! The server writes the headers for `Sessions` itself, so no client can change the limits of the session table.
+//! The server writes the headers for `Sessions` itself, so no client can change the limits of the
+//! session table.
 //!
-//! Invariant: a request is either answered at once, or counted in [`InFlight`] until its answer arrives.
+//! Invariant: a request is either answered at once, or counted in [`InFlight`] until its answer
+//! arrives.
 
 use net::channel::{ChannelError, Outbox};
 use ringraft_session::Request;
@@ -167,7 +169,8 @@ impl Requests {
         };
         let started = match call {
             Call::Cancel => return self.feeder.cancel(tag),
-            // The state of such a node says nothing about the group's, so it answers no stale read either.
+            // The state of such a node says nothing about the group's, so it answers no stale read
+            // either.
             _ if self.status.role == Role::OutOfService => {
                 return answers.send(outbox, tag, Outcome::Unavailable, 0, &[]);
             }

@@ -1,7 +1,8 @@
-//! The client side of a session on nodes of this process: retries each command until its outcome is known.
+//! The client side of a session on nodes of this process: retries each command until its outcome is
+//! known.
 //!
-//! [`Session`] blocks and [`AsyncSession`] is awaited. Both are a [`Client`], which is written once, as futures: those of a `Session`
-//! block in [`Block`] and never return `Pending`.
+//! [`Session`] blocks and [`AsyncSession`] is awaited. Both are a [`Client`], which is written
+//! once, as futures: those of a `Session` block in [`Block`] and never return `Pending`.
 //!
 //! A command whose answer is late may be slow or lost. The client finds out by a probe through each
 //! node: a short request that follows the command into the log. It repeats the command only if a
@@ -32,9 +33,11 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Session(Client<Block>);
 
-/// A client session that sends one command at a time and is awaited, on any runtime. See the [module](super).
+/// A client session that sends one command at a time and is awaited, on any runtime. See the
+/// [module](super).
 ///
-/// A future that is dropped gives its command up: it may have been applied, or may still be, until a later command of this session is.
+/// A future that is dropped gives its command up: it may have been applied, or may still be, until
+/// a later command of this session is.
 ///
 /// ```no_run
 /// # async fn f(nodes: Vec<ringraft::Node>) -> Result<(), ringraft::session::SessionError> {
@@ -55,18 +58,20 @@ pub enum SessionError {
     /// The session no longer exists, or a remote client has claimed it, so this attempt was not
     /// applied. Open a new session.
     Expired {
-        /// An earlier attempt had no known outcome: the command may have been applied, at most once.
+        /// An earlier attempt had no known outcome: the command may have been applied, at most
+        /// once.
         in_doubt: bool,
     },
     /// The command was applied once, but its stored answer was evicted to make room for others.
     NotKept,
-    /// The timeout expired and the outcome of at least one attempt is unknown. The command may still be applied, until
-    /// a later command of this session is.
+    /// The timeout expired and the outcome of at least one attempt is unknown. The command may
+    /// still be applied, until a later command of this session is.
     Unknown,
     /// The command was not applied. Carries the reason for the last refusal.
     Refused(ProposeError),
-    /// The answer makes no sense for this session (`TooOld`, `TooFar`, `Malformed`, or bytes that no `Sessions` machine
-    /// writes). Two clients share the session, or the nodes run another state machine.
+    /// The answer makes no sense for this session (`TooOld`, `TooFar`, `Malformed`, or bytes that
+    /// no `Sessions` machine writes). Two clients share the session, or the nodes run another state
+    /// machine.
     UnexpectedAnswer(String),
 }
 
@@ -109,11 +114,12 @@ impl std::error::Error for SessionError {}
 impl Session {
     /// Opens a session on any of `nodes`, which must run a [`Sessions`](super::Sessions) machine.
     ///
-    /// This call, and every later request, blocks and tries the nodes in turn for at most `limit`, or until all have stopped.
-    /// `Duration::MAX`: without a limit.
+    /// This call, and every later request, blocks and tries the nodes in turn for at most `limit`,
+    /// or until all have stopped. `Duration::MAX`: without a limit.
     ///
     /// # Errors
-    /// `Refused`: no session was opened. `Unknown`: one may have been; it stays unused until it is evicted.
+    /// `Refused`: no session was opened. `Unknown`: one may have been; it stays unused until it is
+    /// evicted.
     pub fn open(nodes: impl Into<Vec<Node>>, limit: Duration) -> Result<Self, SessionError> {
         at_once(Client::open(nodes.into(), limit, Block)).map(Self)
     }
@@ -138,8 +144,8 @@ impl Session {
         self.0.tracker
     }
 
-    /// Applies `command` exactly once and returns the wrapped machine's answer. Blocks, and retries on the nodes in turn, until
-    /// the outcome is known or the timeout expires.
+    /// Applies `command` exactly once and returns the wrapped machine's answer. Blocks, and retries
+    /// on the nodes in turn, until the outcome is known or the timeout expires.
     ///
     /// # Errors
     /// [`SessionError`] says whether the command was applied.
@@ -148,8 +154,8 @@ impl Session {
     }
 
     /// Marks the session as used, so that it does not expire
-    /// ([`SessionLimits::expire_after`](super::SessionLimits::expire_after)). Call it from time to time while there are no commands.
-    /// Blocks like [`propose`](Self::propose).
+    /// ([`SessionLimits::expire_after`](super::SessionLimits::expire_after)). Call it from time to
+    /// time while there are no commands. Blocks like [`propose`](Self::propose).
     ///
     /// # Errors
     /// `Expired`: the session has ended. After other errors it may be kept.

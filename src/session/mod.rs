@@ -1,8 +1,10 @@
-//! Exactly-once commands: [`Sessions`] wraps a state machine; [`Session`] and [`AsyncSession`] are the client side.
+//! Exactly-once commands: [`Sessions`] wraps a state machine; [`Session`] and [`AsyncSession`] are
+//! the client side.
 //!
-//! A client that loses its leader may get [`Unknown`](crate::ProposeError::Unknown): the command was applied, will be, or
-//! never will be. Sending it again could apply it twice. In a session the client numbers its commands, and the session
-//! table, which is part of the replicated state, remembers which numbers were applied and how they were answered first.
+//! A client that loses its leader may get [`Unknown`](crate::ProposeError::Unknown): the command
+//! was applied, will be, or never will be. Sending it again could apply it twice. In a session the
+//! client numbers its commands, and the session table, which is part of the replicated state,
+//! remembers which numbers were applied and how they were answered first.
 //!
 //! ```
 //! use std::time::Duration;
@@ -40,30 +42,34 @@
 //!
 //! # Guarantees
 //!
-//! The client may send a command of its session any number of times, to any nodes and in any order: it is applied once, and every
-//! attempt gets the first answer. [`Answer`] has the other outcomes. What they mean, and what the client should do, is in the
-//! [table](ringraft_session#answers) of `ringraft-session`.
+//! The client may send a command of its session any number of times, to any nodes and in any order:
+//! it is applied once, and every attempt gets the first answer. [`Answer`] has the other outcomes.
+//! What they mean, and what the client should do, is in the [table](ringraft_session#answers) of
+//! `ringraft-session`.
 //!
-//! That small crate is all that a client in another process needs, if it reaches the nodes over a protocol of your own: the server
-//! proposes the client's bytes unchanged, and returns the reply.
+//! That small crate is all that a client in another process needs, if it reaches the nodes over a
+//! protocol of your own: the server proposes the client's bytes unchanged, and returns the reply.
 //!
 //! # Limits and eviction
 //!
-//! [`SessionLimits`] bounds the table. When it is full, a new session evicts the least recently used one; long answers are
-//! evicted oldest first; `expire_after` evicts idle sessions. Order and age are taken from the log (index, and the
-//! leader's timestamp), never from a node's clock, so all nodes evict the same. [`SessionMetrics`] counts evictions; each
-//! one is logged at `debug`.
+//! [`SessionLimits`] bounds the table. When it is full, a new session evicts the least recently
+//! used one; long answers are evicted oldest first; `expire_after` evicts idle sessions. Order and
+//! age are taken from the log (index, and the leader's timestamp), never from a node's clock, so
+//! all nodes evict the same. [`SessionMetrics`] counts evictions; each one is logged at `debug`.
 //!
-//! The limits in force come from the log ([`StateMachine::settings`]). A group begins with those of its first leader. A node that is
-//! restarted with other limits than it had changes them for the whole group, and so does [`Request::SetLimits`].
+//! The limits in force come from the log ([`StateMachine::settings`]). A group begins with those of
+//! its first leader. A node that is restarted with other limits than it had changes them for the
+//! whole group, and so does [`Request::SetLimits`].
 //!
 //! # Locks that end with a session
 //!
-//! The wrapped machine can tie a part of its state to a session: a lock, a lease, a job. [`Entry::session`] names the session of a
-//! command, and [`StateMachine::end_session`] is called when it has ended.
+//! The wrapped machine can tie a part of its state to a session: a lock, a lease, a job.
+//! [`Entry::session`] names the session of a command, and [`StateMachine::end_session`] is called
+//! when it has ended.
 //!
-//! Every command lets idle sessions expire, also one of another client. In a group without commands nothing expires: a client that
-//! waits for a lock keeps its own session alive ([`Session::keep_alive`]), and that is enough.
+//! Every command lets idle sessions expire, also one of another client. In a group without commands
+//! nothing expires: a client that waits for a lock keeps its own session alive
+//! ([`Session::keep_alive`]), and that is enough.
 //!
 //! Raft thesis §6.3.
 
@@ -94,21 +100,25 @@ use table::{Admission, AnswerSlot, Table};
 
 /// Wraps a state machine so that it gets each command of a session once. See the [module](self).
 ///
-/// Every command and every query starts with a [`Request`], and every answer ends with a verdict ([`Answer::decode`]).
+/// Every command and every query starts with a [`Request`], and every answer ends with a verdict
+/// ([`Answer::decode`]).
 ///
-/// Whether a group uses sessions is fixed at its first start. The data directory records it, and a node refuses to start
-/// with the other kind of machine, since that would misread every command; peers refuse each other for the same reason.
-/// (Directories written by older versions lack the record.)
+/// Whether a group uses sessions is fixed at its first start. The data directory records it, and a
+/// node refuses to start with the other kind of machine, since that would misread every command;
+/// peers refuse each other for the same reason. (Directories written by older versions lack the
+/// record.)
 ///
-/// Make it the outermost state machine. Inside a wrapper of yours the node does not know of it, so the feed shows the headers of requests,
-/// and [`Node::serve`](crate::Node::serve) writes none.
+/// Make it the outermost state machine. Inside a wrapper of yours the node does not know of it, so
+/// the feed shows the headers of requests, and [`Node::serve`](crate::Node::serve) writes none.
 ///
-/// The wrapped machine must answer session commands on every node, and the answer must depend only on the state and the
-/// command, because every node stores it for retries. [`Entry::local`] is therefore true for these commands on all nodes.
+/// The wrapped machine must answer session commands on every node, and the answer must depend only
+/// on the state and the command, because every node stores it for retries. [`Entry::local`] is
+/// therefore true for these commands on all nodes.
 ///
-/// A wrapped machine that stores its state itself implements [`DurableState`], whose checkpoints include the session table. Without that,
-/// each start restores the newest snapshot, or applies the whole log again if there is none. The machine then has to recognise the entries
-/// that it has, and write their replies again.
+/// A wrapped machine that stores its state itself implements [`DurableState`], whose checkpoints
+/// include the session table. Without that, each start restores the newest snapshot, or applies the
+/// whole log again if there is none. The machine then has to recognise the entries that it has, and
+/// write their replies again.
 #[derive(Debug)]
 pub struct Sessions<S> {
     machine: S,
@@ -135,8 +145,8 @@ impl<S: StateMachine> Sessions<S> {
         }
     }
 
-    /// A handle that reads this node's session counters from any thread. Take it before the machine is passed to the
-    /// node.
+    /// A handle that reads this node's session counters from any thread. Take it before the machine
+    /// is passed to the node.
     pub fn metrics(&self) -> SessionMetrics {
         self.table.metrics.clone()
     }
@@ -146,7 +156,8 @@ impl<S: StateMachine> Sessions<S> {
         &self.machine
     }
 
-    /// Replaces table and state by those of a snapshot. The wrapped machine reads its state with `restore`.
+    /// Replaces table and state by those of a snapshot. The wrapped machine reads its state with
+    /// `restore`.
     fn read(
         &mut self,
         from: &mut dyn io::Read,
@@ -312,14 +323,16 @@ impl<S: StateMachine> DurableState for Sessions<S> {
     }
 }
 
-/// The batch that the wrapped machine sees: passes on the commands to apply, and stores their answers.
+/// The batch that the wrapped machine sees: passes on the commands to apply, and stores their
+/// answers.
 struct SessionFilter<'a, 'b> {
     outer: &'a mut Batch<'b>,
     table: &'a mut Table,
-    /// The command that the wrapped machine is applying: its offset in the entry, and where to store its answer.
+    /// The command that the wrapped machine is applying: its offset in the entry, and where to
+    /// store its answer.
     current: Option<(usize, Option<AnswerSlot>)>,
-    /// The current command ended sessions. The batch ended before it, so that the wrapped machine could be told first, and the next
-    /// one begins with it.
+    /// The current command ended sessions. The batch ended before it, so that the wrapped machine
+    /// could be told first, and the next one begins with it.
     is_held: bool,
 }
 
@@ -336,7 +349,8 @@ impl SessionFilter<'_, '_> {
         }
     }
 
-    /// Tells the wrapped machine and the subscribers of the sessions that have ended at the current entry.
+    /// Tells the wrapped machine and the subscribers of the sessions that have ended at the current
+    /// entry.
     fn end_sessions(&mut self, machine: &mut impl StateMachine) {
         let (
             Entry {
@@ -453,11 +467,13 @@ pub struct SessionStatus {
     pub long_bytes: u64,
     /// Sessions opened since the group was founded.
     pub opened: u64,
-    /// Sessions evicted since the group was founded, because the table was full or they had expired.
+    /// Sessions evicted since the group was founded, because the table was full or they had
+    /// expired.
     pub evicted: u64,
     /// Retries answered with the stored first answer, since this node started.
     pub repeated: u64,
-    /// Commands answered `TooOld`, `TooFar`, `NotKept`, `NotOwner` or `Expired`, or out of order, since this node started.
+    /// Commands answered `TooOld`, `TooFar`, `NotKept`, `NotOwner` or `Expired`, or out of order,
+    /// since this node started.
     pub refused: u64,
     /// The limits in force, which need not be those that this node was started with.
     pub limits: SessionLimits,

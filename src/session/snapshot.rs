@@ -1,4 +1,5 @@
-//! The session table in a snapshot. It precedes the wrapped machine's state and is ordered by session id.
+//! The session table in a snapshot. It precedes the wrapped machine's state and is ordered by
+//! session id.
 //!
 //! ```text
 //! "RGSESS01" │ limits: 24 bytes │ opened: u64 │ evicted: u64 │ sessions: u64
@@ -9,10 +10,11 @@
 //!     answer: index: u64 │ session: u64 │ sequence: u64 │ length: u32 │ the bytes
 //! ```
 //!
-//! Once a claim was applied, the table begins with "RGSESS02", and each `low` is followed by `key: u64`.
+//! Once a claim was applied, the table begins with "RGSESS02", and each `low` is followed by
+//! `key: u64`.
 //!
-//! The bytes depend on the table's state alone: two nodes that applied the same entries write the same snapshot. `read`
-//! checks everything before the new table replaces the old one.
+//! The bytes depend on the table's state alone: two nodes that applied the same entries write the
+//! same snapshot. `read` checks everything before the new table replaces the old one.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -11,16 +11,19 @@
 //! Only log entries change the table, so every node evicts the same. Invariants:
 //!
 //! - No sequence below `low` is ever applied again.
-//! - A sequence at or above `low` is stored here (as an answer or as `Evicted`) exactly when it has been applied.
+//! - A sequence at or above `low` is stored here (as an answer or as `Evicted`) exactly when it has
+//!   been applied.
 //! - The list `oldest … newest` is ordered by the last entry that named each session.
 //!
-//! A *claim* gives a session a key, and so an owner. Such a session takes only claims with that key,
-//! and commands with [`FROM_OWNER`]. A command is applied only if its number is `low`, or the one
-//! before it was applied. So the applied numbers rise, and a gap is one that the owner has given up.
+//! A *claim* gives a session a key, and so an owner. Such a session takes only claims with that
+//! key, and commands with [`FROM_OWNER`]. A command is applied only if its number is `low`, or the
+//! one before it was applied. So the applied numbers rise, and a gap is one that the owner has
+//! given up.
 //!
-//! Memory: a short answer (up to 22 bytes) is stored in the session's ring. The ring grows to the window that the client
-//! uses and is then reused, so there is no allocation per entry. A longer answer is one allocation and counts against
-//! `kept_bytes`; the oldest are evicted first. Raft thesis §6.3.
+//! Memory: a short answer (up to 22 bytes) is stored in the session's ring. The ring grows to the
+//! window that the client uses and is then reused, so there is no allocation per entry. A longer
+//! answer is one allocation and counts against `kept_bytes`; the oldest are evicted first. Raft
+//! thesis §6.3.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -98,7 +101,8 @@ pub(super) enum Admission {
     Answered,
     /// The entry's command is a retry, or refused. The reply is complete.
     Skipped,
-    /// Apply the command at this offset in the entry, and pass its answer to [`Table::store_answer`].
+    /// Apply the command at this offset in the entry, and pass its answer to
+    /// [`Table::store_answer`].
     Apply(usize, AnswerSlot),
 }
 
@@ -162,7 +166,8 @@ impl Table {
         }
     }
 
-    /// Decides about an entry that is not `Plain`. Writes the reply itself unless the command is to be applied.
+    /// Decides about an entry that is not `Plain`. Writes the reply itself unless the command is to
+    /// be applied.
     pub(super) fn admit(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Admission {
         if entry.is_claim {
             let (Ok(answer) | Err(answer)) = self.claim(entry);
@@ -271,7 +276,8 @@ impl Table {
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
         let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
         let session_index = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
-            // For 0.1.1 the mark is part of an unknown id, and its logs replay with the same answer.
+            // For 0.1.1 the mark is part of an unknown id, and its logs replay with the same
+            // answer.
             Err(_) if is_from_owner => return Err(Answer::Expired),
             session_index => session_index?,
         };
@@ -376,9 +382,11 @@ impl Table {
         Ok(session_index)
     }
 
-    /// The id of a session that this entry opens. The index alone would come back when a group goes on from an earlier state (a backup, or a
-    /// reset of its members), and a client from before could use the session of another one. The other bits follow from a random number of
-    /// the process that has proposed the entry. Ids stay below 2^53, which JavaScript can represent, up to index 2^53.
+    /// The id of a session that this entry opens. The index alone would come back when a group goes
+    /// on from an earlier state (a backup, or a reset of its members), and a client from before
+    /// could use the session of another one. The other bits follow from a random number of the
+    /// process that has proposed the entry. Ids stay below 2^53, which JavaScript can represent, up
+    /// to index 2^53.
     fn new_id(&self, entry: &Entry<'_>) -> u64 {
         let mut random = u64::from(entry.opening);
         loop {
@@ -562,8 +570,9 @@ impl Table {
         &mut self.sessions[session_index as usize]
     }
 
-    /// Mixes the limits, the counters and the session that was used last into `seed`. Another set of sessions shows in them, or in the
-    /// wrapped machine's state, as soon as it matters. Nodes of different releases compare the result, so it must not change.
+    /// Mixes the limits, the counters and the session that was used last into `seed`. Another set
+    /// of sessions shows in them, or in the wrapped machine's state, as soon as it matters. Nodes
+    /// of different releases compare the result, so it must not change.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let mut limits = Vec::with_capacity(SessionLimits::BYTES);
         self.limits.encode(&mut limits);

@@ -1,7 +1,8 @@
 //! Sessions against a simple reference model, and one test per guarantee.
 //!
-//! The wrapped machine records every command it gets, so that tests see "applied once" directly. Its answers contain the
-//! number of commands so far, so a second application would answer differently.
+//! The wrapped machine records every command it gets, so that tests see "applied once" directly.
+//! Its answers contain the number of commands so far, so a second application would answer
+//! differently.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -79,8 +80,8 @@ fn apply(machine: &mut impl StateMachine, entries: Vec<(Index, u64, Vec<u8>)>) -
     script.replies
 }
 
-/// Records commands, and ends of sessions. Answers with the count of commands, followed by as many dots as the command's first byte
-/// says.
+/// Records commands, and ends of sessions. Answers with the count of commands, followed by as many
+/// dots as the command's first byte says.
 #[derive(Debug, Default)]
 struct Diary {
     applied: Vec<Vec<u8>>,

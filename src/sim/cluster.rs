@@ -25,14 +25,16 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 
 /// Runs an embedder's state machine in simulated clusters, with all faults of the simulator.
 ///
-/// Each seed is another run: one to five nodes and their clients, with crashes, power failures, partitions, slow and failing disks,
-/// changes of the members, and snapshots that are taken, sent and restored. Raft's invariants are checked after each step, and:
+/// Each seed is another run: one to five nodes and their clients, with crashes, power failures,
+/// partitions, slow and failing disks, changes of the members, and snapshots that are taken, sent
+/// and restored. Raft's invariants are checked after each step, and:
 ///
-/// - the state machine meets your [`invariant`](Cluster::invariant) on every node, after each batch and each restored snapshot;
+/// - the state machine meets your [`invariant`](Cluster::invariant) on every node, after each batch
+///   and each restored snapshot;
 /// - all nodes give the same reply to a command, and write the same snapshot of the same index;
 /// - a restored snapshot gives the same snapshot again;
-/// - every reply to a command or a query is that of a state machine which has applied the same commands without any fault, each once,
-///   and it reflects all that was acknowledged before;
+/// - every reply to a command or a query is that of a state machine which has applied the same
+///   commands without any fault, each once, and it reflects all that was acknowledged before;
 /// - `apply` returns no error, and nothing panics.
 ///
 /// ```
@@ -76,11 +78,13 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 ///     .check(0..3);
 /// ```
 ///
-/// A machine inside [`Sessions`](crate::Sessions) only gets commands and queries that begin with a header: draw that too
-/// ([`Request::encode`](crate::session::Request::encode)), or run the machine without `Sessions`. The id of a session is the index at
-/// which it was opened, here and in a [`TestLog`](crate::TestLog).
+/// A machine inside [`Sessions`](crate::Sessions) only gets commands and queries that begin with a
+/// header: draw that too ([`Request::encode`](crate::session::Request::encode)), or run the machine
+/// without `Sessions`. The id of a session is the index at which it was opened, here and in a
+/// [`TestLog`](crate::TestLog).
 ///
-/// Each machine is upgraded to its [`newest_version`](StateMachine::newest_version) before the first command.
+/// Each machine is upgraded to its [`newest_version`](StateMachine::newest_version) before the
+/// first command.
 ///
 /// For a state machine that stores its state itself, see [`on_disk`](Cluster::on_disk).
 pub struct Cluster<M> {
@@ -108,7 +112,8 @@ impl<M> fmt::Debug for Cluster<M> {
 }
 
 impl<M: StateMachine> Cluster<M> {
-    /// A cluster whose nodes start with `machine()`, and whose clients propose what `command` draws: at most 8,000 bytes.
+    /// A cluster whose nodes start with `machine()`, and whose clients propose what `command`
+    /// draws: at most 8,000 bytes.
     pub fn new(
         machine: impl Fn() -> M + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> Vec<u8> + Send + Sync + 'static,
@@ -116,9 +121,10 @@ impl<M: StateMachine> Cluster<M> {
         Self::on_disk(move |_| machine(), command)
     }
 
-    /// As [`new`](Cluster::new), for a state machine that keeps its state in a [`File`]. Each node has one, which outlasts its processes
-    /// and loses writes in power failures. A state that is torn, or does not fit its [`Checkpoint`](crate::Checkpoint), fails the checks.
-    /// An entry that is applied again after a start has to get the same reply as before.
+    /// As [`new`](Cluster::new), for a state machine that keeps its state in a [`File`]. Each node
+    /// has one, which outlasts its processes and loses writes in power failures. A state that is
+    /// torn, or does not fit its [`Checkpoint`](crate::Checkpoint), fails the checks. An entry that
+    /// is applied again after a start has to get the same reply as before.
     pub fn on_disk(
         machine: impl Fn(File) -> M + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> Vec<u8> + Send + Sync + 'static,
@@ -131,7 +137,8 @@ impl<M: StateMachine> Cluster<M> {
         }
     }
 
-    /// Clients also read, with every [`Consistency`](crate::Consistency). Without this they only propose.
+    /// Clients also read, with every [`Consistency`](crate::Consistency). Without this they only
+    /// propose.
     #[must_use]
     pub fn queries(mut self, query: impl Fn(&mut Rng) -> Vec<u8> + Send + Sync + 'static) -> Self {
         self.queries = Some(Arc::new(query));
@@ -148,17 +155,18 @@ impl<M: StateMachine> Cluster<M> {
         self
     }
 
-    /// Runs one seed. The same seed is always the same run, unless the state machine is not deterministic.
+    /// Runs one seed. The same seed is always the same run, unless the state machine is not
+    /// deterministic.
     pub fn run(&self, seed: u64) -> Report {
         run(&self.options(seed))
     }
 
-    /// Runs these seeds, for example in a `#[test]`. With the environment variable `RINGRAFT_SEED`, runs that seed only, and prints
-    /// each event.
+    /// Runs these seeds, for example in a `#[test]`. With the environment variable `RINGRAFT_SEED`,
+    /// runs that seed only, and prints each event.
     ///
     /// # Panics
-    /// At the first seed that fails, with the failed check, the last events and commands, and how to run it again. Also if
-    /// `RINGRAFT_SEED` is neither empty nor a number.
+    /// At the first seed that fails, with the failed check, the last events and commands, and how
+    /// to run it again. Also if `RINGRAFT_SEED` is neither empty nor a number.
     #[track_caller]
     pub fn check(&self, seeds: impl IntoIterator<Item = u64>) {
         let only = std::env::var_os(SEED_VARIABLE).unwrap_or_default();

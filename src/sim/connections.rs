@@ -148,7 +148,8 @@ impl SimConnections {
         self.multiplexer.deadline_us()
     }
 
-    /// Shows the other hosts that this one runs its groups. `is_running`: the thread of the consensus stages is not descheduled.
+    /// Shows the other hosts that this one runs its groups. `is_running`: the thread of the
+    /// consensus stages is not descheduled.
     pub(crate) fn exchange_heartbeats(
         &mut self,
         now_us: u64,

@@ -1,7 +1,9 @@
-//! The thread of a driven host: the product's [`Worker`], in the event loop of a simulated embedder.
+//! The thread of a driven host: the product's [`Worker`], in the event loop of a simulated
+//! embedder.
 //!
-//! The worker decides which groups get a turn, and how long the embedder may sleep. Its groups and its connections belong to the
-//! simulator, which checks each poll of a stage. So the simulator lends itself to the worker for the time of one call.
+//! The worker decides which groups get a turn, and how long the embedder may sleep. Its groups and
+//! its connections belong to the simulator, which checks each poll of a stage. So the simulator
+//! lends itself to the worker for the time of one call.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -60,7 +62,8 @@ pub(crate) fn lend<'a, T>(host: &mut (dyn DrivenHost + 'a), run: impl FnOnce() -
             LENT.set(None);
         }
     }
-    // SAFETY: only the lifetime changes. `EndLoan` removes the pointer before the borrow of `host` ends, also in a panic.
+    // SAFETY: only the lifetime changes. `EndLoan` removes the pointer before the borrow of `host`
+    // ends, also in a panic.
     let host = unsafe {
         std::mem::transmute::<NonNull<dyn DrivenHost + 'a>, NonNull<dyn DrivenHost>>(host.into())
     };
@@ -71,8 +74,8 @@ pub(crate) fn lend<'a, T>(host: &mut (dyn DrivenHost + 'a), run: impl FnOnce() -
 
 fn with_host<T>(run: impl FnOnce(&mut dyn DrivenHost) -> T) -> T {
     let mut host = LENT.take().expect("the worker runs within `lend`");
-    // SAFETY: `lend` holds the exclusive borrow and does not use it. The pointer is out of its cell meanwhile, so this is the only
-    // reference, and `run` cannot keep it.
+    // SAFETY: `lend` holds the exclusive borrow and does not use it. The pointer is out of its cell
+    // meanwhile, so this is the only reference, and `run` cannot keep it.
     let done = run(unsafe { host.as_mut() });
     LENT.set(Some(host));
     done
@@ -115,7 +118,8 @@ impl Agent for DrivenGroup {
     }
 }
 
-/// Stands for the poll of the connections. It is readable from a notification of the thread until the next wait.
+/// Stands for the poll of the connections. It is readable from a notification of the thread until
+/// the next wait.
 #[derive(Clone, Default)]
 pub(crate) struct Descriptor(Arc<AtomicBool>);
 
@@ -152,7 +156,8 @@ impl Common<DrivenGroup> for Descriptor {
 pub(crate) enum Embedder {
     Polls,
     PreparesSleep,
-    /// The driver has work, and the embedder does something else until this time on the host's clock.
+    /// The driver has work, and the embedder does something else until this time on the host's
+    /// clock.
     Busy {
         until_us: u64,
     },

@@ -8,10 +8,12 @@ use crate::sim::rng::Rng;
 /// A power failure keeps or loses each written sector as a whole.
 const SECTOR: usize = 512;
 
-/// The file in which a state machine keeps its state: see [`Cluster::on_disk`](crate::sim::Cluster::on_disk). Clones are the same file.
+/// The file in which a state machine keeps its state: see
+/// [`Cluster::on_disk`](crate::sim::Cluster::on_disk). Clones are the same file.
 ///
-/// The end of a process keeps all that was written. A power failure keeps what was [synced](File::sync), and a random part of the
-/// sectors of 512 bytes that were written since. Embedded databases such as redb can run on these methods.
+/// The end of a process keeps all that was written. A power failure keeps what was
+/// [synced](File::sync), and a random part of the sectors of 512 bytes that were written since.
+/// Embedded databases such as redb can run on these methods.
 #[derive(Clone, Default)]
 pub struct File(Arc<Mutex<Content>>);
 
@@ -72,8 +74,8 @@ impl File {
         synced.clone_from(written);
     }
 
-    /// Returns the file as the next process finds it: a copy, which no destructor of this process can change.
-    /// `power_cut`: a seed for the losses.
+    /// Returns the file as the next process finds it: a copy, which no destructor of this process
+    /// can change. `power_cut`: a seed for the losses.
     pub(crate) fn after_end(&self, power_cut: Option<u64>) -> Self {
         let mut content = self.lock().clone();
         if let Some(mut rng) = power_cut.map(Rng::new) {

@@ -43,8 +43,8 @@ impl SimGroup {
         }
     }
 
-    /// Whether every list of voters that may be in force now, or soon, has a majority for which `counts` holds. `with`: only the
-    /// lists that contain this node.
+    /// Whether every list of voters that may be in force now, or soon, has a majority for which
+    /// `counts` holds. `with`: only the lists that contain this node.
     pub(crate) fn all_quorums(&self, with: Option<u64>, counts: impl Fn(u64) -> bool) -> bool {
         let has_majority = |voters: &[u64]| {
             let is_concerned = with.is_none_or(|id| voters.contains(&id));

@@ -57,7 +57,8 @@ pub(crate) struct HostDisk {
     pub(crate) armed: ArmedFaults,
     pub(crate) is_full: bool,
     pub(crate) reads_fail: bool,
-    /// Bits of the groups that have ended with a failing disk while this process runs. The journal may still hold their files.
+    /// Bits of the groups that have ended with a failing disk while this process runs. The journal
+    /// may still hold their files.
     pub(crate) failed_groups: u32,
 }
 

@@ -1,6 +1,7 @@
 //! The journal of a simulated host: the product's, with steps at the times that the seed draws.
 //!
-//! Four things advance beside the stages: the submission of a round, the journal's thread, the write-back, and the direct write in flight.
+//! Four things advance beside the stages: the submission of a round, the journal's thread, the
+//! write-back, and the direct write in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -48,7 +49,8 @@ pub(crate) struct SimJournal {
     /// The thread of a driven host reaps. Then a direct write that has ended waits for it.
     is_driven: bool,
     has_unreaped: bool,
-    /// A flush was started since the last call of `submit`. On a driven host, the submission waits for the host's thread.
+    /// A flush was started since the last call of `submit`. On a driven host, the submission waits
+    /// for the host's thread.
     has_unsubmitted: bool,
     /// Bits of the groups whose flush has ended in the journal.
     flushed: Arc<AtomicU32>,
@@ -140,7 +142,8 @@ impl SimJournal {
         }
     }
 
-    /// Takes the steps that are due, and draws the times of the next ones. Returns the bits of the groups whose flush has ended.
+    /// Takes the steps that are due, and draws the times of the next ones. Returns the bits of the
+    /// groups whose flush has ended.
     pub(crate) fn advance(
         &mut self,
         now_us: u64,
@@ -236,7 +239,8 @@ impl SimJournal {
         }
     }
 
-    /// After a failed flush the journal takes no further round, so no group can acknowledge anything through it.
+    /// After a failed flush the journal takes no further round, so no group can acknowledge
+    /// anything through it.
     fn check_error_is_final(&mut self) -> CheckResult {
         if self.disk.failed_flushes() == self.failed_before {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Tests that a member of an earlier release holds back the kinds of entries and snapshots that it does not read (`wire/level.rs`).
+//! Tests that a member of an earlier release holds back the kinds of entries and snapshots that it
+//! does not read (`wire/level.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::state_machine::{Batch, CapturedState, StateMachine};
 use crate::types::NodeId;
 use crate::wire::level::Level;
 
-/// The command `timer` sets a timer of a second. The state is the first byte of each other command, and `!` for each timer.
+/// The command `timer` sets a timer of a second. The state is the first byte of each other command,
+/// and `!` for each timer.
 #[derive(Default)]
 struct Letters {
     letters: Vec<u8>,

@@ -1,11 +1,13 @@
-//! The simulator: runs a whole cluster in one thread, from a seed, with faults. Needs the feature `sim`.
+//! The simulator: runs a whole cluster in one thread, from a seed, with faults. Needs the feature
+//! `sim`.
 //!
-//! It runs the production code: the stages of [`Node`](crate::Node) on their rings and their log. Only the threads, the
-//! clocks, the network and the disks are simulated. The seed decides the order of polls, all sizes and timings, and every
-//! fault. The same seed always produces the same run, down to the byte.
+//! It runs the production code: the stages of [`Node`](crate::Node) on their rings and their log.
+//! Only the threads, the clocks, the network and the disks are simulated. The seed decides the
+//! order of polls, all sizes and timings, and every fault. The same seed always produces the same
+//! run, down to the byte.
 //!
-//! Raft's invariants are checked after every step. At the end all faults stop, and the cluster must then answer every
-//! request and agree on one state within a bounded time.
+//! Raft's invariants are checked after every step. At the end all faults stop, and the cluster must
+//! then answer every request and agree on one state within a bounded time.
 //!
 //! ```
 //! use ringraft::sim;
@@ -79,12 +81,13 @@ pub struct Options {
     pub seed: u64,
     /// Ends the run after this many polls and skips the final liveness check.
     pub steps: Option<u64>,
-    /// The number of groups on each host, from 1 to [`MAX_GROUPS`]; drawn from the seed if not given.
+    /// The number of groups on each host, from 1 to [`MAX_GROUPS`]; drawn from the seed if not
+    /// given.
     pub groups: Option<usize>,
     /// Whether an operator changes the members of each group; drawn from the seed if not given.
     pub operator: Option<bool>,
-    /// Runs a site whose operator edits lists, wipes directories and returns old volumes, instead of the usual cluster. `groups` and
-    /// `operator` have no effect then. Default: false.
+    /// Runs a site whose operator edits lists, wipes directories and returns old volumes, instead
+    /// of the usual cluster. `groups` and `operator` have no effect then. Default: false.
     pub erring_operator: bool,
     /// Runs a cluster whose links, disks and state machines have capacities, and checks its
     /// progress. `groups`, `operator` and `erring_operator` have no effect then. Default: false.
@@ -150,11 +153,13 @@ pub struct Report {
     pub failure: Option<Failure>,
     /// The last lines of the trace; filled by [`run_traced`] only.
     pub tail: Vec<String>,
-    /// After a failure of a [`Cluster`]: the last of its commands that a node has applied, each with its index.
+    /// After a failure of a [`Cluster`]: the last of its commands that a node has applied, each
+    /// with its index.
     pub commands: Vec<(Index, Vec<u8>)>,
 }
 
-/// The names in [`Counts`] that a long run must have reached: every kind of fault and of operation, and the rare paths.
+/// The names in [`Counts`] that a long run must have reached: every kind of fault and of operation,
+/// and the rare paths.
 pub fn expected() -> impl Iterator<Item = &'static str> {
     let faults = plan::FAULTS.iter().map(|(_, name)| *name);
     let operations = operator::ACTIONS.iter().map(|(_, name)| *name);
@@ -193,9 +198,9 @@ fn run_with(options: &Options, listener: Option<trace::Listener<'_>>) -> Report 
     }
 }
 
-/// As [`run`], and passes each transition of a node's Raft state to `listener` as one line of JSON, in the format in which etcd's `raft`
-/// traces a run for its TLA+ specification. Ignores [`Options::erring_operator`] and
-/// [`Options::capacities`].
+/// As [`run`], and passes each transition of a node's Raft state to `listener` as one line of JSON,
+/// in the format in which etcd's `raft` traces a run for its TLA+ specification. Ignores
+/// [`Options::erring_operator`] and [`Options::capacities`].
 pub fn run_with_transitions(options: &Options, listener: &mut dyn FnMut(&str)) -> Report {
     let mut world = World::new(options, None);
     world.trace.report_transitions(listener);

@@ -1,10 +1,12 @@
 //! The operator of a group: changes its members and its leader while clients and faults go on.
 //!
-//! For an [`Action`] that changes members, the operator has an [`Edit`] of their list. It reads the list on a node, makes the next step,
-//! and sends the new list with the index of the one that it has read; sometimes with another index, which must be refused. It repeats
-//! this until the members are as desired, also if an outcome is unknown. `world/operations.rs` carries the actions out.
+//! For an [`Action`] that changes members, the operator has an [`Edit`] of their list. It reads the
+//! list on a node, makes the next step, and sends the new list with the index of the one that it
+//! has read; sometimes with another index, which must be refused. It repeats this until the members
+//! are as desired, also if an outcome is unknown. `world/operations.rs` carries the actions out.
 //!
-//! A further action takes a row in [`ACTIONS`], an arm where it begins, and an [`Asked`] whose outcome is checked.
+//! A further action takes a row in [`ACTIONS`], an arm where it begins, and an [`Asked`] whose
+//! outcome is checked.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -82,7 +84,8 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    /// The next list to ask for. `None`: the members are as desired, or the goal makes no sense any more.
+    /// The next list to ask for. `None`: the members are as desired, or the goal makes no sense any
+    /// more.
     pub(crate) fn next_list(&self, list: &[Member]) -> Option<Vec<Member>> {
         let mut next = list.to_vec();
         for (id, goal) in &self.goals {
@@ -177,8 +180,9 @@ pub(crate) struct Operator {
     pub(crate) interval_us: u64,
     pub(crate) edit: Option<Edit>,
     pub(crate) request: Option<Request>,
-    /// Voters of lists that were sent, each with the index of the members that it was to replace. The list may come into force as
-    /// long as these are the members, also if the operator has no answer any more.
+    /// Voters of lists that were sent, each with the index of the members that it was to replace.
+    /// The list may come into force as long as these are the members, also if the operator has no
+    /// answer any more.
     pub(crate) sent: Vec<(Index, Vec<u64>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,

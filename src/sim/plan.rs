@@ -1,7 +1,7 @@
 //! The plan of a run: sizes, timings, workload and possible faults, all drawn from the seed.
 //!
-//! Each run tests a narrow part of the possibilities (swarm testing): some have no crashes, some nothing but crashes. That
-//! way one kind of fault does not hide the effects of another.
+//! Each run tests a narrow part of the possibilities (swarm testing): some have no crashes, some
+//! nothing but crashes. That way one kind of fault does not hide the effects of another.
 
 use std::time::Duration;
 
@@ -109,7 +109,8 @@ pub(crate) struct Workload {
     pub(crate) has_timers: bool,
     /// Some timers are up to so long, or else two seconds.
     pub(crate) long_timer_us: u64,
-    /// Each process has a subscription to its commands, and one subscriber of the whole feed moves between the nodes.
+    /// Each process has a subscription to its commands, and one subscriber of the whole feed moves
+    /// between the nodes.
     pub(crate) has_subscribers: bool,
     /// State machine and clients are an embedder's, and the other fields have their defaults.
     pub(crate) hosted: Option<SharedService>,
@@ -246,8 +247,9 @@ pub(crate) struct RunPlan {
 const CHANGES_PPM: u64 = 250_000;
 
 impl RunPlan {
-    /// Draws a plan. The order of the draws is part of what a seed means: a change gives every seed another run.
-    /// `groups` and `operator`: the number of groups and whether there is an operator, instead of what is drawn.
+    /// Draws a plan. The order of the draws is part of what a seed means: a change gives every seed
+    /// another run. `groups` and `operator`: the number of groups and whether there is an operator,
+    /// instead of what is drawn.
     pub(crate) fn draw(rng: &mut Rng, groups: Option<usize>, operator: Option<bool>) -> Self {
         let hosts = rng.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5]);
         let election_ms = rng.pick(&[50, 150, 300, 1000]);
@@ -383,7 +385,8 @@ impl RunPlan {
         }
     }
 
-    /// Adds checkpoints, timers, subscribers and a deletion to some plans. Its own `rng` leaves the other plans as they are.
+    /// Adds checkpoints, timers, subscribers and a deletion to some plans. Its own `rng` leaves the
+    /// other plans as they are.
     pub(crate) fn draw_embedding(&mut self, rng: &mut Rng) {
         if rng.chance(600_000) {
             return;
@@ -396,7 +399,8 @@ impl RunPlan {
         self.deletes_group = self.operator.is_none() && self.founders >= 3 && rng.chance(400_000);
     }
 
-    /// Gives some plans right clocks, so that the checks of time are exact, and half of those long outages and long timers.
+    /// Gives some plans right clocks, so that the checks of time are exact, and half of those long
+    /// outages and long timers.
     pub(crate) fn draw_right_clocks(&mut self, rng: &mut Rng) {
         if rng.chance(750_000) {
             return;

@@ -1,4 +1,5 @@
-//! The embedder's part of a run: the state machine, what its clients send, and the check of all replies at the end.
+//! The embedder's part of a run: the state machine, what its clients send, and the check of all
+//! replies at the end.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ pub(crate) trait Service: Send + Sync {
     /// The next query of a client; `None` if the clients only send commands.
     fn query(&self, rng: &mut Rng) -> Option<Vec<u8>>;
 
-    /// Lets a new state machine apply the whole history, one command at a time: it must give the same replies as the nodes, to
-    /// commands and queries. `queries` are ordered by index.
+    /// Lets a new state machine apply the whole history, one command at a time: it must give the
+    /// same replies as the nodes, to commands and queries. `queries` are ordered by index.
     fn check_replies(&self, reference: &ReferenceHistory, queries: &[AnsweredQuery])
     -> CheckResult;
 }

@@ -1,4 +1,5 @@
-//! A subscriber outside the nodes, which stores its position and moves between them, and the feed that it has to get.
+//! A subscriber outside the nodes, which stores its position and moves between them, and the feed
+//! that it has to get.
 
 use ringraft_session::Position;
 
@@ -11,13 +12,15 @@ use crate::types::Index;
 
 pub(crate) struct MovingSubscriber {
     pub(crate) stored: [u8; Position::BYTES],
-    /// The entry of the next item, and the number of that entry's items before it. Counted without the position.
+    /// The entry of the next item, and the number of that entry's items before it. Counted without
+    /// the position.
     pub(crate) next: (Index, usize),
     /// The current subscription, with the origin of the process that serves it.
     pub(crate) subscription: Option<(u64, Subscription)>,
     /// The subscriber has received an item since it began with a bare index.
     pub(crate) has_items: bool,
-    /// The received items are of an earlier history. The present one begins with the members of this entry.
+    /// The received items are of an earlier history. The present one begins with the members of
+    /// this entry.
     pub(crate) outdated_by: Option<Index>,
 }
 

@@ -1,5 +1,5 @@
-//! A cluster that a test controls: production nodes with a simulated network, disks and clocks, and no faults but those that the
-//! test makes.
+//! A cluster that a test controls: production nodes with a simulated network, disks and clocks, and
+//! no faults but those that the test makes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,8 +36,9 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 
 /// A cluster in one thread, for fast and repeatable tests of a whole service.
 ///
-/// The nodes are those of [`Node::builder`], with their own log and all of their stages. Only the network, the disks and the clocks are
-/// simulated, so a test opens no port and no file, and a minute passes at once. Time passes only in [`block_on`](Self::block_on),
+/// The nodes are those of [`Node::builder`], with their own log and all of their stages. Only the
+/// network, the disks and the clocks are simulated, so a test opens no port and no file, and a
+/// minute passes at once. Time passes only in [`block_on`](Self::block_on),
 /// [`run_for`](Self::run_for) and the other methods that say so. The same seed gives the same run.
 ///
 /// ```
@@ -71,12 +72,12 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Await each request: a call that blocks, such as [`Pending::wait`](crate::Pending::wait), would wait for ever on the thread that runs
-/// the nodes, and returns an error that says so.
+/// Await each request: a call that blocks, such as [`Pending::wait`](crate::Pending::wait), would
+/// wait for ever on the thread that runs the nodes, and returns an error that says so.
 ///
 /// # Panics
-/// Each method that lets time pass panics if a node fails, for example because its state machine does, or if one of the simulator's
-/// checks does.
+/// Each method that lets time pass panics if a node fails, for example because its state machine
+/// does, or if one of the simulator's checks does.
 pub struct TestCluster {
     world: World<'static>,
     /// By node: whether it is cut off from the others.
@@ -129,9 +130,9 @@ impl TestCluster {
         Self::with_groups(seed, nodes, 1, move |_| machine(), configure)
     }
 
-    /// As [`configured`](Self::configured), with a member of each of `groups` groups on every node, as on a [`Host`](crate::Host). The
-    /// groups are numbered from 0, and `machine` gets that number. Methods without a group mean group 0, and faults hit all groups of a
-    /// node.
+    /// As [`configured`](Self::configured), with a member of each of `groups` groups on every node,
+    /// as on a [`Host`](crate::Host). The groups are numbered from 0, and `machine` gets that
+    /// number. Methods without a group mean group 0, and faults hit all groups of a node.
     ///
     /// # Panics
     /// As `configured`, and if `groups` is not between 1 and [`MAX_GROUPS`].
@@ -206,7 +207,8 @@ impl TestCluster {
         );
     }
 
-    /// The node that leads. Time passes until a majority of the voters follows one that is connected.
+    /// The node that leads. Time passes until a majority of the voters follows one that is
+    /// connected.
     pub fn leader(&mut self) -> NodeId {
         self.leader_of(0)
     }
@@ -245,7 +247,8 @@ impl TestCluster {
         })
     }
 
-    /// Starts a node with the next id and an empty disk, and makes it a voter of each group. Time passes until it is one.
+    /// Starts a node with the next id and an empty disk, and makes it a voter of each group. Time
+    /// passes until it is one.
     ///
     /// # Panics
     /// If the cluster has had nine nodes.
@@ -270,7 +273,8 @@ impl TestCluster {
         id
     }
 
-    /// Removes a node from the members of each group, and then ends its process. Time passes meanwhile.
+    /// Removes a node from the members of each group, and then ends its process. Time passes
+    /// meanwhile.
     ///
     /// # Panics
     /// If it is the last voter.
@@ -392,7 +396,8 @@ impl TestCluster {
         self.apply_cuts();
     }
 
-    /// Restores the link between two nodes, in both directions. A node that is [disconnected](Self::disconnect) stays so.
+    /// Restores the link between two nodes, in both directions. A node that is
+    /// [disconnected](Self::disconnect) stays so.
     pub fn restore_link(&mut self, a: NodeId, b: NodeId) {
         let (a, b) = (self.replica(a).id(), self.replica(b).id());
         self.cut_links
@@ -552,7 +557,8 @@ mod tests {
         entry.time_us.abs_diff(right_us)
     }
 
-    /// Stops three nodes for a while, and starts some, of which only the one with the wrong clock can lead.
+    /// Stops three nodes for a while, and starts some, of which only the one with the wrong clock
+    /// can lead.
     fn restart_with_a_wrong_clock(seed: u64, error_us: i64, count: u32) -> TestCluster {
         let mut cluster = TestCluster::new(seed, 3, Sum::default);
         let wrong = cluster.leader();
@@ -780,7 +786,8 @@ mod tests {
         assert_eq!(read(&mut cluster, follower, Consistency::Stale), 1);
     }
 
-    /// Until its disk has replaced the log, a former leader still has its own entries where the snapshot has others.
+    /// Until its disk has replaced the log, a former leader still has its own entries where the
+    /// snapshot has others.
     #[test]
     fn entries_that_a_snapshot_replaces_are_never_applied() {
         let mut cluster = TestCluster::configured(1, 3, Sum::default, |group| {
@@ -801,7 +808,8 @@ mod tests {
             );
         }
         let leader = cluster.leader();
-        // The log is compacted up to the older of two snapshots. The commit index is beyond the newer one.
+        // The log is compacted up to the older of two snapshots. The commit index is beyond the
+        // newer one.
         for commands in [40, 1] {
             (0..commands).for_each(|_| _ = add(&mut cluster, leader, 8000));
             let taken = cluster.node(leader).snapshot().expect("it runs");

@@ -1,4 +1,5 @@
-//! Tests of the simulator itself: runs are deterministic, sound seeds pass, and every check can fail.
+//! Tests of the simulator itself: runs are deterministic, sound seeds pass, and every check can
+//! fail.
 
 use std::sync::Arc;
 
@@ -70,10 +71,12 @@ fn a_fixed_set_of_seeds_passes() {
         "feed: end of a session",
         "feed: position of another history refused",
     ];
-    // One where a node sends something and fails in the same step, one where a node without a log meets a peer that has replaced its
-    // directory, and one where only a node that was removed and added again can lead.
+    // One where a node sends something and fails in the same step, one where a node without a log
+    // meets a peer that has replaced its directory, and one where only a node that was removed and
+    // added again can lead.
     let special = [800_963, 819_549, 1_662];
-    // Seeds 14, 20, 5672 and 1281 are short and reach all paths. After a change that gives them other runs, the search goes on.
+    // Seeds 14, 20, 5672 and 1281 are short and reach all paths. After a change that gives them
+    // other runs, the search goes on.
     for seed in special.into_iter().chain([14, 20, 5672, 1281]).chain(0..60) {
         if missing.is_empty() && !special.contains(&seed) {
             break;
@@ -326,7 +329,8 @@ fn a_node_that_takes_no_input_leaves_nothing_on_its_connections() {
     }
 }
 
-/// Any node of the cluster can connect, and may have met a node of this id elsewhere. A member may be an earlier copy.
+/// Any node of the cluster can connect, and may have met a node of this id elsewhere. A member may
+/// be an earlier copy.
 #[test]
 fn no_refusal_excludes_a_node_with_a_seat() {
     for (by, is_own) in [(99, true), (2, false), (2, true)] {
@@ -376,7 +380,8 @@ fn no_refusal_excludes_a_node_with_a_seat() {
     }
 }
 
-/// A cluster of three nodes that have been quiescent for a short time, with its leader and a follower.
+/// A cluster of three nodes that have been quiescent for a short time, with its leader and a
+/// follower.
 fn quiescent_cluster() -> (World<'static>, Replica, Replica) {
     let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
     let mut world = worlds

@@ -1,12 +1,14 @@
-//! The transitions of the nodes as JSON, a line for each, in the format in which etcd's `raft` traces a run for its TLA+ specification
-//! (`state_trace.go` and `tla/Traceetcdraft.tla` there). `docs/testing.md` says what maps to what.
+//! The transitions of the nodes as JSON, a line for each, in the format in which etcd's `raft`
+//! traces a run for its TLA+ specification (`state_trace.go` and `tla/Traceetcdraft.tla` there).
+//! `docs/testing.md` says what maps to what.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::raft::{Append, Membership, Message, Outcome, Role, Step, Transition};
 
-/// Simulated time begins at this second. All time stamps are equally long, so lines can be sorted as text.
+/// Simulated time begins at this second. All time stamps are equally long, so lines can be sorted
+/// as text.
 const FIRST_SECOND: u64 = 1_000_000_000;
 
 /// The index of a line among all lines of a run.
@@ -77,7 +79,8 @@ impl Event {
 
     /// A leader appends other members.
     fn change(now: &Membership, next: &Membership) -> Self {
-        // The outgoing voters do not matter: a joint step names the changes, and the final step none.
+        // The outgoing voters do not matter: a joint step names the changes, and the final step
+        // none.
         let kind = |members: &Membership, id| {
             let votes = members.voters.contains(&id);
             (votes, members.learners.contains(&id))

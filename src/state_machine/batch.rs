@@ -21,24 +21,29 @@ pub struct Entry<'a> {
     pub index: Index,
     /// The term in which a leader appended it.
     pub term: Term,
-    /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on every node, and never less than
-    /// that of an earlier entry. It is the time of the wall clocks while those are right. A leader's wall clock that is off by more
-    /// than a second counts only after a minute; log time then approaches it at half or one and a half times its normal speed.
-    /// After all nodes were down, log time begins with the first leader's wall clock.
+    /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on
+    /// every node, and never less than that of an earlier entry. It is the time of the wall clocks
+    /// while those are right. A leader's wall clock that is off by more than a second counts only
+    /// after a minute; log time then approaches it at half or one and a half times its normal
+    /// speed. After all nodes were down, log time begins with the first leader's wall clock.
     pub time_us: u64,
     /// The node on which it was proposed.
     pub origin: NodeId,
-    /// Whether this process proposed it, so that a caller in this process may be waiting for the reply. See also
-    /// [`Sessions`](crate::Sessions).
+    /// Whether this process proposed it, so that a caller in this process may be waiting for the
+    /// reply. See also [`Sessions`](crate::Sessions).
     pub local: bool,
-    /// The session that the command belongs to, if the state machine runs inside [`Sessions`](crate::Sessions).
+    /// The session that the command belongs to, if the state machine runs inside
+    /// [`Sessions`](crate::Sessions).
     /// [`StateMachine::end_session`](crate::StateMachine::end_session) tells when it ends.
     pub session: Option<u64>,
-    /// The key of the timer that fires with this entry ([`Batch::set_timer`]). The command is empty then, and nobody gets the reply.
+    /// The key of the timer that fires with this entry ([`Batch::set_timer`]). The command is empty
+    /// then, and nobody gets the reply.
     pub timer: Option<u64>,
-    /// The log time for which that timer was set. [`time_us`](Self::time_us) is no earlier, and much later after an outage.
+    /// The log time for which that timer was set. [`time_us`](Self::time_us) is no earlier, and
+    /// much later after an outage.
     pub due_us: Option<u64>,
-    /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the group.
+    /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the
+    /// group.
     pub(crate) opening: u32,
     /// The entry is a claim, which `Sessions` does not pass on.
     pub(crate) is_claim: bool,
@@ -127,7 +132,8 @@ enum Source<'a> {
     Lent(&'a mut dyn Lend),
 }
 
-/// Committed commands, one at a time. Between two calls of `advance` the current one can be read more than once.
+/// Committed commands, one at a time. Between two calls of `advance` the current one can be read
+/// more than once.
 pub(crate) trait Lend {
     /// Answers the current command and moves to the next one; false at the end.
     fn advance(&mut self) -> bool;
@@ -229,8 +235,9 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The reply goes to the caller if
-    /// [`Entry::local`] is set, and is dropped otherwise, so it need not be written then.
+    /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The
+    /// reply goes to the caller if [`Entry::local`] is set, and is dropped otherwise, so it need
+    /// not be written then.
     #[allow(clippy::should_implement_trait)] // It lends: an `Iterator` could not.
     #[inline]
     pub fn next(&mut self) -> Option<(Entry<'_>, &mut Vec<u8>)> {
@@ -238,32 +245,37 @@ impl<'a> Batch<'a> {
         self.is_at_entry.then(|| self.current())
     }
 
-    /// Emits an output of the entry that was taken last, such as a trade. [Subscribers](crate::Node::subscribe_at) get it right after
-    /// the entry. Each node keeps its own outputs for as long as its log has the entry; they are not replicated. So emit the same ones on
-    /// every node, whatever [`Entry::local`] says, and again when an entry is applied again after a start.
+    /// Emits an output of the entry that was taken last, such as a trade.
+    /// [Subscribers](crate::Node::subscribe_at) get it right after the entry. Each node keeps its
+    /// own outputs for as long as its log has the entry; they are not replicated. So emit the same
+    /// ones on every node, whatever [`Entry::local`] says, and again when an entry is applied again
+    /// after a start.
     ///
     /// # Panics
-    /// Unless the last call of [`next`](Batch::next) has returned an entry: batches end at different entries on each node. Also if the
-    /// output has 4 GiB or more.
+    /// Unless the last call of [`next`](Batch::next) has returned an entry: batches end at
+    /// different entries on each node. Also if the output has 4 GiB or more.
     pub fn emit(&mut self, output: &[u8]) {
         self.expect_entry();
         self.note(Note::Output(output));
     }
 
-    /// Requests a snapshot of exactly the state after the last command taken. The batch ends there; the following commands come in
-    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot, or that joins
-    /// the group and has not applied any entry with its members yet.
+    /// Requests a snapshot of exactly the state after the last command taken. The batch ends there;
+    /// the following commands come in another one. So every node takes a snapshot at the same
+    /// index, except one that is still writing an earlier snapshot, or that joins the group and has
+    /// not applied any entry with its members yet.
     pub fn snapshot_here(&mut self) {
         Lend::snapshot_here(self);
     }
 
-    /// Sets a timer for the entry that was taken last, or moves the pending one with this key. `due_us` is a log time, like
-    /// [`Entry::time_us`].
+    /// Sets a timer for the entry that was taken last, or moves the pending one with this key.
+    /// `due_us` is a log time, like [`Entry::time_us`].
     ///
-    /// The timer fires once, as an entry with [`Entry::timer`], at the same index on every node: the leader appends it when the time has
-    /// come, also in a quiescent group. Without a leader it fires late, and never early. Pending timers are part of snapshots and
-    /// checkpoints, so a state machine that stores its state itself needs [`StateMachine::durable`](crate::StateMachine::durable):
-    /// otherwise its next start is refused.
+    /// The timer fires once, as an entry with [`Entry::timer`], at the same index on every node:
+    /// the leader appends it when the time has come, also in a quiescent group. Without a leader it
+    /// fires late, and never early. Pending timers are part of snapshots and checkpoints, so a
+    /// state machine that stores its state itself needs
+    /// [`StateMachine::durable`](crate::StateMachine::durable): otherwise its next start is
+    /// refused.
     ///
     /// ```
     /// # fn apply(batch: &mut ringraft::Batch<'_>) -> std::io::Result<()> {
@@ -279,8 +291,10 @@ impl<'a> Batch<'a> {
     /// ```
     ///
     /// # Errors
-    /// [`TimerError`]: the time is in the past, or more than five years ahead. Say so in the reply. Do not return it from `apply`, which
-    /// would stop every node. [`set_timer_after`](Batch::set_timer_after) and [`repeat_timer`](Batch::repeat_timer) cannot fail.
+    /// [`TimerError`]: the time is in the past, or more than five years ahead. Say so in the reply.
+    /// Do not return it from `apply`, which would stop every node.
+    /// [`set_timer_after`](Batch::set_timer_after) and [`repeat_timer`](Batch::repeat_timer) cannot
+    /// fail.
     pub fn set_timer(&mut self, key: u64, due_us: u64) -> Result<(), TimerError> {
         let (timers, now_us) = self.timers().ok_or(TimerError::NoEntry)?;
         let is_first = timers.is_unused();
@@ -291,7 +305,8 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// Like [`set_timer`](Batch::set_timer), for a time after that of the entry. A delay of more than five years counts as five years.
+    /// Like [`set_timer`](Batch::set_timer), for a time after that of the entry. A delay of more
+    /// than five years counts as five years.
     ///
     /// # Panics
     /// Unless the last call of [`next`](Batch::next) has returned an entry.
@@ -301,11 +316,13 @@ impl<'a> Batch<'a> {
         set.expect("the delay is in range");
     }
 
-    /// Sets the next firing of a periodic timer. Call it once to start the timer, and again each time that it fires.
+    /// Sets the next firing of a periodic timer. Call it once to start the timer, and again each
+    /// time that it fires.
     ///
-    /// If the entry fires this timer, the next firing is a whole number of periods after [`Entry::due_us`], so the timer does not drift.
-    /// Periods that have passed meanwhile, as in an outage, are left out, and their number is returned. For any other entry the timer is
-    /// due in one period. A period is at least 1 µs, and at most five years.
+    /// If the entry fires this timer, the next firing is a whole number of periods after
+    /// [`Entry::due_us`], so the timer does not drift. Periods that have passed meanwhile, as in an
+    /// outage, are left out, and their number is returned. For any other entry the timer is due in
+    /// one period. A period is at least 1 µs, and at most five years.
     ///
     /// ```
     /// # fn apply(batch: &mut ringraft::Batch<'_>, seconds: &mut u64) {
@@ -332,13 +349,14 @@ impl<'a> Batch<'a> {
         late_us / period_us
     }
 
-    /// Cancels a timer, for the entry that was taken last. Returns whether it was pending. It does not fire, even if it is due already.
+    /// Cancels a timer, for the entry that was taken last. Returns whether it was pending. It does
+    /// not fire, even if it is due already.
     pub fn cancel_timer(&mut self, key: u64) -> bool {
         self.timers().is_some_and(|(timers, _)| timers.cancel(key))
     }
 
-    /// The buffer for the reply to the entry that was taken last, as [`next`](Batch::next) has returned it. For a reply that depends on
-    /// the result of [`set_timer`](Batch::set_timer).
+    /// The buffer for the reply to the entry that was taken last, as [`next`](Batch::next) has
+    /// returned it. For a reply that depends on the result of [`set_timer`](Batch::set_timer).
     ///
     /// # Panics
     /// Unless the last call of `next` has returned an entry.
@@ -363,7 +381,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Ends a batch that came from the log. Returns whether a snapshot of exactly this state was requested.
+    /// Ends a batch that came from the log. Returns whether a snapshot of exactly this state was
+    /// requested.
     pub(crate) fn finish(self) -> bool {
         match self.source {
             Source::Log(mut log) => {

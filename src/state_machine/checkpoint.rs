@@ -16,33 +16,37 @@ use crate::types::Index;
 
 const VERSION: u16 = 1;
 
-/// A state that the state machine keeps on disk, for example in a database: see [`StateMachine::durable`](crate::StateMachine::durable).
+/// A state that the state machine keeps on disk, for example in a database: see
+/// [`StateMachine::durable`](crate::StateMachine::durable).
 ///
-/// The node asks for a checkpoint where it would take a snapshot of a state in memory, and then compacts the log. It takes a
-/// [`snapshot`](crate::StateMachine::snapshot) only when a follower or a backup needs one. A start loads the last checkpoint, and applies
-/// the entries after it.
+/// The node asks for a checkpoint where it would take a snapshot of a state in memory, and then
+/// compacts the log. It takes a [`snapshot`](crate::StateMachine::snapshot) only when a follower or
+/// a backup needs one. A start loads the last checkpoint, and applies the entries after it.
 ///
-/// The simplest state returns to its last checkpoint at each start: one transaction runs from a checkpoint to the next. A state that may
-/// survive with later entries has to store the index of its last entry, and return it from [`open`](crate::StateMachine::open). Those
-/// entries are applied again. Recognise them by [`Entry::index`](crate::Entry::index), and change nothing in the state. Set and cancel
-/// the same timers again, emit the same outputs again, and inside [`Sessions`](crate::Sessions) write the same replies again.
+/// The simplest state returns to its last checkpoint at each start: one transaction runs from a
+/// checkpoint to the next. A state that may survive with later entries has to store the index of
+/// its last entry, and return it from [`open`](crate::StateMachine::open). Those entries are
+/// applied again. Recognise them by [`Entry::index`](crate::Entry::index), and change nothing in
+/// the state. Set and cancel the same timers again, emit the same outputs again, and inside
+/// [`Sessions`](crate::Sessions) write the same replies again.
 ///
 /// `examples/store.rs` implements it.
 pub trait DurableState {
-    /// Stores the checkpoint in place of the last one, atomically with the state after the last applied entry. Also called right before each
-    /// [`snapshot`](crate::StateMachine::snapshot), with nothing applied in between, and right after
-    /// [`restore`](crate::StateMachine::restore), with the index of the snapshot. If the process ends in between, the next start
-    /// restores the snapshot again.
+    /// Stores the checkpoint in place of the last one, atomically with the state after the last
+    /// applied entry. Also called right before each [`snapshot`](crate::StateMachine::snapshot),
+    /// with nothing applied in between, and right after [`restore`](crate::StateMachine::restore),
+    /// with the index of the snapshot. If the process ends in between, the next start restores the
+    /// snapshot again.
     ///
-    /// Nothing is applied during the call. Either make both durable in it and return `None`, or return the slow part, which runs on
-    /// another thread while further commands are applied.
+    /// Nothing is applied during the call. Either make both durable in it and return `None`, or
+    /// return the slow part, which runs on another thread while further commands are applied.
     ///
     /// # Errors
     /// Stops the node, as does an error of the returned flush.
     fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>>;
 
-    /// The checkpoint that was stored last; `None` if there is none. Called once at the start, after
-    /// [`open`](crate::StateMachine::open).
+    /// The checkpoint that was stored last; `None` if there is none. Called once at the start,
+    /// after [`open`](crate::StateMachine::open).
     ///
     /// # Errors
     /// Prevents the start of the node.
@@ -52,8 +56,8 @@ pub trait DurableState {
 /// Makes a saved checkpoint durable, together with its state. Called once.
 pub type CheckpointFlush = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// A position in the log, and what the library needs to continue from there: the pending timers, and the table of
-/// [`Sessions`](crate::Sessions). The state machine stores its bytes.
+/// A position in the log, and what the library needs to continue from there: the pending timers,
+/// and the table of [`Sessions`](crate::Sessions). The state machine stores its bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     pub(crate) index: Index,
@@ -115,7 +119,8 @@ impl Checkpoint {
     /// Reads the result of [`to_bytes`](Checkpoint::to_bytes).
     ///
     /// # Errors
-    /// [`InvalidData`](io::ErrorKind::InvalidData): the bytes are damaged, or those of a later release.
+    /// [`InvalidData`](io::ErrorKind::InvalidData): the bytes are damaged, or those of a later
+    /// release.
     pub fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
         let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
         let damaged =

@@ -8,16 +8,17 @@ use crate::types::Term;
 
 type Callback = Box<dyn FnMut(Term) + Send>;
 
-/// Elects one leader among the members of a group, for work that only one process may do. For a group with
-/// [`Builder::election_only`](crate::Builder::election_only).
+/// Elects one leader among the members of a group, for work that only one process may do. For a
+/// group with [`Builder::election_only`](crate::Builder::election_only).
 ///
 /// The group has no commands: [`propose`](crate::Node::propose) is refused with
-/// [`ElectionOnly`](crate::ProposeError::ElectionOnly). Its log holds an entry for each election and for each change of the members,
-/// and stays below 1 MiB.
+/// [`ElectionOnly`](crate::ProposeError::ElectionOnly). Its log holds an entry for each election
+/// and for each change of the members, and stays below 1 MiB.
 ///
-/// **The term is the fencing token.** A leader that is cut off or suspended learns late that another one was elected, so for a
-/// while two nodes may both do the work. Send the term with each request to what the work changes (a database, a device), and refuse
-/// there what has a lower term than an earlier request. Terms rise with each leader, and no two leaders have the same.
+/// **The term is the fencing token.** A leader that is cut off or suspended learns late that
+/// another one was elected, so for a while two nodes may both do the work. Send the term with each
+/// request to what the work changes (a database, a device), and refuse there what has a lower term
+/// than an earlier request. Terms rise with each leader, and no two leaders have the same.
 ///
 /// ```
 /// # use ringraft::{Election, Member, Node, NodeId};
@@ -46,12 +47,13 @@ impl fmt::Debug for Election {
 }
 
 impl Election {
-    /// Calls `on_start` with the term when this node has been elected and a majority has confirmed it: the first entry of the term is
-    /// committed. Calls `on_stop` with the same term when its leadership has ended, after every `on_start`, also when the node is shut
-    /// down.
+    /// Calls `on_start` with the term when this node has been elected and a majority has confirmed
+    /// it: the first entry of the term is committed. Calls `on_stop` with the same term when its
+    /// leadership has ended, after every `on_start`, also when the node is shut down.
     ///
-    /// Both should return quickly, and leave the work to another thread: `on_stop` is not called before `on_start` has returned. A
-    /// panic in either stops this node, and another one is elected.
+    /// Both should return quickly, and leave the work to another thread: `on_stop` is not called
+    /// before `on_start` has returned. A panic in either stops this node, and another one is
+    /// elected.
     pub fn new(
         on_start: impl FnMut(Term) + Send + 'static,
         on_stop: impl FnMut(Term) + Send + 'static,

@@ -25,14 +25,16 @@ use crate::types::{Index, StateDigest, Term};
 /// The replicated state: a deterministic function of the commands and their order.
 ///
 /// The node calls one method at a time, on its apply thread; only [`open`](StateMachine::open) and
-/// [`restore`](StateMachine::restore) run on other threads. `apply` may depend on the commands, their [`Entry`] and the state
-/// only: not on the node, the clock, random numbers or the order of a hash map.
+/// [`restore`](StateMachine::restore) run on other threads. `apply` may depend on the commands,
+/// their [`Entry`] and the state only: not on the node, the clock, random numbers or the order of a
+/// hash map.
 ///
-/// A slow method delays the commands, reads and snapshots of this node, and of other groups of the same [`Host`](crate::Host)
-/// unless it has a thread of its own ([`Builder::own_apply_thread`](crate::Builder::own_apply_thread)). Those that exceed
-/// their timeout are answered `Unknown` or `TimedOut`. Heartbeats and votes continue, except with
-/// [`Threads::Shared`](crate::Threads::Shared) and in a driven node. No method can wait for its own node: see
-/// [`ProposeError::WouldDeadlock`](crate::ProposeError::WouldDeadlock).
+/// A slow method delays the commands, reads and snapshots of this node, and of other groups of the
+/// same [`Host`](crate::Host) unless it has a thread of its own
+/// ([`Builder::own_apply_thread`](crate::Builder::own_apply_thread)). Those that exceed their
+/// timeout are answered `Unknown` or `TimedOut`. Heartbeats and votes continue, except with
+/// [`Threads::Shared`](crate::Threads::Shared) and in a driven node. No method can wait for its own
+/// node: see [`ProposeError::WouldDeadlock`](crate::ProposeError::WouldDeadlock).
 ///
 /// # Commands that fail
 ///
@@ -41,43 +43,53 @@ use crate::types::{Index, StateDigest, Term};
 /// | the command: it is unreadable, or the state does not allow it | changes nothing, writes an error of its own into the reply, and goes on with the next command | the caller gets the reply. Nothing stops |
 /// | the state machine: its disk fails, or its state contradicts itself | returns an error, or panics | the node stops with [`Fault::StateMachine`](crate::Fault::StateMachine) |
 ///
-/// The second is for what no reply can express. The command stays in the log: each node that applies it stops, also after a restart,
-/// until the code is corrected or an operator skips the command on all nodes (`ringraft repair --unsafe-skip-command`, see
-/// `docs/operating.md`). Which command fails, and what its reply says, has to be the same on every node, like all that `apply` does.
+/// The second is for what no reply can express. The command stays in the log: each node that
+/// applies it stops, also after a restart, until the code is corrected or an operator skips the
+/// command on all nodes (`ringraft repair --unsafe-skip-command`, see `docs/operating.md`). Which
+/// command fails, and what its reply says, has to be the same on every node, like all that `apply`
+/// does.
 #[doc(alias = "fsm")]
 pub trait StateMachine: Send + 'static {
-    /// Applies committed commands, in log order, each at most once after a start; those that a restored snapshot covers are
-    /// skipped. Take every command of the batch with [`Batch::next`].
+    /// Applies committed commands, in log order, each at most once after a start; those that a
+    /// restored snapshot covers are skipped. Take every command of the batch with [`Batch::next`].
     ///
     /// # Errors
-    /// Stops the node, as does returning before the batch is empty. To refuse a single command, write that into its reply.
+    /// Stops the node, as does returning before the batch is empty. To refuse a single command,
+    /// write that into its reply.
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()>;
 
-    /// Answers a read, after everything that its [`Consistency`](crate::Consistency) requires has been applied.
+    /// Answers a read, after everything that its [`Consistency`](crate::Consistency) requires has
+    /// been applied.
     ///
-    /// A panic ends this read with [`ReadError::QueryPanicked`](crate::ReadError::QueryPanicked), and the node goes on with the same
-    /// state machine. So what a query changes through `&self`, such as a cache, must be usable after a panic; a poisoned
-    /// [`Mutex`](std::sync::Mutex) that `apply` unwraps stops the node.
+    /// A panic ends this read with [`ReadError::QueryPanicked`](crate::ReadError::QueryPanicked),
+    /// and the node goes on with the same state machine. So what a query changes through `&self`,
+    /// such as a cache, must be usable after a panic; a poisoned [`Mutex`](std::sync::Mutex) that
+    /// `apply` unwraps stops the node.
     fn query(&self, query: &[u8], reply: &mut Vec<u8>);
 
-    /// Captures the state after the last applied command. Nothing is applied meanwhile, so this should be quick. The returned
-    /// [`CapturedState`] is written on another thread, while further commands are applied.
+    /// Captures the state after the last applied command. Nothing is applied meanwhile, so this
+    /// should be quick. The returned [`CapturedState`] is written on another thread, while further
+    /// commands are applied.
     ///
-    /// The bytes written should depend on the state only (not on the order of a hash map). Then all nodes write the same bytes at
-    /// the same index, and a follower can continue a transfer from another node.
+    /// The bytes written should depend on the state only (not on the order of a hash map). Then all
+    /// nodes write the same bytes at the same index, and a follower can continue a transfer from
+    /// another node.
     ///
     /// # Errors
-    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: no snapshots are taken, and the log grows. After any other
-    /// error the snapshot is retried later; [`Status::snapshot`](crate::Status::snapshot) has the text.
+    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: no snapshots are taken,
+    /// and the log grows. After any other error the snapshot is retried later;
+    /// [`Status::snapshot`](crate::Status::snapshot) has the text.
     fn snapshot(&mut self) -> io::Result<CapturedState> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Replaces the whole state by a [`snapshot`](StateMachine::snapshot) of this node or another one. Called at the start, and when
-    /// this node lags so far behind that the other nodes have compacted the entries it needs.
+    /// Replaces the whole state by a [`snapshot`](StateMachine::snapshot) of this node or another
+    /// one. Called at the start, and when this node lags so far behind that the other nodes have
+    /// compacted the entries it needs.
     ///
-    /// All checksums were verified before. May run on another thread than `apply`, but never concurrently with another method. If the
-    /// node is shut down meanwhile, reading fails: return the error; the state machine is not used again.
+    /// All checksums were verified before. May run on another thread than `apply`, but never
+    /// concurrently with another method. If the node is shut down meanwhile, reading fails: return
+    /// the error; the state machine is not used again.
     ///
     /// # Errors
     /// Stops the node, or prevents its start.
@@ -86,8 +98,9 @@ pub trait StateMachine: Send + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// For a state machine that keeps its state in files of its own: `Some(self)`, always. The log is then compacted after checkpoints,
-    /// without a copy of the state: see [`DurableState`]. Default: `None`, the log is compacted after snapshots.
+    /// For a state machine that keeps its state in files of its own: `Some(self)`, always. The log
+    /// is then compacted after checkpoints, without a copy of the state: see [`DurableState`].
+    /// Default: `None`, the log is compacted after snapshots.
     fn durable(&mut self) -> Option<&mut dyn DurableState> {
         None
     }
@@ -96,21 +109,25 @@ pub trait StateMachine: Send + 'static {
     /// With only this method, each compaction needs a whole snapshot, and the node does not notice
     /// a state from another cluster beside a directory that has run.
     ///
-    /// Opens a state that is stored on disk by the state machine itself, and returns the index of the last entry that is durable
-    /// in it. The node applies the log from the next entry on, or restores a snapshot if the log begins later. The state may
-    /// already contain some of the entries after that index, so use [`Entry::index`] to recognise them. Default: 0, a state in
-    /// memory. With [`durable`](StateMachine::durable), and inside [`Sessions`](crate::Sessions), the node continues from the last
-    /// checkpoint or snapshot instead, and applies the entries up to this index again.
+    /// Opens a state that is stored on disk by the state machine itself, and returns the index of
+    /// the last entry that is durable in it. The node applies the log from the next entry on, or
+    /// restores a snapshot if the log begins later. The state may already contain some of the
+    /// entries after that index, so use [`Entry::index`] to recognise them. Default: 0, a state in
+    /// memory. With [`durable`](StateMachine::durable), and inside [`Sessions`](crate::Sessions),
+    /// the node continues from the last checkpoint or snapshot instead, and applies the entries up
+    /// to this index again.
     ///
-    /// After a power failure the log may end before that index, because an entry is applied once it is committed, whether or not this
-    /// node has flushed it. A node with peers fetches the missing entries and does not apply them again; until then it takes no
-    /// snapshots, and its status shows no more as applied than the log contains. A node without peers refuses to start: its log has
-    /// lost acknowledged entries.
+    /// After a power failure the log may end before that index, because an entry is applied once it
+    /// is committed, whether or not this node has flushed it. A node with peers fetches the missing
+    /// entries and does not apply them again; until then it takes no snapshots, and its status
+    /// shows no more as applied than the log contains. A node without peers refuses to start: its
+    /// log has lost acknowledged entries.
     ///
-    /// The state has to come from this node's log. A data directory that is new, or was just restored from a backup, refuses a state
-    /// that is not empty ([`StartError::ForeignState`](crate::StartError::ForeignState)), unless
-    /// [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir) says that the node has lost its log. An index does not
-    /// tell more: a [`Checkpoint`] or an [`EntryStamp`] does.
+    /// The state has to come from this node's log. A data directory that is new, or was just
+    /// restored from a backup, refuses a state that is not empty
+    /// ([`StartError::ForeignState`](crate::StartError::ForeignState)), unless
+    /// [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir) says that the node has lost
+    /// its log. An index does not tell more: a [`Checkpoint`] or an [`EntryStamp`] does.
     ///
     /// # Errors
     /// Prevents the start of the node.
@@ -120,30 +137,35 @@ pub trait StateMachine: Send + 'static {
 
     /// Part of the earlier way to keep a state on disk; a [`DurableState`] does not need it.
     ///
-    /// Term and log time of the entry whose index [`open`](StateMachine::open) has just returned: store [`Entry::stamp`] with the
-    /// index. The node compares it with that entry of its log, and refuses a state that comes from another history. If the log ends
-    /// before the entry, the node answers no read until it has fetched and compared it. Default: `None`, unknown.
+    /// Term and log time of the entry whose index [`open`](StateMachine::open) has just returned:
+    /// store [`Entry::stamp`] with the index. The node compares it with that entry of its log, and
+    /// refuses a state that comes from another history. If the log ends before the entry, the node
+    /// answers no read until it has fetched and compared it. Default: `None`, unknown.
     #[doc(hidden)]
     fn opened_entry(&self) -> Option<EntryStamp> {
         None
     }
 
-    /// A hash of the state after the last applied entry. The nodes compare theirs at the same index: once or twice a second while
-    /// commands arrive, and whenever the group has become idle. A node whose digest differs from that of a majority of
-    /// the voters stops with [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes warn.
+    /// A hash of the state after the last applied entry. The nodes compare theirs at the same
+    /// index: once or twice a second while commands arrive, and whenever the group has become idle.
+    /// A node whose digest differs from that of a majority of the voters stops with
+    /// [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes warn.
     ///
-    /// The digest has to depend on the state only, whether that came from the log or from a snapshot, and on no seed or address. Nothing
-    /// is applied during the call, so keep it up to date in `apply`: for example as the wrapping sum of the hashes of all items.
+    /// The digest has to depend on the state only, whether that came from the log or from a
+    /// snapshot, and on no seed or address. Nothing is applied during the call, so keep it up to
+    /// date in `apply`: for example as the wrapping sum of the hashes of all items.
     ///
     /// # Errors
-    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: it is not called again. Any other error skips one comparison;
-    /// return one while a state on disk contains entries after the index that [`open`](StateMachine::open) has returned.
+    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: it is not called again.
+    /// Any other error skips one comparison; return one while a state on disk contains entries
+    /// after the index that [`open`](StateMachine::open) has returned.
     fn digest(&self) -> io::Result<StateDigest> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// The configuration of this node that decides the results of commands, such as a limit: one command for each setting, which puts
-    /// it in force. The node takes care that all nodes apply the same ones at the same index:
+    /// The configuration of this node that decides the results of commands, such as a limit: one
+    /// command for each setting, which puts it in force. The node takes care that all nodes apply
+    /// the same ones at the same index:
     ///
     /// | what happens | which settings are in force |
     /// |---|---|
@@ -151,33 +173,40 @@ pub trait StateMachine: Send + 'static {
     /// | a node joins, or becomes the leader; a backup is restored | the same as before, whatever the node is configured with |
     /// | a node is started with a command in this list that it had not the last time | the node proposes that command, until it is applied |
     ///
-    /// So settings are part of the state: begin with the configured ones, change them in `apply` only, and write them into snapshots. A
-    /// state on disk stores them too, because the node does not apply the entries before [`open`](StateMachine::open)'s index again.
-    /// Called when the group opens. At most 4 KiB together. Default: none.
+    /// So settings are part of the state: begin with the configured ones, change them in `apply`
+    /// only, and write them into snapshots. A state on disk stores them too, because the node does
+    /// not apply the entries before [`open`](StateMachine::open)'s index again. Called when the
+    /// group opens. At most 4 KiB together. Default: none.
     fn settings(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The first bytes of each kind of command that the application proposes by itself, such as the address of a server at its start.
+    /// The first bytes of each kind of command that the application proposes by itself, such as the
+    /// address of a server at its start.
     ///
-    /// A group with only such commands, and without a snapshot, counts as unused: it yields to a group with data that has one of its
-    /// seats, and never stops one (`docs/life-cycle-rules.md`). Called when the group opens. Default: none, so every command is a client's.
+    /// A group with only such commands, and without a snapshot, counts as unused: it yields to a
+    /// group with data that has one of its seats, and never stops one (`docs/life-cycle-rules.md`).
+    /// Called when the group opens. Default: none, so every command is a client's.
     fn housekeeping(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The name of the service, and the version of the snapshots that this code writes. Both are recorded in the directory and in
-    /// each snapshot, so that no other state machine reads them:
+    /// The name of the service, and the version of the snapshots that this code writes. Both are
+    /// recorded in the directory and in each snapshot, so that no other state machine reads them:
     ///
-    /// - A node does not start on the directory of another service, or of a later version. Both are named in the error.
+    /// - A node does not start on the directory of another service, or of a later version. Both are
+    ///   named in the error.
     /// - Nodes that run different services refuse each other.
-    /// - A snapshot of an earlier version is passed to [`migrate`](StateMachine::migrate), in place of `restore`.
-    /// - A node that gets a snapshot of a later version from its leader refuses it, and stays as it is until it runs that version, or
-    ///   one that can read it. This happens in a rolling upgrade, to a node that has been away for long. So upgrade all nodes before
-    ///   the log is compacted ([`Builder::trailing_entries`](crate::Builder::trailing_entries)).
+    /// - A snapshot of an earlier version is passed to [`migrate`](StateMachine::migrate), in place
+    ///   of `restore`.
+    /// - A node that gets a snapshot of a later version from its leader refuses it, and stays as it
+    ///   is until it runs that version, or one that can read it. This happens in a rolling upgrade,
+    ///   to a node that has been away for long. So upgrade all nodes before the log is compacted
+    ///   ([`Builder::trailing_entries`](crate::Builder::trailing_entries)).
     ///
-    /// Commands have [a version of their own](StateMachine::newest_version), which can cover snapshots too. Default: no
-    /// name, and version 0. A service may get its name later; then begin with version 0.
+    /// Commands have [a version of their own](StateMachine::newest_version), which can cover
+    /// snapshots too. Default: no name, and version 0. A service may get its name later; then begin
+    /// with version 0.
     ///
     /// ```
     /// # use ringraft::{Batch, Service, StateMachine};
@@ -194,8 +223,8 @@ pub trait StateMachine: Send + 'static {
         Service::default()
     }
 
-    /// Replaces the whole state by a snapshot of an earlier `version` ([`service`](StateMachine::service)). Otherwise like
-    /// [`restore`](StateMachine::restore).
+    /// Replaces the whole state by a snapshot of an earlier `version`
+    /// ([`service`](StateMachine::service)). Otherwise like [`restore`](StateMachine::restore).
     ///
     /// # Errors
     /// Stops the node, or prevents its start. The default: no earlier version can be read.
@@ -211,13 +240,14 @@ pub trait StateMachine: Send + 'static {
         ))
     }
 
-    /// The newest version of the commands that this code can apply. It applies all earlier ones too.
-    /// Raise it by one for a release with new commands, or with another effect of a command.
+    /// The newest version of the commands that this code can apply. It applies all earlier ones
+    /// too. Raise it by one for a release with new commands, or with another effect of a command.
     ///
     /// Each node announces it. When all members, learners too, are connected to the leader and have
     /// announced more than is in force, the leader appends the lowest of their versions. At that
-    /// entry each node calls [`upgrade`](StateMachine::upgrade). A node whose code lacks the version
-    /// stops before the entry, or a later snapshot, with [`Fault::TooOld`](crate::Fault::TooOld).
+    /// entry each node calls [`upgrade`](StateMachine::upgrade). A node whose code lacks the
+    /// version stops before the entry, or a later snapshot, with
+    /// [`Fault::TooOld`](crate::Fault::TooOld).
     ///
     /// Until then new code has to act exactly like old code: the same effects, replies, outputs and
     /// snapshots. So `apply` refuses a command above the version *in force*, although it knows the
@@ -227,14 +257,14 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// The version of the commands that is in force. It is part of the state: an empty state has 0
-    /// in every release, only [`upgrade`](StateMachine::upgrade) raises it, and snapshots and a state
-    /// on disk keep it. Default: 0.
+    /// in every release, only [`upgrade`](StateMachine::upgrade) raises it, and snapshots and a
+    /// state on disk keep it. Default: 0.
     fn version_in_force(&self) -> u16 {
         0
     }
 
-    /// Puts version `to` of the commands in force, at entry `at` on every node. `to` is the next one
-    /// after [`version_in_force`](StateMachine::version_in_force). It may convert the state, as
+    /// Puts version `to` of the commands in force, at entry `at` on every node. `to` is the next
+    /// one after [`version_in_force`](StateMachine::version_in_force). It may convert the state, as
     /// deterministically as `apply`. One entry may cause several calls, so a state on disk does not
     /// store `at` as its last applied entry.
     ///
@@ -257,41 +287,45 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The first entry of a new term was applied, at index `at` and log time `time_us`. Commands that earlier leaders had
-    /// accepted and that are not applied by now never will be.
+    /// The first entry of a new term was applied, at index `at` and log time `time_us`. Commands
+    /// that earlier leaders had accepted and that are not applied by now never will be.
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
         let _ = (term, at, time_us);
     }
 
-    /// A session was closed, or evicted because it was idle for too long or the table was full: release what it holds, such as locks and
-    /// timers. Only called inside [`Sessions`](crate::Sessions), at the same entry on every node, before that entry's own command is
-    /// applied. No later command has this [`Entry::session`]. Default: calls the [earlier](crate::compat) `session_ended`,
-    /// which does nothing.
+    /// A session was closed, or evicted because it was idle for too long or the table was full:
+    /// release what it holds, such as locks and timers. Only called inside
+    /// [`Sessions`](crate::Sessions), at the same entry on every node, before that entry's own
+    /// command is applied. No later command has this [`Entry::session`]. Default: calls the
+    /// [earlier](crate::compat) `session_ended`, which does nothing.
     fn end_session(&mut self, end: &mut SessionEnd<'_>) {
         self.session_ended(end.session, end.index, end.time_us);
     }
 
-    /// Like [`end_session`](StateMachine::end_session), without timers and outputs. Implement only one of the two. A state machine
-    /// that wraps another one forwards `end_session`, which reaches either.
+    /// Like [`end_session`](StateMachine::end_session), without timers and outputs. Implement only
+    /// one of the two. A state machine that wraps another one forwards `end_session`, which reaches
+    /// either.
     #[doc(hidden)]
     fn session_ended(&mut self, session: u64, at: Index, time_us: u64) {
         let _ = (session, at, time_us);
     }
 
-    /// This node became leader in `term`, and has applied everything up to its first entry of that term.
+    /// This node became leader in `term`, and has applied everything up to its first entry of that
+    /// term.
     fn leader_start(&mut self, term: Term) {
         let _ = term;
     }
 
-    /// This node's leadership in `term` has ended. Follows every `leader_start`, at shutdown at the latest, unless the state
-    /// machine has failed or a thread of the node has panicked.
+    /// This node's leadership in `term` has ended. Follows every `leader_start`, at shutdown at the
+    /// latest, unless the state machine has failed or a thread of the node has panicked.
     fn leader_stop(&mut self, term: Term) {
         let _ = term;
     }
 }
 
-/// The format of commands and snapshots: whether a wrapper of this crate surrounds the state machine. Recorded in the directory and
-/// sent to the peers, so that a state machine of one kind never reads the commands of the other.
+/// The format of commands and snapshots: whether a wrapper of this crate surrounds the state
+/// machine. Recorded in the directory and sent to the peers, so that a state machine of one kind
+/// never reads the commands of the other.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
@@ -340,5 +374,6 @@ impl std::fmt::Display for Kind {
     }
 }
 
-/// Writes a captured state to the snapshot file that it is given. Called once. Return the errors of the file unchanged.
+/// Writes a captured state to the snapshot file that it is given. Called once. Return the errors of
+/// the file unchanged.
 pub type CapturedState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;

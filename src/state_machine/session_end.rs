@@ -21,13 +21,15 @@ pub struct SessionEnd<'a> {
 }
 
 impl SessionEnd<'_> {
-    /// Cancels a timer, and returns whether it was pending. It does not fire, even if the session has expired at the timer's own entry.
+    /// Cancels a timer, and returns whether it was pending. It does not fire, even if the session
+    /// has expired at the timer's own entry.
     pub fn cancel_timer(&mut self, key: u64) -> bool {
         self.firing.take_if(|firing| *firing == key).is_some()
             || (self.batch.timers()).is_some_and(|(timers, _)| timers.cancel(key))
     }
 
-    /// Emits an output, as [`Batch::emit`](crate::Batch::emit) does. In the feed it follows the end of the session.
+    /// Emits an output, as [`Batch::emit`](crate::Batch::emit) does. In the feed it follows the end
+    /// of the session.
     pub fn emit(&mut self, output: &[u8]) {
         self.batch.note(Note::SessionOutput(output));
     }

@@ -9,8 +9,8 @@ use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, Entry, Lend, StateMachine};
 use crate::types::{Index, NodeId, Term};
 
-/// A log without a node: gives commands to a state machine in batches, as a node does, and returns the replies. For unit tests; the
-/// [simulator](crate#testing) runs whole clusters with faults.
+/// A log without a node: gives commands to a state machine in batches, as a node does, and returns
+/// the replies. For unit tests; the [simulator](crate#testing) runs whole clusters with faults.
 ///
 /// ```
 /// # use ringraft::{Batch, StateMachine};
@@ -59,8 +59,9 @@ impl Default for TestLog {
 }
 
 impl TestLog {
-    /// Appends the commands and lets the state machine apply them, in one batch unless it ends the batch by
-    /// [`snapshot_here`](Batch::snapshot_here). Returns a reply for each; [`Entry::local`] is set.
+    /// Appends the commands and lets the state machine apply them, in one batch unless it ends the
+    /// batch by [`snapshot_here`](Batch::snapshot_here). Returns a reply for each; [`Entry::local`]
+    /// is set.
     ///
     /// # Errors
     /// Where a node would stop: the state machine returned an error, or did not take all commands.
@@ -73,8 +74,8 @@ impl TestLog {
         self.apply_entries(machine, &commands, None)
     }
 
-    /// Fires the timers that are due ([`Batch::set_timer`]), the earliest first, and returns their keys. Those that they set wait for
-    /// the next call.
+    /// Fires the timers that are due ([`Batch::set_timer`]), the earliest first, and returns their
+    /// keys. Those that they set wait for the next call.
     ///
     /// # Errors
     /// As [`apply`](TestLog::apply).
@@ -137,7 +138,8 @@ impl TestLog {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Lets log time pass: later commands have a higher [`Entry::time_us`], and timers may become [due](TestLog::fire_timers).
+    /// Lets log time pass: later commands have a higher [`Entry::time_us`], and timers may become
+    /// [due](TestLog::fire_timers).
     pub fn advance_time(&mut self, by: Duration) {
         self.time_us += by.as_micros() as u64;
     }

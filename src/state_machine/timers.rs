@@ -1,7 +1,9 @@
-//! The pending timers of a group: a part of its replicated state, which the library keeps for the state machine.
+//! The pending timers of a group: a part of its replicated state, which the library keeps for the
+//! state machine.
 //!
-//! Only entries change them. The leader appends an entry for each timer that it believes to be due (`flow/apply/timers.rs`). The entry
-//! fires the timer only if that is pending and due by the entry's log time. So a cancelled, moved or repeated timer does not fire.
+//! Only entries change them. The leader appends an entry for each timer that it believes to be due
+//! (`flow/apply/timers.rs`). The entry fires the timer only if that is pending and due by the
+//! entry's log time. So a cancelled, moved or repeated timer does not fire.
 //!
 //! Encoded: `count: u64`, then `key: u64 │ due, in µs of log time: u64` for each, ordered by key.
 
@@ -10,10 +12,12 @@ use std::fmt;
 use std::io::{self, Read};
 use std::time::Duration;
 
-/// A timer is due at most this long after its entry: five years, in µs. A later time is most likely in another unit.
+/// A timer is due at most this long after its entry: five years, in µs. A later time is most likely
+/// in another unit.
 const MAX_DELAY_US: u64 = 5 * 365 * 86_400 * 1_000_000;
 
-/// Why [`Batch::set_timer`](crate::Batch::set_timer) has set no timer. Nothing was changed, and every node gets the same error.
+/// Why [`Batch::set_timer`](crate::Batch::set_timer) has set no timer. Nothing was changed, and
+/// every node gets the same error.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TimerError {
@@ -22,7 +26,8 @@ pub enum TimerError {
         /// [`Entry::time_us`](crate::Entry::time_us).
         now_us: u64,
     },
-    /// The time is more than five years after that of the entry. Check its unit, or set an earlier timer that sets the next one.
+    /// The time is more than five years after that of the entry. Check its unit, or set an earlier
+    /// timer that sets the next one.
     TooFar {
         /// The latest time that is accepted.
         latest_us: u64,

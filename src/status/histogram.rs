@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 const BUCKETS: usize = Histogram::BUCKETS;
 
-/// How often which values have occurred since the group was opened. Values and their sum have the unit that the field names.
+/// How often which values have occurred since the group was opened. Values and their sum have the
+/// unit that the field names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Histogram {
     /// The sum of all values.
     pub sum: u64,
-    /// The number of values by size. The first bucket counts 0 and 1, bucket `i` the values above 2^(i-1) and up to 2^i, and the last
-    /// one all that are larger.
+    /// The number of values by size. The first bucket counts 0 and 1, bucket `i` the values above
+    /// 2^(i-1) and up to 2^i, and the last one all that are larger.
     pub buckets: [u64; BUCKETS],
 }
 
@@ -43,7 +44,8 @@ pub(crate) struct SharedHistogram {
 }
 
 impl SharedHistogram {
-    /// The values so far. One that is being recorded may count in the buckets and not yet in the sum.
+    /// The values so far. One that is being recorded may count in the buckets and not yet in the
+    /// sum.
     pub(crate) fn get(&self) -> Histogram {
         Histogram {
             sum: self.sum.load(Ordering::Relaxed),
@@ -80,7 +82,8 @@ impl SmallHistogram {
         all
     }
 
-    /// Returns whether there is room for any further value. For one thread only, and only while there is room.
+    /// Returns whether there is room for any further value. For one thread only, and only while
+    /// there is room.
     pub(crate) fn record(&self, value: u64) -> bool {
         let before = self.buckets[bucket(value)].fetch_add(1, Ordering::Relaxed);
         assert!(before < u8::MAX, "the bucket of {value} is full");

@@ -39,7 +39,8 @@ impl fmt::Display for Role {
     }
 }
 
-/// A node's status, from [`Node::status`](crate::Node::status). Its parts are copied one after the other.
+/// A node's status, from [`Node::status`](crate::Node::status). Its parts are copied one after the
+/// other.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[doc(alias = "metrics")]
@@ -50,7 +51,8 @@ pub struct Status {
     pub group: u32,
     /// The [generation](crate::Builder::generation) of the group on this node.
     pub generation: u16,
-    /// The id of the node's cluster. As text, `0x…`, it can be given as the name ([`Builder::cluster`](crate::Builder::cluster)).
+    /// The id of the node's cluster. As text, `0x…`, it can be given as the name
+    /// ([`Builder::cluster`](crate::Builder::cluster)).
     pub cluster: u64,
     /// The node's role.
     pub role: Role,
@@ -77,7 +79,8 @@ pub struct Status {
     /// The last entry that its state machine has applied.
     pub applied: Index,
     /// The last entry after which a majority of the voters had the same state as this node
-    /// ([`StateMachine::digest`](crate::StateMachine::digest)); 0 before the first comparison since its start.
+    /// ([`StateMachine::digest`](crate::StateMachine::digest)); 0 before the first comparison since
+    /// its start.
     pub verified: Index,
     /// How often a peer had another state than this node after the same entry, or other outputs.
     pub state_mismatches: u64,
@@ -85,9 +88,11 @@ pub struct Status {
     pub flush_times: Histogram,
     /// The number of entries that each flush made durable; 0 for one of only term and vote.
     pub flush_sizes: Histogram,
-    /// How many of the flushes were one direct write of the host's journal through io_uring. The others took `fdatasync`.
+    /// How many of the flushes were one direct write of the host's journal through io_uring. The
+    /// others took `fdatasync`.
     pub direct_flushes: u64,
-    /// How long the state machine took for each batch of entries, in microseconds. While it applies one, it answers no read.
+    /// How long the state machine took for each batch of entries, in microseconds. While it applies
+    /// one, it answers no read.
     pub apply_times: Histogram,
     /// Calls of the state machine that took longer than 100 ms, by method.
     pub slow_calls: Vec<SlowCalls>,
@@ -97,64 +102,78 @@ pub struct Status {
     pub failed: FailedRequests,
     /// How often each kind of event has happened; see [`EventKind`](crate::EventKind).
     pub events: Vec<EventCount>,
-    /// How log entries are made durable: `io_uring`, `thread` or `none`; see [`Builder::flush`](crate::Builder::flush).
+    /// How log entries are made durable: `io_uring`, `thread` or `none`; see
+    /// [`Builder::flush`](crate::Builder::flush).
     pub flush_backend: &'static str,
     /// The rings between its stages.
     pub rings: Vec<RingStatus>,
-    /// Identifies the group's history. It is drawn when a new group has its first leader, and changes when the members are reset
-    /// ([`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members)). 0 until the node has joined.
+    /// Identifies the group's history. It is drawn when a new group has its first leader, and
+    /// changes when the members are reset
+    /// ([`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members)). 0 until the node has
+    /// joined.
     pub founding: u64,
-    /// The format level that this node reads: a later version that adds kinds of entries, messages or snapshots has a higher one.
+    /// The format level that this node reads: a later version that adds kinds of entries, messages
+    /// or snapshots has a higher one.
     pub format_level: u32,
-    /// The highest format level that all members have announced to this node since its start, and that the group may use. Lower
-    /// than `format_level` while a member is not upgraded, or has not connected.
+    /// The highest format level that all members have announced to this node since its start, and
+    /// that the group may use. Lower than `format_level` while a member is not upgraded, or has not
+    /// connected.
     pub common_format_level: u32,
-    /// The lowest format level that a member has announced to this node since its start. A member that has not connected does not
-    /// count. So it is lower than `format_level` only if a member is known to run an earlier version.
+    /// The lowest format level that a member has announced to this node since its start. A member
+    /// that has not connected does not count. So it is lower than `format_level` only if a member
+    /// is known to run an earlier version.
     pub lowest_format_level: u32,
     /// See [`Node::version_in_force`](crate::Node::version_in_force).
     pub version_in_force: u16,
-    /// On a leader that knows of a later version of the commands: a member that has not announced it.
-    /// The member is not upgraded or not connected, or has [`max_version`](crate::Builder::max_version).
+    /// On a leader that knows of a later version of the commands: a member that has not announced
+    /// it. The member is not upgraded or not connected, or has
+    /// [`max_version`](crate::Builder::max_version).
     pub version_held_back_by: Option<NodeId>,
     /// The members of the group.
     pub members: Members,
-    /// The founders that have not run yet. They vote only after a leader has named their directories in the log.
+    /// The founders that have not run yet. They vote only after a leader has named their
+    /// directories in the log.
     pub open_seats: Vec<NodeId>,
     /// The change of the members that is in progress, if there is one.
     pub change: Option<ChangeStatus>,
-    /// The peers as the leader sees them; empty on other nodes. A node that was removed stays until it knows that.
+    /// The peers as the leader sees them; empty on other nodes. A node that was removed stays until
+    /// it knows that.
     pub peers: Vec<PeerStatus>,
-    /// The latency of commands by part of their path. Covers commands that were proposed on this node while it led, in the last
-    /// 10 to 20 seconds.
+    /// The latency of commands by part of their path. Covers commands that were proposed on this
+    /// node while it led, in the last 10 to 20 seconds.
     pub hops: Vec<HopStatus>,
     /// The node's snapshots, and transfers of snapshots.
     pub snapshot: SnapshotStatus,
-    /// Whether the node lost acknowledged entries and is fetching them from its peers. Until it has them it does not campaign, and does not
-    /// compare candidates with its shortened log.
+    /// Whether the node lost acknowledged entries and is fetching them from its peers. Until it has
+    /// them it does not campaign, and does not compare candidates with its shortened log.
     pub healing: bool,
-    /// Whether a leader has removed the node from the group. It takes no commands and no reads but stale ones, and can be shut down.
-    /// The [`members`](Status::members) are those that it knew last.
+    /// Whether a leader has removed the node from the group. It takes no commands and no reads but
+    /// stale ones, and can be shut down. The [`members`](Status::members) are those that it knew
+    /// last.
     pub removed: bool,
-    /// Set when this node's directory does not fit its group. The node then neither votes nor answers until the operator
-    /// intervenes.
+    /// Set when this node's directory does not fit its group. The node then neither votes nor
+    /// answers until the operator intervenes.
     pub excluded: Option<Exclusion>,
     /// As [`Node::is_member`](crate::Node::is_member).
     pub is_member: bool,
-    /// The node is a voter that has lost its directory. It is a learner until it has the log, and then votes again.
+    /// The node is a voter that has lost its directory. It is a learner until it has the log, and
+    /// then votes again.
     pub is_returning: bool,
-    /// The lines of this node's list that the members do not have: new nodes, and new addresses. The node dials these. Only their ids and
-    /// addresses count.
+    /// The lines of this node's list that the members do not have: new nodes, and new addresses.
+    /// The node dials these. Only their ids and addresses count.
     pub listed: Vec<Member>,
     /// The problem that keeps the members from following this node's list
     /// ([`Builder::follow_list`](crate::Builder::follow_list)), and what to do.
     pub list_problem: Option<String>,
-    /// How often this node, as the leader, has found a follower without entries that it had acknowledged, since the process started.
+    /// How often this node, as the leader, has found a follower without entries that it had
+    /// acknowledged, since the process started.
     pub lost_by_followers: u64,
-    /// Peers that refuse this node, or that it refuses; a peer is removed when it is connected again.
+    /// Peers that refuse this node, or that it refuses; a peer is removed when it is connected
+    /// again.
     pub refusals: Vec<RefusalStatus>,
-    /// Connections to the host's address that ended before the other side had proved to be a node or a client of this cluster: port
-    /// scanners, wrong keys, expired certificates. All groups of a host have the same number.
+    /// Connections to the host's address that ended before the other side had proved to be a node
+    /// or a client of this cluster: port scanners, wrong keys, expired certificates. All groups of
+    /// a host have the same number.
     pub rejected: u64,
     /// Damage found on its disk since the process started, and the repairs.
     pub repairs: Repairs,
@@ -168,8 +187,9 @@ pub struct Status {
 pub struct ChangeStatus {
     /// The step that has to be committed next.
     pub phase: ChangePhase,
-    /// The voters whose disks do not have that entry yet, as far as the leader knows; empty on other nodes. A majority is enough: of
-    /// the new voters, and in the joint phase also of the old ones.
+    /// The voters whose disks do not have that entry yet, as far as the leader knows; empty on
+    /// other nodes. A majority is enough: of the new voters, and in the joint phase also of the old
+    /// ones.
     pub awaited: Vec<NodeId>,
 }
 
@@ -179,7 +199,8 @@ pub struct ChangeStatus {
 pub enum ChangePhase {
     /// Old and new voters decide together (joint consensus).
     Joint,
-    /// The new members are in the log, and are not committed yet. Changes without other voters begin here.
+    /// The new members are in the log, and are not committed yet. Changes without other voters
+    /// begin here.
     Final,
 }
 
@@ -199,8 +220,8 @@ impl fmt::Display for ChangeStatus {
 }
 
 impl ChangeStatus {
-    /// The change to `members`; `None` if they are committed and final. `is_awaited`: whether a node's disk does not
-    /// have the members' entry.
+    /// The change to `members`; `None` if they are committed and final. `is_awaited`: whether a
+    /// node's disk does not have the members' entry.
     pub(crate) fn new(
         members: &Members,
         committed: Index,
@@ -236,12 +257,13 @@ pub struct FailedRequests {
     pub panicked: u64,
 }
 
-/// Calls of a method of the state machine that took longer than 100 ms, since the group was opened on this node.
+/// Calls of a method of the state machine that took longer than 100 ms, since the group was opened
+/// on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SlowCalls {
-    /// `apply` (a batch of commands), `query` (all reads that were answered in one turn), `snapshot` (the capture, not the writing) or
-    /// `restore`.
+    /// `apply` (a batch of commands), `query` (all reads that were answered in one turn),
+    /// `snapshot` (the capture, not the writing) or `restore`.
     pub call: &'static str,
     /// How many there were.
     pub count: u64,
@@ -253,7 +275,8 @@ pub struct SlowCalls {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventCount {
-    /// The variant of [`EventKind`](crate::EventKind), in lower case with underscores, such as `leads`.
+    /// The variant of [`EventKind`](crate::EventKind), in lower case with underscores, such as
+    /// `leads`.
     pub name: &'static str,
     /// The number of events.
     pub count: u64,
@@ -295,7 +318,8 @@ pub struct SnapshotStatus {
     pub taking: Option<u64>,
     /// The snapshot that is being received.
     pub receiving: Option<TransferStatus>,
-    /// The last entry in the received snapshot that is replacing the state. Nothing is applied or read meanwhile.
+    /// The last entry in the received snapshot that is replacing the state. Nothing is applied or
+    /// read meanwhile.
     pub installing: Option<Index>,
     /// The snapshots that are being sent.
     pub sending: Vec<TransferStatus>,
@@ -310,18 +334,21 @@ pub struct SnapshotStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Repairs {
-    /// At the start: files or copies rewritten from intact ones, and damaged segments removed because a snapshot covers them.
+    /// At the start: files or copies rewritten from intact ones, and damaged segments removed
+    /// because a snapshot covers them.
     pub repaired_at_start: u64,
-    /// At the start: torn tails of the log that were truncated. Their entries had not been acknowledged.
+    /// At the start: torn tails of the log that were truncated. Their entries had not been
+    /// acknowledged.
     pub truncated_at_start: u64,
     /// At the start: damaged snapshots that were renamed.
     pub set_aside_at_start: u64,
-    /// At the start: damaged places in the log. The entries from there on were removed, to be fetched from the peers; see
-    /// [`Status::healing`].
+    /// At the start: damaged places in the log. The entries from there on were removed, to be
+    /// fetched from the peers; see [`Status::healing`].
     pub healed_at_start: u64,
     /// Damaged places found while the node was running.
     pub found: u64,
-    /// Number of these places that were repaired, with the records of a peer or a header from memory.
+    /// Number of these places that were repaired, with the records of a peer or a header from
+    /// memory.
     pub repaired: u64,
     /// A description of the last repair.
     pub last: Option<String>,
@@ -367,8 +394,9 @@ impl Repairs {
 
 /// Why a node is excluded: its data directory does not fit its group.
 ///
-/// The node takes no part in elections, acknowledges nothing, answers no request and gives no backup, because a vote or an answer from
-/// this directory could contradict those of the group. The exclusion is recorded in the file `excluded`, so a restart does not end it;
+/// The node takes no part in elections, acknowledges nothing, answers no request and gives no
+/// backup, because a vote or an answer from this directory could contradict those of the group. The
+/// exclusion is recorded in the file `excluded`, so a restart does not end it;
 /// `ringraft repair --resume` does. Its text says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -393,8 +421,8 @@ pub enum ExclusionCause {
     OtherDirectory,
     /// The node's group is not settled, and shares a seat with another one (`docs/life-cycle.md`).
     FoundedOver,
-    /// An entry that is committed here differs from the one that the peer has committed as the leader; or one has the same index
-    /// and term as another entry of the leader.
+    /// An entry that is committed here differs from the one that the peer has committed as the
+    /// leader; or one has the same index and term as another entry of the leader.
     Diverged {
         /// The entry.
         index: Index,
@@ -440,7 +468,8 @@ impl fmt::Display for Exclusion {
     }
 }
 
-/// A peer without a connection to this node, because one side refuses the other. The nodes keep trying.
+/// A peer without a connection to this node, because one side refuses the other. The nodes keep
+/// trying.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RefusalStatus {
@@ -501,13 +530,15 @@ pub struct PeerStatus {
     pub inflight_bytes: u64,
     /// Whether it has answered within the last election timeout.
     pub active: bool,
-    /// Whether it has the log, up to what was committed within about an election timeout. Only then may a learner become a voter. How
-    /// far it is: [`matched`](Self::matched) of [`Status::last`], and the snapshot in flight in [`SnapshotStatus::sending`].
+    /// Whether it has the log, up to what was committed within about an election timeout. Only then
+    /// may a learner become a voter. How far it is: [`matched`](Self::matched) of [`Status::last`],
+    /// and the snapshot in flight in [`SnapshotStatus::sending`].
     pub caught_up: bool,
     /// Whether it could lead right away: it answers, has caught up, and its disk and its state
     /// machine keep pace with the leader's.
     pub fit: bool,
-    /// The bytes it last attached to its acknowledgements ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).
+    /// The bytes it last attached to its acknowledgements
+    /// ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).
     pub ack_metadata: Vec<u8>,
 }
 
@@ -556,7 +587,8 @@ impl PeerStatus {
 }
 
 impl Status {
-    /// Why the node is no member ([`is_member`](Status::is_member)), and what to do, on one line. `None` for a member.
+    /// Why the node is no member ([`is_member`](Status::is_member)), and what to do, on one line.
+    /// `None` for a member.
     pub fn why_not_member(&self) -> Option<String> {
         let id = self.id;
         match &self.excluded {
@@ -572,8 +604,9 @@ impl Status {
         }
     }
 
-    /// Why the group cannot count on this member's vote after a loss of data ([`healing`](Status::healing),
-    /// [`is_returning`](Status::is_returning)), on one line. `None` if it can.
+    /// Why the group cannot count on this member's vote after a loss of data
+    /// ([`healing`](Status::healing), [`is_returning`](Status::is_returning)), on one line. `None`
+    /// if it can.
     ///
     /// Such a node may have applied every entry already. Stop no other member until this is `None`.
     pub fn why_recovering(&self) -> Option<&'static str> {
@@ -590,8 +623,8 @@ impl Status {
         }
     }
 
-    /// Returns the hops that account for most of the median latency and of the 99th percentile, in this order; for the commit, the
-    /// slowest of its parts. `None` if no command was measured.
+    /// Returns the hops that account for most of the median latency and of the 99th percentile, in
+    /// this order; for the commit, the slowest of its parts. `None` if no command was measured.
     pub fn why_slow(&self) -> Option<(&HopStatus, &HopStatus)> {
         let slowest = |time: fn(&HopStatus) -> Duration, among: &[&str]| {
             let hops = self.hops.iter().filter(|hop| hop.count > 0);

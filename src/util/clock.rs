@@ -1,7 +1,8 @@
 //! The clocks of a node: the machine's, or a simulator's.
 //!
-//! Where the system has one, this is a clock that continues while the machine is suspended: a leader that resumes must find its lease
-//! expired. (In a virtual machine that is paused from outside, no clock may show the pause.)
+//! Where the system has one, this is a clock that continues while the machine is suspended: a
+//! leader that resumes must find its lease expired. (In a virtual machine that is paused from
+//! outside, no clock may show the pause.)
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,8 +26,8 @@ pub(crate) fn time_left(deadline: Option<Instant>) -> Duration {
     })
 }
 
-/// The node's clocks. Stages get the time at which their turn began; code that needs a time after a request arrived reads the clock
-/// again.
+/// The node's clocks. Stages get the time at which their turn began; code that needs a time after a
+/// request arrived reads the clock again.
 #[derive(Clone, Debug)]
 pub(crate) enum Clock {
     /// The machine's clocks.

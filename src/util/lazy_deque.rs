@@ -1,4 +1,5 @@
-//! A queue that is nearly always empty. It takes a pointer until its first element, which keeps idle groups small.
+//! A queue that is nearly always empty. It takes a pointer until its first element, which keeps
+//! idle groups small.
 
 use std::collections::VecDeque;
 

@@ -22,7 +22,8 @@ struct Lines {
 }
 
 impl LogLimiter {
-    /// `Some(n)`: a line about the peer may be logged now, and `n` were left out since the last one.
+    /// `Some(n)`: a line about the peer may be logged now, and `n` were left out since the last
+    /// one.
     pub(crate) fn allow(&mut self, now_us: u64, peer: u64) -> Option<u64> {
         let lines = self
             .peers

@@ -26,7 +26,8 @@ pub(crate) fn memory_of_machine() -> Option<Memory> {
             }
             _ => continue,
         };
-        // Each parent group has a limit too. In a container the path may be the host's, and only the root is visible.
+        // Each parent group has a limit too. In a container the path may be the host's, and only
+        // the root is visible.
         for group in std::path::Path::new(path).ancestors() {
             let group = group.display().to_string();
             let found = number(format!("{root}/{}/{file}", group.trim_matches('/')));

@@ -1,8 +1,8 @@
 //! Panics: where they are caught, and what follows.
 //!
-//! A panic in a stage may leave its state inconsistent. It is a [`Fault`]: the node stops, and no code of that stage runs again, not
-//! even its close. A panic in user code on which no state of ours depends (a waker, a callback, a `notify`) is logged, and the stage
-//! continues.
+//! A panic in a stage may leave its state inconsistent. It is a [`Fault`]: the node stops, and no
+//! code of that stage runs again, not even its close. A panic in user code on which no state of
+//! ours depends (a waker, a callback, a `notify`) is logged, and the stage continues.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

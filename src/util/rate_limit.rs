@@ -70,7 +70,8 @@ impl RateLimit {
     }
 }
 
-/// Books bytes in turns of equal size, so that a user with short writes gets the same share as one with long writes.
+/// Books bytes in turns of equal size, so that a user with short writes gets the same share as one
+/// with long writes.
 pub(crate) struct Pace<'a> {
     limit: &'a RateLimit,
     clock: &'a Clock,
@@ -78,7 +79,8 @@ pub(crate) struct Pace<'a> {
 }
 
 impl Pace<'_> {
-    /// Sleeps until `bytes` more are within the limit, or the caller `is_stopping`. On a simulated clock it does not sleep.
+    /// Sleeps until `bytes` more are within the limit, or the caller `is_stopping`. On a simulated
+    /// clock it does not sleep.
     pub(crate) fn wait(&mut self, bytes: u64, is_stopping: impl Fn() -> bool) {
         if self.limit.bytes_per_second == 0 || !self.clock.is_real() {
             return;

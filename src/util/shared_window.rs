@@ -1,4 +1,5 @@
-//! The shared window of a peer: the bytes that all snapshot transfers of a host have in flight to it.
+//! The shared window of a peer: the bytes that all snapshot transfers of a host have in flight to
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

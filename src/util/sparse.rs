@@ -1,4 +1,5 @@
-//! A value under a lock that most groups never change. It takes a pointer until it differs from its default, which keeps idle groups small.
+//! A value under a lock that most groups never change. It takes a pointer until it differs from its
+//! default, which keeps idle groups small.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};

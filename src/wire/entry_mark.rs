@@ -1,4 +1,5 @@
-//! The mark of an entry, by which two nodes find out whether their entries with one index and one term are the same.
+//! The mark of an entry, by which two nodes find out whether their entries with one index and one
+//! term are the same.
 
 use crate::types::Index;
 use crate::wire::{Head, HeadError, exactly, flag};
@@ -6,7 +7,8 @@ use crate::wire::{Head, HeadError, exactly, flag};
 /// The kind of its frame. Only for peers of `Level::LIFE_CYCLE`.
 pub(crate) const ENTRY_MARK: u8 = 41;
 
-/// The header fields that identify an entry. Not its checksum: that changes on a node whose operator skips the command.
+/// The header fields that identify an entry. Not its checksum: that changes on a node whose
+/// operator skips the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryMark {
     pub(crate) index: Index,

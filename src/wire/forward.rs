@@ -1,9 +1,10 @@
-//! Proposals that a follower forwards to the leader: `token u64 | len u32 | command`, one after the other. The highest bit of the
-//! length marks a query, which is answered on the node that asked and changes nothing; the second highest a message, which the
-//! leader does not append, and whose token is 0. Both together mark a claim.
+//! Proposals that a follower forwards to the leader: `token u64 | len u32 | command`, one after the
+//! other. The highest bit of the length marks a query, which is answered on the node that asked and
+//! changes nothing; the second highest a message, which the leader does not append, and whose token
+//! is 0. Both together mark a claim.
 //!
-//! A damaged or hostile body yields the proposals before the damage. The frame's checksum is verified first; this is a second
-//! check.
+//! A damaged or hostile body yields the proposals before the damage. The frame's checksum is
+//! verified first; this is a second check.
 
 const HEAD: usize = 12;
 /// Bit of the length field; far above `Builder::max_entry_bytes`.

@@ -1,4 +1,5 @@
-//! The bytes of every frame head, as `golden.txt` records them: a later version must read and write the same.
+//! The bytes of every frame head, as `golden.txt` records them: a later version must read and write
+//! the same.
 
 use std::fmt::Write;
 

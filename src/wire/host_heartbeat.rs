@@ -1,4 +1,5 @@
-//! The frame by which a host shows that it runs its groups. A head without a body, on the small lane, with group 0 in the frame.
+//! The frame by which a host shows that it runs its groups. A head without a body, on the small
+//! lane, with group 0 in the frame.
 
 use crate::wire::{Head, HeadError, at_least};
 
@@ -7,7 +8,8 @@ pub(crate) const HOST_HEARTBEAT: u8 = 0xE3;
 /// A bit of the flags, which are left out if none is set.
 const ASKS_FOR_PIECES: u8 = 1;
 
-/// The head: the time until the next one, in microseconds, and whether the sender asks for long frames in pieces.
+/// The head: the time until the next one, in microseconds, and whether the sender asks for long
+/// frames in pieces.
 pub(crate) fn encode(interval_us: u64, asks_for_pieces: bool) -> Head {
     let mut head = Head::default();
     head.u64s([interval_us]);

@@ -1,15 +1,18 @@
-//! Format levels: the kinds of entries, messages and snapshots that a node can read. Each node announces its level (`presence.rs`).
+//! Format levels: the kinds of entries, messages and snapshots that a node can read. Each node
+//! announces its level (`presence.rs`).
 //!
-//! A node sends a message only to a peer that has announced the level of its kind. It appends an entry, or writes a snapshot, only
-//! when no member holds its level back (`Shared::check_level`). So nodes of different versions work together while a cluster is upgraded. A
-//! release that adds such a kind adds a level, and a row in `docs/wire_format.md`.
+//! A node sends a message only to a peer that has announced the level of its kind. It appends an
+//! entry, or writes a snapshot, only when no member holds its level back (`Shared::check_level`).
+//! So nodes of different versions work together while a cluster is upgraded. A release that adds
+//! such a kind adds a level, and a row in `docs/wire_format.md`.
 
 /// A set of kinds of entries, messages and snapshots. It includes those of all lower levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Level(u8);
 
 impl Level {
-    /// The level that every node of protocol version 2 reads. Also the level of a node that has announced none.
+    /// The level that every node of protocol version 2 reads. Also the level of a node that has
+    /// announced none.
     pub(crate) const BASE: Self = Self(0);
     /// The messages about the life cycle of a group.
     pub(crate) const LIFE_CYCLE: Self = Self(1);
@@ -17,8 +20,9 @@ impl Level {
     pub(crate) const REQUESTED_LEADERS: Self = Self(2);
     /// The entries of timers, snapshots with timers, and the commands of settings.
     pub(crate) const TIMERS_AND_SETTINGS: Self = Self(2);
-    /// The level that a member is taken to read until it has connected. The release f7023cfe writes the kinds of this level while a member
-    /// is away, and programs rely on that. Every later level waits until all members have announced it.
+    /// The level that a member is taken to read until it has connected. The release f7023cfe writes
+    /// the kinds of this level while a member is away, and programs rely on that. Every later level
+    /// waits until all members have announced it.
     pub(crate) const ASSUMED: Self = Self(2);
     /// The question for a peer's log time, and its answer.
     pub(crate) const LOG_TIME: Self = Self(3);
@@ -34,7 +38,8 @@ impl Level {
     pub(crate) const OUTPUTS: Self = Self(6);
     /// Announcements with the node's address, and an answer to each question for the first entry.
     pub(crate) const PLACES: Self = Self(6);
-    /// The wall clock of a node that does not know the log time, in answer to the question for that.
+    /// The wall clock of a node that does not know the log time, in answer to the question for
+    /// that.
     pub(crate) const WALL_CLOCKS: Self = Self(6);
     /// The entries of claims, and session tables with keys.
     pub(crate) const CLAIMS: Self = Self(6);

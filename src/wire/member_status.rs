@@ -1,6 +1,7 @@
-//! The member status: a node's description of its own place in the life cycle of a group: whether it has history, whom it takes for
-//! members, and what its list asks for. It passes also between nodes that refuse each other: as a frame within a cluster, and as the note
-//! of a hello between clusters (`net/src/foreign.rs`).
+//! The member status: a node's description of its own place in the life cycle of a group: whether
+//! it has history, whom it takes for members, and what its list asks for. It passes also between
+//! nodes that refuse each other: as a frame within a cluster, and as the note of a hello between
+//! clusters (`net/src/foreign.rs`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,20 +53,23 @@ pub(crate) struct MemberStatus {
     pub(crate) has_joined: bool,
     /// The node's log has entries of a leader of its group or of a backup, and it is not excluded.
     pub(crate) has_history: bool,
-    /// A client has written to the node's history. Earlier releases count any command, or any entry.
+    /// A client has written to the node's history. Earlier releases count any command, or any
+    /// entry.
     pub(crate) is_written: bool,
     pub(crate) is_seated: bool,
     /// See [`MemberStatus::lineage`]. Empty if the history's number is all of it.
     pub(crate) lineage: Box<[u64]>,
     /// The node's cluster has a name.
     pub(crate) is_named: bool,
-    /// If a member with the node's id has another directory, the node asks to take that member's place.
+    /// If a member with the node's id has another directory, the node asks to take that member's
+    /// place.
     pub(crate) replaces: bool,
     /// The node asks to take that place even if that member has another address.
     pub(crate) replaces_anywhere: bool,
     /// The node's list has changed, and asks for a change of the members.
     pub(crate) is_pending: bool,
-    /// The node leads, or is connected to its leader. Only peers that are refused hear when that changes.
+    /// The node leads, or is connected to its leader. Only peers that are refused hear when that
+    /// changes.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
     /// The node does not count the receiver, which is not at its seat's address.
@@ -103,7 +107,8 @@ impl MemberStatus {
             .unwrap_or(Relation::Unknown)
     }
 
-    /// The number of the node's history without skipped commands, and then those from which it was reset.
+    /// The number of the node's history without skipped commands, and then those from which it was
+    /// reset.
     pub(crate) fn lineage(&self) -> Vec<u64> {
         match *self.lineage {
             [] => vec![self.history.number],
@@ -144,7 +149,8 @@ impl MemberStatus {
         let bits = self.flags().into_iter().enumerate();
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
         let mut out = Vec::with_capacity(FIXED + DIALED_NODE_BYTES * dialed_nodes.len());
-        // The release f7023cfe reads the third as a time of creation, and yields only to an older node.
+        // The release f7023cfe reads the third as a time of creation, and yields only to an older
+        // node.
         for value in [self.history.number, self.incarnation, u64::MAX] {
             out.extend_from_slice(&value.to_le_bytes());
         }
@@ -172,7 +178,8 @@ impl MemberStatus {
     fn encode_with(&self, address: &[u8], list: &[u8]) -> Vec<u8> {
         let mut out = self.encode_fixed();
         let lineage = Vec::from_iter(self.lineage.iter().flat_map(|it| it.to_le_bytes()));
-        // The release f7023cfe has its founders in the third part, and 0.1.1 the cause of its stop in the fourth.
+        // The release f7023cfe has its founders in the third part, and 0.1.1 the cause of its stop
+        // in the fourth.
         for part in [address, list, &[], &[], &lineage] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
             out.extend_from_slice(part);
@@ -180,7 +187,8 @@ impl MemberStatus {
         out
     }
 
-    /// Reads a head or a note. Unknown flags, and bytes after the last part, are those of a later version.
+    /// Reads a head or a note. Unknown flags, and bytes after the last part, are those of a later
+    /// version.
     pub(crate) fn decode(head: &[u8]) -> Result<Self, HeadError> {
         Self::read(&mut Bytes(head)).ok_or(HeadError::Value {
             kind: MEMBER_STATUS,

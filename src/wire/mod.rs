@@ -48,8 +48,8 @@ const LEASE_REQUEST: u8 = 20;
 const LEASE_GRANT: u8 = 21;
 /// From [`level::Level::REQUESTED_LEADERS`] on.
 const TIMEOUT_NOW_BY_REQUEST: u8 = 22;
-/// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a heal request or its reply. The
-/// core's request ids are below it.
+/// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a heal request
+/// or its reply. The core's request ids are below it.
 const HEALING: u64 = 1 << 63;
 
 /// Maximum bytes that an embedder may attach to a follower's acknowledgements.
@@ -268,7 +268,8 @@ pub(crate) enum Frame<'a> {
         origin: u64,
     },
     Refused {
-        /// The proposals are longer than this limit of the leader; 0: they were refused for another reason.
+        /// The proposals are longer than this limit of the leader; 0: they were refused for another
+        /// reason.
         limit: u64,
     },
     Transfer(TransferMessage),
@@ -677,7 +678,8 @@ mod tests {
         );
     }
 
-    /// Heal requests have no frame kind of their own: the highest bit of the request id tells them from reads.
+    /// Heal requests have no frame kind of their own: the highest bit of the request id tells them
+    /// from reads.
     #[test]
     fn heal_messages_begin_with_the_bytes_of_read_messages() {
         let head_of = |message: Message| {

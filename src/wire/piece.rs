@@ -1,4 +1,5 @@
-//! The frame with a part of the body of a long one. It travels on the bulk lane, with the group of the whole frame.
+//! The frame with a part of the body of a long one. It travels on the bulk lane, with the group of
+//! the whole frame.
 
 use crate::wire::{Head, HeadError, at_least};
 

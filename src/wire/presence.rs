@@ -18,13 +18,15 @@ pub(crate) const REFUSE: u8 = 0xE2;
 
 /// Maximum rows in one frame: with 48 bytes each, less than the 64 KiB of a head.
 pub(crate) const MAX_ROWS: usize = 1000;
-/// Integers in a row, without the place and the version of the commands that may follow them since the release 0.1.2.
+/// Integers in a row, without the place and the version of the commands that may follow them since
+/// the release 0.1.2.
 const ROW_LEN: usize = 4;
 /// Flag of a row: the directory replaces a lost one.
 const REPLACES: u64 = 1;
 /// Flag of a row: the node has joined a group that existed, or is to join one.
 const JOINED: u64 = 2;
-/// Flag of a row: its history is tentative. Earlier releases take it for the highest bit of the level, which does no harm.
+/// Flag of a row: its history is tentative. Earlier releases take it for the highest bit of the
+/// level, which does no harm.
 const TENTATIVE: u64 = 1 << 7;
 
 /// The first bit of a row's fourth integer that stands for the format level.
@@ -40,7 +42,8 @@ pub(crate) fn service_number(name: &str) -> u32 {
     }
 }
 
-/// The first bit of an announced kind that stands for the generation of the group. There it keeps earlier releases out too.
+/// The first bit of an announced kind that stands for the generation of the group. There it keeps
+/// earlier releases out too.
 const GENERATION_AT: u32 = 4;
 pub(crate) const MAX_GENERATION: u16 = u16::MAX >> GENERATION_AT;
 
@@ -83,15 +86,16 @@ pub(crate) struct Announcement {
     pub(crate) command_version: u16,
 }
 
-/// An announcement and the number of its opening. The node counts how often it has opened a group, so that a refusal can name
-/// the opening that it means.
+/// An announcement and the number of its opening. The node counts how often it has opened a group,
+/// so that a refusal can name the opening that it means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Opening {
     pub(crate) announcement: Announcement,
     pub(crate) number: u32,
 }
 
-/// Why one side refuses the other's member of a group. `ours` is a value of the refusing side, `theirs` one of the refused side.
+/// Why one side refuses the other's member of a group. `ours` is a value of the refusing side,
+/// `theirs` one of the refused side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GroupRefusal {
     /// The member returned with a different directory than the recorded one.

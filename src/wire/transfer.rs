@@ -12,7 +12,8 @@ pub(crate) enum TransferMessage {
     Offer { id: SnapshotId },
     /// The follower requests it from `offset` on, whatever was sent before.
     Fetch { id: SnapshotId, offset: u64 },
-    /// A part of the snapshot's file, from `offset` on. Without bytes it is a probe: has everything before `offset` arrived?
+    /// A part of the snapshot's file, from `offset` on. Without bytes it is a probe: has everything
+    /// before `offset` arrived?
     Chunk { id: SnapshotId, offset: u64 },
     /// The follower has written everything before `offset`.
     Written { id: SnapshotId, offset: u64 },
@@ -22,7 +23,8 @@ pub(crate) enum TransferMessage {
     Busy { id: SnapshotId },
     /// The follower could not receive the snapshot; its status says more.
     Refused { id: SnapshotId, why: Refusal },
-    /// Requests the records from `first` to `last` at most: about `bytes` bytes of them, and at least one.
+    /// Requests the records from `first` to `last` at most: about `bytes` bytes of them, and at
+    /// least one.
     FetchRecords { first: u64, last: u64, bytes: u64 },
     /// The requested records.
     Records { first: u64, last: u64 },
@@ -49,7 +51,8 @@ impl Refusal {
 }
 
 impl TransferMessage {
-    /// Whether it uses the bulk lane. An offer does, because its answer has to cover the chunks that were sent before it.
+    /// Whether it uses the bulk lane. An offer does, because its answer has to cover the chunks
+    /// that were sent before it.
     pub(crate) fn is_bulk(self) -> bool {
         self.has_body() || matches!(self, TransferMessage::Offer { .. })
     }

@@ -1,7 +1,8 @@
 //! The CRC-32C of a record.
 //!
-//! The `crc32c` crate is made for long inputs: it aligns them and splits them into three streams. For a short record that takes five
-//! times the instructions of a plain loop over its words, which this file has for processors with an instruction for CRC-32C.
+//! The `crc32c` crate is made for long inputs: it aligns them and splits them into three streams.
+//! For a short record that takes five times the instructions of a plain loop over its words, which
+//! this file has for processors with an instruction for CRC-32C.
 
 /// From this length on, the three streams of the crate are faster.
 const LONG: usize = 768;
@@ -18,7 +19,8 @@ pub(crate) fn of_record(record: &[u8]) -> u32 {
     crc32c::crc32c(&record[4..])
 }
 
-/// The checksum of four bytes and the words after them. `None` if the processor lacks the instruction.
+/// The checksum of four bytes and the words after them. `None` if the processor lacks the
+/// instruction.
 #[cfg(target_arch = "x86_64")]
 #[inline]
 fn short(first: u32, words: &[[u8; 8]]) -> Option<u32> {

@@ -1,11 +1,12 @@
-//! The recovery policy: the possible findings in a directory at a start, and the action for each. The whole policy is one table:
-//! [`decide`].
+//! The recovery policy: the possible findings in a directory at a start, and the action for each.
+//! The whole policy is one table: [`decide`].
 //!
-//! `docs/file_format.md` has the same rules with the reasons. `recovery/plan.rs` finds, `recovery/repair.rs` acts.
+//! `docs/file_format.md` has the same rules with the reasons. `recovery/plan.rs` finds,
+//! `recovery/repair.rs` acts.
 //!
-//! The rule for the end of the log: if a marker says that the missing record was flushed, a durable record is damaged,
-//! and the log is refused or healed. If no marker does, the place is the torn end of writes that were never
-//! acknowledged, and is cut.
+//! The rule for the end of the log: if a marker says that the missing record was flushed, a durable
+//! record is damaged, and the log is refused or healed. If no marker does, the place is the torn
+//! end of writes that were never acknowledged, and is cut.
 
 use std::fmt;
 
@@ -32,7 +33,8 @@ pub enum Found {
         first: u64,
         /// The segment's last index.
         last: u64,
-        /// Whether there are nonzero bytes after the marker: old records of the file, or writes that were not flushed.
+        /// Whether there are nonzero bytes after the marker: old records of the file, or writes
+        /// that were not flushed.
         leftovers: bool,
     },
     /// The torn end of the log: no marker says that the missing record was flushed.
@@ -87,7 +89,8 @@ pub enum Found {
     Snapshot(SnapshotFound),
     /// Both copies of term and vote are damaged, or the file is missing.
     MetaDamaged,
-    /// One of the two copies in a file is damaged. The other one is intact and has the same content.
+    /// One of the two copies in a file is damaged. The other one is intact and has the same
+    /// content.
     CopyDamaged,
     /// The file `heal` is damaged: how much has to be refetched is unknown.
     HealDamaged,
@@ -104,7 +107,8 @@ pub enum Action {
     Erase,
     /// Cuts the log after its last intact record.
     Cut,
-    /// Cuts off, or gives up, data that was durable. The node does not campaign until it has refetched it.
+    /// Cuts off, or gives up, data that was durable. The node does not campaign until it has
+    /// refetched it.
     Heal,
     /// Writes the damaged part again, from intact data.
     Rewrite,
@@ -116,13 +120,14 @@ pub enum Action {
     Refuse,
 }
 
-/// The action for each finding. With `heal`, damaged durable data may be given up, because the peers have it.
+/// The action for each finding. With `heal`, damaged durable data may be given up, because the
+/// peers have it.
 pub fn decide(found: &Found, heal: bool) -> Action {
     match found {
         Found::Unfinished => Action::Remove,
         Found::Unknown => Action::Keep,
-        // It may hold records that were written and never became durable. If new records ended exactly where one of
-        // those begins, the old one would return to the log.
+        // It may hold records that were written and never became durable. If new records ended
+        // exactly where one of those begins, the old one would return to the log.
         Found::Spare => Action::Remove,
         Found::Sealed { .. } => Action::Keep,
         Found::Tail {
@@ -140,7 +145,8 @@ pub fn decide(found: &Found, heal: bool) -> Action {
         Found::MetaDamaged | Found::JournalMissing if heal => Action::Heal,
         Found::MetaDamaged | Found::JournalMissing => Action::Refuse,
         Found::SealDamaged { .. } | Found::CopyDamaged => Action::Rewrite,
-        // The file still says that something is missing: the node campaigns again once it has everything.
+        // The file still says that something is missing: the node campaigns again once it has
+        // everything.
         Found::HealDamaged => Action::Heal,
         Found::Covered { .. } | Found::AfterDamage => Action::Remove,
         Found::AfterTornSegment | Found::AfterTruncation => Action::Remove,

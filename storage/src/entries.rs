@@ -1,8 +1,9 @@
-//! The one writer and the one reader of entries. A record holds one entry, or a run of commands (`run_payload.rs`); the users of this
-//! file see only entries.
+//! The one writer and the one reader of entries. A record holds one entry, or a run of commands
+//! (`run_payload.rs`); the users of this file see only entries.
 //!
-//! Invariant: the bytes of a run depend on nothing but its entries. So every node that cuts it at the same index ([`cut_before`]) gets
-//! the same record, which the repair of a damaged one relies on.
+//! Invariant: the bytes of a run depend on nothing but its entries. So every node that cuts it at
+//! the same index ([`cut_before`]) gets the same record, which the repair of a damaged one relies
+//! on.
 
 use crate::record::{self, Encoded, HEADER_LEN, Header, KIND_COMMAND, KIND_SKIPPED, Record};
 use crate::run_payload::{self, IS_SKIPPED, MAX_PREFIX_BYTES, MAX_RUN_BYTES};
@@ -12,7 +13,8 @@ pub const MAX_COMMAND_IN_RUN: usize = 1024;
 /// The most bytes that [`pack`] adds to a command.
 pub const PACKED_PREFIX: usize = 2;
 
-/// Appends a command of up to [`MAX_COMMAND_IN_RUN`] bytes, in a form of which [`EntryWriter::push_packed`] copies many at once.
+/// Appends a command of up to [`MAX_COMMAND_IN_RUN`] bytes, in a form of which
+/// [`EntryWriter::push_packed`] copies many at once.
 #[inline(always)]
 pub fn pack(packed: &mut Vec<u8>, command: &[u8]) {
     run_payload::push(packed, false, None, command);
@@ -27,8 +29,8 @@ pub fn unpack(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Encodes consecutive entries of one term, time and origin. Every call takes the same buffer, and the last one is
-/// [`finish`](Self::finish).
+/// Encodes consecutive entries of one term, time and origin. Every call takes the same buffer, and
+/// the last one is [`finish`](Self::finish).
 #[derive(Debug)]
 pub struct EntryWriter {
     /// The header of the open run, or with the index of the next record.
@@ -160,9 +162,11 @@ impl EntryWriter {
     }
 }
 
-/// Reads the entries of records that this process has encoded or verified. It ends early at bytes that are no record.
+/// Reads the entries of records that this process has encoded or verified. It ends early at bytes
+/// that are no record.
 ///
-/// It is an iterator, and also a cursor that keeps the current entry: [`advance`](Self::advance) copies no header inside a run.
+/// It is an iterator, and also a cursor that keeps the current entry: [`advance`](Self::advance)
+/// copies no header inside a run.
 #[derive(Clone, Debug)]
 pub struct EntryReader<'a> {
     header: Header,
@@ -198,7 +202,8 @@ impl<'a> EntryReader<'a> {
         reader
     }
 
-    /// Moves forward to entry `index`, of which only index, term and time are known then. It reads a run only to stop inside it.
+    /// Moves forward to entry `index`, of which only index, term and time are known then. It reads
+    /// a run only to stop inside it.
     pub fn skip_to(&mut self, index: u64) {
         while self.header.index < index {
             if self.commands.is_empty()
@@ -262,7 +267,8 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Moves to the next entry if that is a command of the same run, and so of the same origin. False otherwise.
+    /// Moves to the next entry if that is a command of the same run, and so of the same origin.
+    /// False otherwise.
     #[inline(always)]
     pub fn advance_in_run(&mut self) -> bool {
         matches!(self.commands, [prefix, ..] if prefix & IS_SKIPPED == 0)
@@ -317,7 +323,8 @@ fn kind_in_run(prefix: u8) -> u8 {
     }
 }
 
-/// Appends verified `records` to `out`, without the entries before `first`. A log needs this to begin after a snapshot inside a run.
+/// Appends verified `records` to `out`, without the entries before `first`. A log needs this to
+/// begin after a snapshot inside a run.
 pub fn cut_before(out: &mut Vec<u8>, mut records: &[u8], first: u64) {
     for record in record::walk(records).take_while(|record| record.header.index < first) {
         records = &records[record.bytes.len()..];
@@ -337,7 +344,8 @@ fn cut_run(out: &mut Vec<u8>, run: &Record<'_>, first: u64) {
         ..
     } = run.header;
     let mut writer = EntryWriter::new(first, term, time_us, origin, true);
-    // The result is one record. It is no longer than the run: a step that it has to name was named in the part that is cut off.
+    // The result is one record. It is no longer than the run: a step that it has to name was named
+    // in the part that is cut off.
     for (header, command) in EntryReader::new(run.bytes, first, u64::MAX) {
         if writer.count == 0 {
             writer.begin_run(out, header.token);

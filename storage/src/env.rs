@@ -1,4 +1,5 @@
-//! The environment is the resources that the logs of a process share: flusher and journal, background thread, descriptors.
+//! The environment is the resources that the logs of a process share: flusher and journal,
+//! background thread, descriptors.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -15,11 +16,11 @@ use crate::medium::flush::FlushService;
 /// The directory of a log among others: see [`Env::disk`].
 pub type SharedDisk = Journaled<Disk>;
 
-/// The resources that the logs of a process share, so that thousands of them need no more threads than one, and two descriptors each.
-/// Clones are the same environment.
+/// The resources that the logs of a process share, so that thousands of them need no more threads
+/// than one, and two descriptors each. Clones are the same environment.
 ///
-/// [`Env::disk`] returns directories for its logs. Each has a lock of its own, which takes no descriptor on Linux. Lock the
-/// directory above them too: the journal is there.
+/// [`Env::disk`] returns directories for its logs. Each has a lock of its own, which takes no
+/// descriptor on Linux. Lock the directory above them too: the journal is there.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -48,8 +49,9 @@ pub struct Env {
 }
 
 impl Env {
-    /// Starts the flusher, for logs below `directory`, which the caller has locked. Their journal will be there, too. The entries of an
-    /// earlier journal must be written back by now: [`HostDirectory::open`](crate::HostDirectory::open) does that.
+    /// Starts the flusher, for logs below `directory`, which the caller has locked. Their journal
+    /// will be there, too. The entries of an earlier journal must be written back by now:
+    /// [`HostDirectory::open`](crate::HostDirectory::open) does that.
     ///
     /// # Errors
     /// The chosen flush method is not available, or no thread can be started.
@@ -81,8 +83,9 @@ impl Env {
         Journaled::new(self.disks.disk(root), Some(self.journal.clone()))
     }
 
-    /// A descriptor that becomes readable when flushes complete. Watch it edge-triggered, because nothing reads it, and
-    /// call [`Env::reap`] then. `None` if a thread flushes: it calls [`Options::on_complete`] itself.
+    /// A descriptor that becomes readable when flushes complete. Watch it edge-triggered, because
+    /// nothing reads it, and call [`Env::reap`] then. `None` if a thread flushes: it calls
+    /// [`Options::on_complete`] itself.
     ///
     /// [`Options::on_complete`]: crate::Options::on_complete
     pub fn completion_fd(&self) -> Option<RawFd> {
@@ -95,23 +98,24 @@ impl Env {
         self.flusher.completion_event()
     }
 
-    /// Starts the flushes that go through the journal. Call it once per turn of the event loop, after
-    /// [`Log::start_flush`](crate::Log::start_flush) of all logs. From the first call on, the short flushes of a single log use the
-    /// journal too. Never waits.
+    /// Starts the flushes that go through the journal. Call it once per turn of the event loop,
+    /// after [`Log::start_flush`](crate::Log::start_flush) of all logs. From the first call on, the
+    /// short flushes of a single log use the journal too. Never waits.
     pub fn submit(&self) {
         self.journal.submit();
     }
 
-    /// Takes the flushes that have completed, and calls [`Options::on_complete`] of their logs, once for each flush.
-    /// Begins the next round of the journal, if one was submitted meanwhile. Never waits, and makes no system call if there are none.
+    /// Takes the flushes that have completed, and calls [`Options::on_complete`] of their logs,
+    /// once for each flush. Begins the next round of the journal, if one was submitted meanwhile.
+    /// Never waits, and makes no system call if there are none.
     ///
     /// [`Options::on_complete`]: crate::Options::on_complete
     pub fn reap(&self) {
         self.flusher.reap();
     }
 
-    /// Whether a flush may be running whose end [`Env::reap`] has to find, for a thread that does not wait for
-    /// [`Env::completion_fd`].
+    /// Whether a flush may be running whose end [`Env::reap`] has to find, for a thread that does
+    /// not wait for [`Env::completion_fd`].
     pub fn is_flushing(&self) -> bool {
         // In this order: a round that is due becomes a request in the ring.
         self.journal.is_writing_directly() || self.flusher.is_flushing()
@@ -122,13 +126,14 @@ impl Env {
         self.flusher.backend()
     }
 
-    /// Announces [`Env::close`]. The logs close faster then, and need the journal until that has succeeded.
+    /// Announces [`Env::close`]. The logs close faster then, and need the journal until that has
+    /// succeeded.
     pub fn begin_close(&self) {
         self.journal.begin_close();
     }
 
-    /// Writes back what is durable only in the journal, and removes it. For the end, when all logs are closed and the directory is
-    /// still locked.
+    /// Writes back what is durable only in the journal, and removes it. For the end, when all logs
+    /// are closed and the directory is still locked.
     ///
     /// # Errors
     /// A file could not be flushed. The journal stays, for the next start.

@@ -7,16 +7,20 @@ use std::{fmt, io};
 
 use crate::membership::MembershipError;
 
-/// An error of the data directory. Its text names the file, says what is wrong there and, where possible, what to do.
+/// An error of the data directory. Its text names the file, says what is wrong there and, where
+/// possible, what to do.
 ///
-/// After [`Io`](StorageError::Io) on a log in use, every later call returns a clone of the same error.
+/// After [`Io`](StorageError::Io) on a log in use, every later call returns a clone of the same
+/// error.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// An operation of the operating system failed: disk full, no permission, I/O error, too many open files.
+    /// An operation of the operating system failed: disk full, no permission, I/O error, too many
+    /// open files.
     ///
-    /// Remove the cause and start again. A failed write or flush is final for the process, because the content of the
-    /// file is unknown until it is opened again. [`source()`](std::error::Error::source) returns the [`io::Error`].
+    /// Remove the cause and start again. A failed write or flush is final for the process, because
+    /// the content of the file is unknown until it is opened again.
+    /// [`source()`](std::error::Error::source) returns the [`io::Error`].
     Io {
         /// The operation, as a verb: `write`, `flush`, `open`.
         op: &'static str,
@@ -62,9 +66,11 @@ pub enum StorageError {
         /// The newest version that this build reads.
         supported: u32,
     },
-    /// A later version of the application has written the directory or the snapshot (`StateMachine::service`).
+    /// A later version of the application has written the directory or the snapshot
+    /// (`StateMachine::service`).
     ///
-    /// Run that version, or a newer one. A node that receives such a snapshot keeps its own state until then.
+    /// Run that version, or a newer one. A node that receives such a snapshot keeps its own state
+    /// until then.
     Newer {
         /// The file or directory.
         path: PathBuf,
@@ -75,7 +81,8 @@ pub enum StorageError {
         /// The version of this node.
         supported: u16,
     },
-    /// The file lists members in a way that this build does not read, or more of them than fit into it.
+    /// The file lists members in a way that this build does not read, or more of them than fit into
+    /// it.
     ///
     /// Run a newer version of the software if a later one wrote the file.
     Membership {
@@ -86,8 +93,8 @@ pub enum StorageError {
     },
     /// Durable data is damaged or missing. Nothing was changed.
     ///
-    /// A node with peers can rejoin with an empty directory and refetch everything. A node alone needs a backup.
-    /// `ringraft log verify` shows what is left.
+    /// A node with peers can rejoin with an empty directory and refetch everything. A node alone
+    /// needs a backup. `ringraft log verify` shows what is left.
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -98,9 +105,11 @@ pub enum StorageError {
         /// A description of the damage.
         detail: String,
     },
-    /// A single snapshot is damaged, missing or cannot be used. The log and the other snapshots are not affected.
+    /// A single snapshot is damaged, missing or cannot be used. The log and the other snapshots are
+    /// not affected.
     ///
-    /// Nothing to do: the node uses the older snapshot, takes a new one, or receives one from a peer.
+    /// Nothing to do: the node uses the older snapshot, takes a new one, or receives one from a
+    /// peer.
     Snapshot {
         /// The file of the snapshot.
         path: PathBuf,
@@ -116,9 +125,11 @@ pub enum StorageError {
         /// The problem, and its remedy.
         detail: String,
     },
-    /// The options contradict each other or exceed a limit. The text names the option and the limit.
+    /// The options contradict each other or exceed a limit. The text names the option and the
+    /// limit.
     Config(String),
-    /// The directory was written by c85b340, and is not damaged. The start of its node migrates it ([`migration`](crate::migration)).
+    /// The directory was written by c85b340, and is not damaged. The start of its node migrates it
+    /// ([`migration`](crate::migration)).
     NeedsMigration {
         /// The directory of the group.
         path: PathBuf,
@@ -173,8 +184,8 @@ impl StorageError {
         }
     }
 
-    /// Whether the process or the system has run out of file descriptors. That may pass, and says nothing about the
-    /// file.
+    /// Whether the process or the system has run out of file descriptors. That may pass, and says
+    /// nothing about the file.
     pub fn is_exhausted(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if crate::medium::descriptor::is_exhausted(source))
     }

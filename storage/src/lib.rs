@@ -1,5 +1,5 @@
-//! The log of ringraft on disk: records, segments, files. It stores indexes and terms as numbers, and knows nothing of
-//! roles.
+//! The log of ringraft on disk: records, segments, files. It stores indexes and terms as numbers,
+//! and knows nothing of roles.
 //!
 //! ```text
 //!  append ─▶ Log ── one write per batch ──▶ segment files ──▶ start_flush … poll_flush ─▶ durable()
@@ -7,20 +7,25 @@
 //!             └── published: written() ─────▶ Reader ─▶ Slice, from any thread
 //! ```
 //!
-//! - [`record`]: the one encoding of an entry, or of a run of commands. `entries.rs` writes and reads both.
-//! - [`Log`] (`log/`): append, truncate, save the vote, flush, purge. [`Reader`] reads the log while it grows.
-//! - `files/`: the small files beside the log: identity, term and vote, known peers, data loss, exclusion. `files/host.rs`:
-//!   the directory of a process with many groups.
+//! - [`record`]: the one encoding of an entry, or of a run of commands. `entries.rs` writes and
+//!   reads both.
+//! - [`Log`] (`log/`): append, truncate, save the vote, flush, purge. [`Reader`] reads the log
+//!   while it grows.
+//! - `files/`: the small files beside the log: identity, term and vote, known peers, data loss,
+//!   exclusion. `files/host.rs`: the directory of a process with many groups.
 //! - [`Membership`]: the one encoding of a group's members.
 //! - [`snapshot`]: the state in files of its own, so that the log before it can be purged.
 //! - [`Backup`] (`backup/`): the state of a group in one file, from which new groups begin.
-//! - `recovery/`: opens a directory at a start. [`decision`] lists the possible findings, and the action for each.
+//! - `recovery/`: opens a directory at a start. [`decision`] lists the possible findings, and the
+//!   action for each.
 //! - [`inspect`]: shows the same without changing anything.
 //! - [`scrub`]: rereads the disk in the background, and repairs damaged records.
-//! - [`Env`]: the resources that the logs of a process share: flusher, background thread, descriptors.
-//! - [`journal`]: a shared redo log for short flushes, and for the flushes of many logs at the same time.
-//! - [`medium`]: the interface to disks, implemented by [`medium::disk`] and [`medium::memory`]. [`medium::probe`]
-//!   measures the disk itself.
+//! - [`Env`]: the resources that the logs of a process share: flusher, background thread,
+//!   descriptors.
+//! - [`journal`]: a shared redo log for short flushes, and for the flushes of many logs at the same
+//!   time.
+//! - [`medium`]: the interface to disks, implemented by [`medium::disk`] and [`medium::memory`].
+//!   [`medium::probe`] measures the disk itself.
 //!
 //! The files are described byte by byte in `docs/file_format.md`.
 //!

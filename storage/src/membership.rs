@@ -1,5 +1,5 @@
-//! The encoding of a group's members. The files `identity` and `peers`, the headers of snapshots, and membership changes
-//! in the log all use this encoding.
+//! The encoding of a group's members. The files `identity` and `peers`, the headers of snapshots,
+//! and membership changes in the log all use this encoding.
 //!
 //! ```text
 //!  0         2       4       6       8          16      24
@@ -10,11 +10,12 @@
 //!  ├ id ┼ incarnation ┼ roles ┼ address length ┼ priority ┼ later fields ─┼ address
 //! ```
 //!
-//! Invariants: the members are sorted by id, each id occurs once, and equal memberships have equal bytes. The storage
-//! only asks who votes.
+//! Invariants: the members are sorted by id, each id occurs once, and equal memberships have equal
+//! bytes. The storage only asks who votes.
 //!
-//! A later version can add fields to each member without a new version number, if builds that do not know them may
-//! ignore them: those builds keep the bytes, and write them back. Whatever must not be ignored gets a flag.
+//! A later version can add fields to each member without a new version number, if builds that do
+//! not know them may ignore them: those builds keep the bytes, and write them back. Whatever must
+//! not be ignored gets a flag.
 
 use std::fmt;
 
@@ -25,7 +26,8 @@ const HEAD: usize = 24;
 /// Length of a member without its address and without later fields.
 const FIXED: usize = 20;
 const MAX_ADDRESS: usize = 255;
-/// The longest encoding, in bytes. It fits into one copy of a small file, with room for the fields before it.
+/// The longest encoding, in bytes. It fits into one copy of a small file, with room for the fields
+/// before it.
 pub(crate) const MAX_BYTES: usize = 4000;
 
 const JOINT: u16 = 1;
@@ -80,12 +82,14 @@ pub struct Member {
 /// The members of a group as of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Identifies the group's history. At first a hash of the founders, and of the backup that the group began with, if there was one.
-    /// The first leader of a new group draws the high half. A reset of the members changes the low one ([`reduced_to`](Self::reduced_to)).
+    /// Identifies the group's history. At first a hash of the founders, and of the backup that the
+    /// group began with, if there was one. The first leader of a new group draws the high half. A
+    /// reset of the members changes the low one ([`reduced_to`](Self::reduced_to)).
     pub founding: u64,
     /// Index of the entry that the membership is from; 0: as founded.
     pub index: u64,
-    /// A change is in progress: decisions need a majority of the new voters and one of the outgoing voters.
+    /// A change is in progress: decisions need a majority of the new voters and one of the outgoing
+    /// voters.
     pub joint: bool,
     /// An operator has set it without a majority.
     pub forced: bool,
@@ -147,7 +151,8 @@ impl Member {
         }
     }
 
-    /// Whether it is a learner only until it has caught up: it takes the place of a voter that has lost its directory.
+    /// Whether it is a learner only until it has caught up: it takes the place of a voter that has
+    /// lost its directory.
     pub fn is_returning_voter(&self) -> bool {
         self.later
             .first()
@@ -159,7 +164,8 @@ impl Member {
         self.set_flags(RETURNING_VOTER, is_returning.into());
     }
 
-    /// Whether the member's group began with a backup, and no directory has taken the member's seat since.
+    /// Whether the member's group began with a backup, and no directory has taken the member's seat
+    /// since.
     #[doc(hidden)]
     pub fn is_open_since_restore(&self) -> bool {
         let flags = self.later.first();
@@ -172,7 +178,8 @@ impl Member {
         self.set_flags(OPEN_SINCE_RESTORE, u8::from(is_open) * OPEN_SINCE_RESTORE);
     }
 
-    /// Whether a leader has seen the member announce this very address. Otherwise it may be known by several.
+    /// Whether a leader has seen the member announce this very address. Otherwise it may be known
+    /// by several.
     #[doc(hidden)]
     pub fn has_confirmed_address(&self) -> bool {
         let flags = self.later.first();
@@ -279,9 +286,9 @@ impl Membership {
         }
     }
 
-    /// The membership of entry `index` with which an operator makes `node` the only member, because the majority is gone for
-    /// good. `incarnation` is that of its directory. The new number `founding` keeps the other members out, should they
-    /// return. `None`: the node is no member.
+    /// The membership of entry `index` with which an operator makes `node` the only member, because
+    /// the majority is gone for good. `incarnation` is that of its directory. The new number
+    /// `founding` keeps the other members out, should they return. `None`: the node is no member.
     pub fn reduced_to(
         &self,
         node: u64,
@@ -298,7 +305,8 @@ impl Membership {
             ..member.clone()
         };
         sole.set_author(self.author().map(|_| Author::Administrator));
-        sole.set_confirmed_address(false); // The directory may have been rescued to another machine.
+        // The directory may have been rescued to another machine.
+        sole.set_confirmed_address(false);
         Some(Self {
             founding,
             index,
@@ -308,8 +316,9 @@ impl Membership {
         })
     }
 
-    /// The number of a group after a reset of its members. The high half stays, and the low one rises by 2^24 and a little:
-    /// by that, former members of the release 0.1.1 tell that it follows from theirs.
+    /// The number of a group after a reset of its members. The high half stays, and the low one
+    /// rises by 2^24 and a little: by that, former members of the release 0.1.1 tell that it
+    /// follows from theirs.
     #[doc(hidden)]
     pub fn founding_after_reset(founding: u64, random: u64) -> u64 {
         let low = (founding as u32).wrapping_add(1 << 24 | (random >> 42) as u32);
@@ -357,8 +366,8 @@ impl Membership {
         voters.next().is_some_and(|voter| voter.id == node) && voters.next().is_none()
     }
 
-    /// Whether the only voter is this very directory. A node that fetches the log anew may stand at members whose only voter was its
-    /// lost directory.
+    /// Whether the only voter is this very directory. A node that fetches the log anew may stand at
+    /// members whose only voter was its lost directory.
     #[doc(hidden)]
     pub fn votes_alone(&self, node: u64, incarnation: u64) -> bool {
         let is_own = |member: &Member| [0, incarnation].contains(&member.incarnation);

@@ -13,44 +13,50 @@ use crate::snapshot::format::CHUNK_SIZES;
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// Length of the largest segment files, in bytes. A multiple of 4096. The first segment has 64 KiB, and each one is
-    /// four times as long as the one before, up to this length. Segments are allocated and zeroed before use, and space
-    /// is freed segment by segment. May change between starts: existing segments keep their length. Default: 64 MiB.
-    /// Maximum: 16 GiB.
+    /// Length of the largest segment files, in bytes. A multiple of 4096. The first segment has
+    /// 64 KiB, and each one is four times as long as the one before, up to this length. Segments
+    /// are allocated and zeroed before use, and space is freed segment by segment. May change
+    /// between starts: existing segments keep their length. Default: 64 MiB. Maximum: 16 GiB.
     pub segment_bytes: u64,
-    /// The longest payload that fits into a segment of the usual length, in bytes. Records do not span segments, so a
-    /// segment must be at least 8 KiB longer. A longer record, which a node with other limits has made, gets a segment
-    /// that is long enough. Default: 4 MiB.
+    /// The longest payload that fits into a segment of the usual length, in bytes. Records do not
+    /// span segments, so a segment must be at least 8 KiB longer. A longer record, which a node
+    /// with other limits has made, gets a segment that is long enough. Default: 4 MiB.
     pub max_record_bytes: usize,
-    /// Whether to flush. With `false` a flush completes at once and writes nothing: the log survives the end of the
-    /// process, but a power failure may lose everything since the start, or leave a log that does not open. Default:
-    /// true.
+    /// Whether to flush. With `false` a flush completes at once and writes nothing: the log
+    /// survives the end of the process, but a power failure may lose everything since the start, or
+    /// leave a log that does not open. Default: true.
     pub sync: bool,
-    /// How to flush. A log of an [`Env`](crate::Env) flushes as that does. Default: [`FlushBackend::Auto`].
+    /// How to flush. A log of an [`Env`](crate::Env) flushes as that does. Default:
+    /// [`FlushBackend::Auto`].
     pub flush: FlushBackend,
-    /// Payload bytes of a snapshot chunk, the unit that is checked, sent and resumed. Use the same value on all nodes:
-    /// otherwise they write different files for the same state, and one node cannot continue a transfer that another
-    /// began. Default: 64 KiB. Minimum: 256. Maximum: 1 MiB.
+    /// Payload bytes of a snapshot chunk, the unit that is checked, sent and resumed. Use the same
+    /// value on all nodes: otherwise they write different files for the same state, and one node
+    /// cannot continue a transfer that another began. Default: 64 KiB. Minimum: 256. Maximum:
+    /// 1 MiB.
     pub snapshot_chunk_bytes: u32,
-    /// The members that found the group, if the directory is empty. `None`: the node joins a group that exists. An
-    /// existing directory keeps its own, see [`crate::Recovered::founding`]. Default: `None`.
+    /// The members that found the group, if the directory is empty. `None`: the node joins a group
+    /// that exists. An existing directory keeps its own, see [`crate::Recovered::founding`].
+    /// Default: `None`.
     pub founding: Option<Membership>,
-    /// Whether damaged durable records are cut off even if this node is the only voter and nothing can be refetched. A
-    /// node with other voters, by the membership in its directory, always cuts them off and refetches them from its
-    /// peers; [`crate::Recovered::data_loss`] says what is missing, and what the node must not do until it has it again.
-    /// Default: false.
+    /// Whether damaged durable records are cut off even if this node is the only voter and nothing
+    /// can be refetched. A node with other voters, by the membership in its directory, always cuts
+    /// them off and refetches them from its peers; [`crate::Recovered::data_loss`] says what is
+    /// missing, and what the node must not do until it has it again. Default: false.
     pub heal: bool,
-    /// Whether a new directory replaces one that is permanently lost. Nothing tells what the old one acknowledged, so the
-    /// new one is created with [`crate::Recovered::data_loss`]: everything may be missing, and the vote is lost. Has no
-    /// effect on a directory that already holds a log. Default: false.
+    /// Whether a new directory replaces one that is permanently lost. Nothing tells what the old
+    /// one acknowledged, so the new one is created with [`crate::Recovered::data_loss`]: everything
+    /// may be missing, and the vote is lost. Has no effect on a directory that already holds a log.
+    /// Default: false.
     pub replaces: bool,
-    /// The time, in µs since 1970, that a new directory records as that of its creation ([`crate::Origin`]). Default: 0, unknown.
+    /// The time, in µs since 1970, that a new directory records as that of its creation
+    /// ([`crate::Origin`]). Default: 0, unknown.
     pub created_us: u64,
-    /// The format of commands and snapshots. A new directory records it; an existing one reports its own in
-    /// [`crate::Identity::machine`]. Default: unknown.
+    /// The format of commands and snapshots. A new directory records it; an existing one reports
+    /// its own in [`crate::Identity::machine`]. Default: unknown.
     pub machine: MachineFormat,
-    /// Called when a flush completes, by the flush thread or by [`Env::reap`](crate::Env::reap). Not called if the log
-    /// has a [`crate::Log::completion_fd`]. Must not wait for a flush. Default: none.
+    /// Called when a flush completes, by the flush thread or by [`Env::reap`](crate::Env::reap).
+    /// Not called if the log has a [`crate::Log::completion_fd`]. Must not wait for a flush.
+    /// Default: none.
     pub on_complete: Option<OnComplete>,
 }
 

@@ -1,5 +1,5 @@
-//! The one encoding of an entry, or of a run of commands (`run_payload.rs`). The same bytes are on the leader's disk, on the wire, on
-//! the follower's disk and in the state machine's input.
+//! The one encoding of an entry, or of a run of commands (`run_payload.rs`). The same bytes are on
+//! the leader's disk, on the wire, on the follower's disk and in the state machine's input.
 //!
 //! ```text
 //!  0        4        8                16               24               32
@@ -29,10 +29,12 @@ pub(crate) const RUN_VERSION: u8 = 2;
 /// The kind of a command for the state machine.
 pub const KIND_COMMAND: u8 = 1;
 
-/// The kind of a record whose payload is a [`Membership`](crate::Membership), the only one that the storage reads.
+/// The kind of a record whose payload is a [`Membership`](crate::Membership), the only one that the
+/// storage reads.
 pub const KIND_MEMBERSHIP: u8 = 3;
 
-/// The kind of a command that no state machine gets, because an operator has ordered that ([`SkipCommand`](crate::SkipCommand)).
+/// The kind of a command that no state machine gets, because an operator has ordered that
+/// ([`SkipCommand`](crate::SkipCommand)).
 pub const KIND_SKIPPED: u8 = 5;
 
 /// The kind of the entry of a timer that is due. Its token is the key of the timer.
@@ -63,7 +65,8 @@ pub struct Header {
     pub origin: u64,
     /// The id of the proposal on that node. Opaque to the storage.
     pub token: u64,
-    /// Type of the payload, never 0. Opaque to the storage, except for [`KIND_MEMBERSHIP`] and [`KIND_SKIPPED`].
+    /// Type of the payload, never 0. Opaque to the storage, except for [`KIND_MEMBERSHIP`] and
+    /// [`KIND_SKIPPED`].
     pub kind: u8,
 }
 
@@ -114,7 +117,8 @@ pub enum RecordError {
     },
     /// An intact record of an encoding that this library does not read.
     Version(u8),
-    /// The checksum is right, but the kind is 0, a reserved byte is not zero, or the commands of a run do not fill it. No writer does that.
+    /// The checksum is right, but the kind is 0, a reserved byte is not zero, or the commands of a
+    /// run do not fill it. No writer does that.
     Malformed,
 }
 
@@ -227,7 +231,9 @@ pub(crate) fn store_checksum(record: &mut [u8]) {
 ///
 /// # Errors
 /// [`RecordError`] if there is no intact record.
-#[inline(always)] // A caller that loops over records keeps their fields in registers, and drops those that it does not use.
+// A caller that loops over records keeps their fields in registers, and drops those that it does
+// not use.
+#[inline(always)]
 pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     let record = peek(bytes)?;
     let stored = u32_at(bytes, 0);
@@ -246,8 +252,8 @@ pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     Ok((record, record.bytes.len()))
 }
 
-/// Decodes the record at the front of `bytes` without verifying its checksum. For bytes that this process has verified
-/// before.
+/// Decodes the record at the front of `bytes` without verifying its checksum. For bytes that this
+/// process has verified before.
 ///
 /// # Errors
 /// Only those that the length field shows: [`RecordError::Empty`], `Short`, `TooLong`.
@@ -312,8 +318,8 @@ fn header_of(bytes: &[u8]) -> Header {
     }
 }
 
-/// A record that this process has encoded or verified before. Unlike a [`Record`] it holds no copy of the header, so a loop
-/// over many records reads only the fields that it uses.
+/// A record that this process has encoded or verified before. Unlike a [`Record`] it holds no copy
+/// of the header, so a loop over many records reads only the fields that it uses.
 #[derive(Clone, Copy, Debug)]
 pub struct Encoded<'a> {
     head: &'a [u8; HEADER_LEN],
@@ -322,7 +328,8 @@ pub struct Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// The record at the front of `bytes`, and the bytes after it. `None` if they end before it does. Checks nothing else.
+    /// The record at the front of `bytes`, and the bytes after it. `None` if they end before it
+    /// does. Checks nothing else.
     #[inline]
     pub fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (head, rest) = bytes.split_first_chunk()?;
@@ -345,7 +352,8 @@ impl<'a> Encoded<'a> {
     }
 }
 
-/// Iterates over the records of a batch and verifies each. Ends after the last record, or after the first error.
+/// Iterates over the records of a batch and verifies each. Ends after the last record, or after the
+/// first error.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],
@@ -375,13 +383,14 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// Iterates over records that this process has verified before, such as those in a [`crate::Slice`]. Does not verify
-/// checksums.
+/// Iterates over records that this process has verified before, such as those in a
+/// [`crate::Slice`]. Does not verify checksums.
 pub fn walk(bytes: &[u8]) -> Walk<'_> {
     Walk { rest: bytes }
 }
 
-/// The iterator returned by [`walk`]. Ends after the last record, or before bytes that cannot be one.
+/// The iterator returned by [`walk`]. Ends after the last record, or before bytes that cannot be
+/// one.
 #[derive(Clone, Debug)]
 pub struct Walk<'a> {
     rest: &'a [u8],

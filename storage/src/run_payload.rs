@@ -1,13 +1,16 @@
-//! The payload of a run: a record that holds several consecutive commands of one term, time and origin.
+//! The payload of a run: a record that holds several consecutive commands of one term, time and
+//! origin.
 //!
 //! ```text
 //!  for each command:  varint(length << 2 | has a step << 1 | is skipped)   [ zigzag varint(step) ]   bytes
 //! ```
 //!
-//! A command's token is that of the command before it plus the step. The step is 0 at first, and stays until a command names
-//! another one. So a command below 32 bytes mostly takes one byte more than its length.
+//! A command's token is that of the command before it plus the step. The step is 0 at first, and
+//! stays until a command names another one. So a command below 32 bytes mostly takes one byte more
+//! than its length.
 
-/// The longest payload of a run, in bytes. It bounds the search for an index inside a run, and the reach of a damaged byte.
+/// The longest payload of a run, in bytes. It bounds the search for an index inside a run, and the
+/// reach of a damaged byte.
 pub(crate) const MAX_RUN_BYTES: usize = 4096;
 /// The most bytes before a command.
 pub(crate) const MAX_PREFIX_BYTES: usize = 12;
@@ -29,7 +32,8 @@ pub(crate) fn push(out: &mut Vec<u8>, is_skipped: bool, step: Option<u64>, comma
     out.extend_from_slice(command);
 }
 
-/// Takes the command at the front of `bytes`, and updates `step`. Returns it and the bytes after it; `None` if it is cut short.
+/// Takes the command at the front of `bytes`, and updates `step`. Returns it and the bytes after
+/// it; `None` if it is cut short.
 #[inline(always)]
 pub(crate) fn split<'a>(bytes: &'a [u8], step: &mut u64) -> Option<(&'a [u8], &'a [u8])> {
     if let [prefix, rest @ ..] = bytes

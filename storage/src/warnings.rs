@@ -1,7 +1,9 @@
-//! The warnings about I/O errors that a node survives. An error that is returned is logged by its caller.
+//! The warnings about I/O errors that a node survives. An error that is returned is logged by its
+//! caller.
 //!
-//! A failing disk repeats its errors, in every group. So each kind of warning is logged once per interval for a file,
-//! and for a few files only. The limit is for the whole process. The path tells the node and the group.
+//! A failing disk repeats its errors, in every group. So each kind of warning is logged once per
+//! interval for a file, and for a few files only. The limit is for the whole process. The path
+//! tells the node and the group.
 
 use std::fmt::Display;
 use std::io;
@@ -10,10 +12,12 @@ use std::time::{Duration, Instant};
 
 const LOG_TARGET: &str = "ringraft::storage";
 
-/// Interval between equal warnings. An operator who follows the log still sees that the error persists.
+/// Interval between equal warnings. An operator who follows the log still sees that the error
+/// persists.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// The most files that one kind of warning names in an interval. More would only repeat that the disk is failing.
+/// The most files that one kind of warning names in an interval. More would only repeat that the
+/// disk is failing.
 const MAX_FILES: usize = 8;
 
 /// An operation that has failed without stopping the node.
@@ -41,7 +45,8 @@ pub(crate) enum Survived {
     DirectoryCheck,
 }
 
-/// Logs that the operation on the file or folder at `path` has failed, unless that was logged recently.
+/// Logs that the operation on the file or folder at `path` has failed, unless that was logged
+/// recently.
 #[cold]
 pub(crate) fn warn(what: Survived, path: &Path, error: &dyn Display) {
     let Some(suppressed) = with_limiter(|limiter| limiter.admit(what, path, Instant::now())) else {
@@ -149,7 +154,8 @@ impl Limiter {
         }
     }
 
-    /// `None` if the warning is left out. Otherwise the number of those of its kind that were left out before it.
+    /// `None` if the warning is left out. Otherwise the number of those of its kind that were left
+    /// out before it.
     fn admit(&mut self, what: Survived, path: &Path, now: Instant) -> Option<u64> {
         self.recent
             .retain(|(_, _, at)| now.duration_since(*at) < INTERVAL);

@@ -1,7 +1,7 @@
 //! Measures the cost of an idle log: memory, descriptors, maps, and the time to create it.
 //!
-//! `LOGS=3000 cargo test --release -p ringraft-storage --test idle_logs -- --nocapture` measures as many as a large
-//! process has.
+//! `LOGS=3000 cargo test --release -p ringraft-storage --test idle_logs -- --nocapture` measures as
+//! many as a large process has.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fs;

@@ -1,4 +1,5 @@
-//! The memory that clients take of a node, and the allocations of their commands. The counts include the clients, which are in this process.
+//! The memory that clients take of a node, and the allocations of their commands. The counts
+//! include the clients, which are in this process.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -47,7 +48,8 @@ fn a_command_of_a_pipeline_causes_no_allocation_on_either_side() {
     cluster.shutdown().expect("the nodes stop in order");
 }
 
-/// Counts what the node releases when the sessions and the connections end. Each client was busy before.
+/// Counts what the node releases when the sessions and the connections end. Each client was busy
+/// before.
 #[test]
 fn an_idle_client_takes_at_most_32_kib_of_a_node() {
     const CLIENTS: u64 = 32;

@@ -1,5 +1,6 @@
-//! Counts allocations over all threads of a three-node cluster: after startup an entry causes none, and buffers that
-//! grew for long commands shrink again. Also counts the memory and the threads of many groups.
+//! Counts allocations over all threads of a three-node cluster: after startup an entry causes none,
+//! and buffers that grew for long commands shrink again. Also counts the memory and the threads of
+//! many groups.
 
 mod clients;
 mod preallocation;
@@ -17,8 +18,8 @@ static COUNTING: Counting = Counting;
 
 /// Entries per round. The test passes once a round causes no allocation in any thread.
 const ENTRIES: u64 = 5_000;
-/// Slots and connections keep their buffers, which grow to the largest batch they have carried. It takes some rounds
-/// until every buffer has.
+/// Slots and connections keep their buffers, which grow to the largest batch they have carried. It
+/// takes some rounds until every buffer has.
 const ROUNDS: usize = 200;
 
 /// The number of entries per round; fewer for long payloads, to bound the bytes.
@@ -105,7 +106,8 @@ fn an_entry_causes_no_allocation() {
     }
 }
 
-/// On a slow machine a round takes seconds, so it can be free of allocations only if the periodic work of a node is.
+/// On a slow machine a round takes seconds, so it can be free of allocations only if the periodic
+/// work of a node is.
 #[test]
 fn the_passing_of_time_causes_no_allocation() {
     /// Longer than the period of the check of the directory.

@@ -1,6 +1,7 @@
 //! The nodes of the cluster under test: one process per host.
 //!
-//! Invariant: a node exits only when the harness ended it or allowed it to. [`Cluster::check_health`] verifies this.
+//! Invariant: a node exits only when the harness ended it or allowed it to.
+//! [`Cluster::check_health`] verifies this.
 
 use std::collections::HashMap;
 use std::fs::OpenOptions;
@@ -27,7 +28,8 @@ const COUNTER_ARGS: [&str; 14] = [
     "300ms",
     "--segment-mib",
     "4",
-    // Small enough for several snapshots per turn, so that each kind of fault hits every phase of one.
+    // Small enough for several snapshots per turn, so that each kind of fault hits every phase of
+    // one.
     "--snapshot-every-bytes",
     "98304",
     "--snapshot-every",
@@ -149,7 +151,8 @@ impl Cluster {
         (server.node.to_string(), addr)
     }
 
-    /// Gives the host of a dead node to a new one with another id and address, which joins the cluster when it starts.
+    /// Gives the host of a dead node to a new one with another id and address, which joins the
+    /// cluster when it starts.
     pub(crate) fn renew(&mut self, id: usize, data: PathBuf) {
         let ids = self.servers.iter().map(|server| server.node);
         let new = ids.max().unwrap_or(0) + 1;

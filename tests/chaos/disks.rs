@@ -1,8 +1,8 @@
-//! Storage for the data directories: a plain directory, or file systems that can be filled, slowed down, made to fail
-//! or copied at one instant.
+//! Storage for the data directories: a plain directory, or file systems that can be filled, slowed
+//! down, made to fail or copied at one instant.
 //!
-//! Invariant: a loop device is detached as soon as it is mounted, so it goes away with its mount, and the mount at
-//! the latest with the sandbox.
+//! Invariant: a loop device is detached as soon as it is mounted, so it goes away with its mount,
+//! and the mount at the latest with the sandbox.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -108,7 +108,8 @@ impl Disks {
         for id in 1..=setup.nodes {
             let image = images.join(format!("disk-{id}.img"));
             run(&["truncate", "-s", &format!("{mib}M"), text(&image)])?;
-            // The loop device may have 4 KiB sectors; by default mkfs gives a disk this small smaller blocks.
+            // The loop device may have 4 KiB sectors; by default mkfs gives a disk this small
+            // smaller blocks.
             run(&["mkfs.ext4", "-q", "-F", "-b", "4096", text(&image)])?;
             let faulty = (setup.storage == Storage::Faulty).then(|| FaultyDevice::over(&image));
             let mut disk = Disk {
@@ -186,8 +187,9 @@ impl Disk {
             .faulty
             .as_ref()
             .map_or(&self.image, FaultyDevice::export);
-        // Direct I/O: file system writes reach the image, not a cache above it. Not over the faulty device's export,
-        // whose daemon reorders concurrent writes, and direct writes are concurrent.
+        // Direct I/O: file system writes reach the image, not a cache above it. Not over the faulty
+        // device's export, whose daemon reorders concurrent writes, and direct writes are
+        // concurrent.
         let direct = if self.faulty.is_some() { "off" } else { "on" };
         let direct = format!("--direct-io={direct}");
         let attach = ["losetup", &direct, "--find", "--show", text(source)];
@@ -235,8 +237,8 @@ impl Disk {
     pub(crate) fn repair(&mut self) -> Fallible<()> {
         self.unmount()?;
         self.attach()?;
-        // Through the loop device, like the mount: another path would have its own cache. fsck also fails after it
-        // corrected something; the mount shows whether the file system is usable.
+        // Through the loop device, like the mount: another path would have its own cache. fsck also
+        // fails after it corrected something; the mount shows whether the file system is usable.
         let _ = run(&["fsck.ext4", "-p", &self.device]);
         self.mount_device()
     }

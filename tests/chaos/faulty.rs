@@ -1,8 +1,9 @@
-//! A block device with injectable I/O errors: qemu's storage daemon exports an image as a file for a loop device,
-//! with a `blkdebug` layer inserted at run time.
+//! A block device with injectable I/O errors: qemu's storage daemon exports an image as a file for
+//! a loop device, with a `blkdebug` layer inserted at run time.
 //!
-//! A write error is reported once, and the next write succeeds. As on a real disk, the page cache has dropped the
-//! data by then, and a retried flush reports success. Software that trusts the retry loses data.
+//! A write error is reported once, and the next write succeeds. As on a real disk, the page cache
+//! has dropped the data by then, and a retried flush reports success. Software that trusts the
+//! retry loses data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;

@@ -1,5 +1,6 @@
-//! A server with several groups in one process, made of the public API. Each group has a client port of its own, where it speaks as
-//! much of the counter server's protocol as the clients use. `GROUP OPEN`, `CLOSE`, `FAIL` and `FLOOD` act on this process's member.
+//! A server with several groups in one process, made of the public API. Each group has a client
+//! port of its own, where it speaks as much of the counter server's protocol as the clients use.
+//! `GROUP OPEN`, `CLOSE`, `FAIL` and `FLOOD` act on this process's member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;

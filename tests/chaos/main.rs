@@ -1,20 +1,23 @@
-//! Injects faults into a cluster of real processes and checks the clients' history for linearizability.
+//! Injects faults into a cluster of real processes and checks the clients' history for
+//! linearizability.
 //!
 //! ```text
 //! cargo test --release --test chaos -- --seconds 60 --nemesis all
 //! ```
 //!
-//! In each round, clients increment, read, set and compare-and-set keys through every node while a nemesis injects
-//! faults. Then all faults end, every node has to answer within a bounded time, and every key is read once more from
-//! every node. The history of each key must be linearizable (`ringraft::sim::linear`): an operation with an unknown
-//! outcome may take effect at any later time or never; a refused one must not take effect.
+//! In each round, clients increment, read, set and compare-and-set keys through every node while a
+//! nemesis injects faults. Then all faults end, every node has to answer within a bounded time, and
+//! every key is read once more from every node. The history of each key must be linearizable
+//! (`ringraft::sim::linear`): an operation with an unknown outcome may take effect at any later
+//! time or never; a refused one must not take effect.
 //!
-//! To see the check fail, run with `--server-arg=--no-sync`: a power cut then loses acknowledged writes. `--server`
-//! accepts a server with a planted bug.
+//! To see the check fail, run with `--server-arg=--no-sync`: a power cut then loses acknowledged
+//! writes. `--server` accepts a server with a planted bug.
 //!
-//! `tests/support` has the `sandbox` in which everything runs, the `network`, and the `history` with its check. `disks` provides the disks,
-//! `cluster` the server processes, `workload` and `resp` the clients, and `nemesis` the faults. A node is the `counter` example
-//! or, for nemeses that need several groups, the server in `groups`.
+//! `tests/support` has the `sandbox` in which everything runs, the `network`, and the `history`
+//! with its check. `disks` provides the disks, `cluster` the server processes, `workload` and
+//! `resp` the clients, and `nemesis` the faults. A node is the `counter` example or, for nemeses
+//! that need several groups, the server in `groups`.
 
 mod cluster;
 mod disks;
@@ -63,7 +66,8 @@ struct Options {
     /// Path of the server binary; by default the `counter` example of this checkout.
     #[arg(long)]
     server: Option<PathBuf>,
-    /// Extra argument for `counter serve`. With --server-arg=--no-sync, a power cut must be detected.
+    /// Extra argument for `counter serve`. With --server-arg=--no-sync, a power cut must be
+    /// detected.
     #[arg(long, allow_hyphen_values = true)]
     server_arg: Vec<String>,
 }
@@ -176,7 +180,8 @@ fn run(options: &Options, chosen: Vec<Box<dyn Nemesis>>) -> Result<bool, Error> 
     Ok(failed.is_empty())
 }
 
-/// The command that repeats a nemesis with the same random choices. Process scheduling may still differ.
+/// The command that repeats a nemesis with the same random choices. Process scheduling may still
+/// differ.
 fn replay_command(options: &Options, seed: u64, name: &str) -> String {
     let mut command = format!(
         "cargo test --release --test chaos -- --seed {seed} --seconds {} --nemesis {name}",

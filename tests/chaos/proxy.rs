@@ -24,8 +24,8 @@ pub(crate) struct LinkFaults {
     pub(crate) max_chunk_bytes: Option<usize>,
     /// Closes one direction of each connection after this time; the other stays open.
     pub(crate) half_close_ms: Option<u64>,
-    /// Closes the dialer's side after this time. Data in flight is still delivered, while the next connection is
-    /// already in use.
+    /// Closes the dialer's side after this time. Data in flight is still delivered, while the next
+    /// connection is already in use.
     pub(crate) hang_up_ms: Option<u64>,
 }
 
@@ -123,7 +123,8 @@ fn accept(
 
 type Chunk = (Instant, Vec<u8>);
 
-/// Relays one direction of a connection: one thread reads, another writes each chunk when it is due.
+/// Relays one direction of a connection: one thread reads, another writes each chunk when it is
+/// due.
 fn relay(
     from: TcpStream,
     to: TcpStream,
@@ -154,7 +155,8 @@ fn read_chunks(
     let mut last = begin;
     while !stop.load(Ordering::Relaxed) {
         if !within(faults.half_close_ms) {
-            // Data in flight still arrives; then the receiver reads end of file and may go on writing.
+            // Data in flight still arrives; then the receiver reads end of file and may go on
+            // writing.
             return;
         }
         if !within(faults.hang_up_ms) {

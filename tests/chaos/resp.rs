@@ -33,7 +33,8 @@ impl Connection {
         })
     }
 
-    /// Sends a request and reads its reply. After an error the outcome is unknown and the connection unusable.
+    /// Sends a request and reads its reply. After an error the outcome is unknown and the
+    /// connection unusable.
     pub(crate) fn ask(&mut self, args: &[&str]) -> io::Result<Reply> {
         let mut request = format!("*{}\r\n", args.len());
         for arg in args {

@@ -54,7 +54,8 @@ pub(crate) enum Verdict {
     Failed(String),
 }
 
-/// Injects faults for `span`, at least one, then heals the cluster and checks what the clients observed.
+/// Injects faults for `span`, at least one, then heals the cluster and checks what the clients
+/// observed.
 pub(crate) fn run(
     world: &mut World,
     nemesis: &mut dyn Nemesis,
@@ -132,8 +133,8 @@ pub(crate) fn run(
     }
 }
 
-/// Whether something is wrong with a group that the nemesis did not touch. It may lose its leader, because a machine with too much to
-/// do delays all groups, and then it may refuse requests.
+/// Whether something is wrong with a group that the nemesis did not touch. It may lose its leader,
+/// because a machine with too much to do delays all groups, and then it may refuse requests.
 fn is_disturbance(group: usize, error: &str, leaders: &[(usize, u64, usize)]) -> bool {
     let has_lost_leader = leaders.iter().filter(|leader| leader.0 == group).count() > 1;
     let is_slow = ["Unconfirmed", "TimedOut"];

@@ -8,7 +8,8 @@ use test_support::error::{Error, Fallible};
 
 static STOP: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
-/// Makes SIGINT and SIGTERM end the run in order: every wait returns [`Error::Interrupted`] from then on.
+/// Makes SIGINT and SIGTERM end the run in order: every wait returns [`Error::Interrupted`] from
+/// then on.
 pub(crate) fn stop_on_signals() {
     let stop = STOP.get_or_init(Arc::default);
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {

@@ -1,6 +1,8 @@
-//! The clients: each sends one request at a time, at a fixed rate, and switches nodes after a failure.
+//! The clients: each sends one request at a time, at a fixed rate, and switches nodes after a
+//! failure.
 //!
-//! Written values are unique, so a value identifies its writer. A request without a reply is never retried.
+//! Written values are unique, so a value identifies its writer. A request without a reply is never
+//! retried.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -47,7 +49,8 @@ pub(crate) struct Workload {
     clients: Vec<JoinHandle<Observations>>,
 }
 
-/// The keys of a round. No two groups have one in common, so the history of each group is checked by itself.
+/// The keys of a round. No two groups have one in common, so the history of each group is checked
+/// by itself.
 fn keys(round: u64, group: usize) -> Vec<String> {
     let counters = (0..COUNTERS).map(|at| format!("g{group}:r{round}:c{at}"));
     let registers = (0..REGISTERS).map(|at| format!("g{group}:r{round}:x{at}"));

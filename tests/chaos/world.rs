@@ -61,7 +61,8 @@ impl World {
         })
     }
 
-    /// Reuses the current cluster if it has this setup and plain storage; otherwise starts a new one.
+    /// Reuses the current cluster if it has this setup and plain storage; otherwise starts a new
+    /// one.
     pub(crate) fn prepare(&mut self, setup: Setup) -> Fallible<()> {
         if self.cluster.is_some() && self.setup == Some(setup) && setup.storage == Storage::Plain {
             return self.cluster().wait_until_ready();

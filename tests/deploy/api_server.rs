@@ -1,4 +1,5 @@
-//! The API server of Kubernetes, as far as a pod uses it: over TLS, with a token, and only for the path that its role allows.
+//! The API server of Kubernetes, as far as a pod uses it: over TLS, with a token, and only for the
+//! path that its role allows.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};

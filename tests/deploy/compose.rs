@@ -1,4 +1,5 @@
-//! Starts the services of one profile of `deploy/compose.yaml`, then again on their volumes, and then on restored ones.
+//! Starts the services of one profile of `deploy/compose.yaml`, then again on their volumes, and
+//! then on restored ones.
 
 use std::fs::{self, File};
 use std::os::unix::fs::chown;

@@ -1,4 +1,5 @@
-//! Containers as processes: each has the image as its root, its own address, and nothing of this program's environment.
+//! Containers as processes: each has the image as its root, its own address, and nothing of this
+//! program's environment.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -41,7 +42,8 @@ pub struct Site<'a> {
     /// The step of the play, for a failure.
     pub step: &'static str,
     pub running: BTreeMap<String, Container>,
-    /// The address that has been free for the longest time is used next, so a container may get the earlier one of another.
+    /// The address that has been free for the longest time is used next, so a container may get the
+    /// earlier one of another.
     free_hosts: VecDeque<usize>,
     /// Has volumes and logs, and no mount points.
     dir: TempDir,
@@ -123,7 +125,8 @@ impl<'a> Site<'a> {
         root.into()
     }
 
-    /// Signals all at once, and waits for their end. Their addresses then answer nothing, not even with a refusal.
+    /// Signals all at once, and waits for their end. Their addresses then answer nothing, not even
+    /// with a refusal.
     pub fn stop(&mut self, names: &[String], signal: Signal) {
         let take = |name| self.running.remove(name).expect("it runs");
         let stopping: Vec<Container> = names.iter().map(take).collect();

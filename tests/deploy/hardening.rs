@@ -1,6 +1,8 @@
-//! Checks the sandbox of a unit: systemd rates it as tight, and its filter allows each system call that the server makes.
+//! Checks the sandbox of a unit: systemd rates it as tight, and its filter allows each system call
+//! that the server makes.
 //!
-//! A refused call fails with EPERM, after which a server may go on without io_uring or priorities. So only a trace shows it.
+//! A refused call fails with EPERM, after which a server may go on without io_uring or priorities.
+//! So only a trace shows it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,7 +37,8 @@ pub fn check_exposure(name: &str) {
     assert!(exposure.expect(rating) <= MAX_EXPOSURE, "{report}");
 }
 
-/// Copies strace to a folder that a container mounts at `mount`. Returns the words before a command that write its trace to `calls` there.
+/// Copies strace to a folder that a container mounts at `mount`. Returns the words before a command
+/// that write its trace to `calls` there.
 pub fn install_tracer(folder: &Path, mount: &str) -> Vec<String> {
     let program = output(&["sh", "-c", "command -v strace"]).expect("strace");
     fs::copy(program.trim(), folder.join("strace")).expect("copied");
@@ -52,7 +55,8 @@ fn tracer(program: &str, file: &str) -> Vec<String> {
 pub struct Filter(BTreeSet<String>);
 
 impl Filter {
-    /// `None`, and a line that says so, if this machine cannot expand the groups or trace a process.
+    /// `None`, and a line that says so, if this machine cannot expand the groups or trace a
+    /// process.
     pub fn of(unit: &str) -> Option<Self> {
         let probe = [tracer("strace", "/dev/null"), vec!["true".into()]].concat();
         if output(&["systemd-analyze", "--version"])

@@ -1,5 +1,5 @@
-//! The image as its Dockerfile describes it: a folder with the programs that it copies, its user and its health check. The libraries of
-//! this machine stand for those of the base image.
+//! The image as its Dockerfile describes it: a folder with the programs that it copies, its user
+//! and its health check. The libraries of this machine stand for those of the base image.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +13,8 @@ pub const NAME: &str = "ringraft:local";
 const BUILT: &str = "/built/";
 
 pub struct Image {
-    /// The root folder. It lies in memory that only the sandbox sees, and is never removed: it has mounts of this machine's folders.
+    /// The root folder. It lies in memory that only the sandbox sees, and is never removed: it has
+    /// mounts of this machine's folders.
     pub root: PathBuf,
     /// Ids of the user and the group.
     pub user: (u32, u32),

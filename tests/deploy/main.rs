@@ -1,7 +1,9 @@
-//! Plays the files in `deploy/` without a container engine. Arguments, environment, users, volumes and probes come from these files,
-//! and each container is a process with a root folder and a network namespace of its own, inside the sandbox of `tests/support`.
+//! Plays the files in `deploy/` without a container engine. Arguments, environment, users, volumes
+//! and probes come from these files, and each container is a process with a root folder and a
+//! network namespace of its own, inside the sandbox of `tests/support`.
 //!
-//! All plays run side by side. An argument such as `nacos` or `kubernetes` selects those that have it in their names.
+//! All plays run side by side. An argument such as `nacos` or `kubernetes` selects those that have
+//! it in their names.
 
 mod api_server;
 mod clients;

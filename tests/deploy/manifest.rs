@@ -1,4 +1,5 @@
-//! A file of `deploy/kubernetes`, read as Kubernetes reads it: objects find each other by names, labels and named ports.
+//! A file of `deploy/kubernetes`, read as Kubernetes reads it: objects find each other by names,
+//! labels and named ports.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -52,7 +53,8 @@ impl Manifest {
         Self(objects.collect())
     }
 
-    /// Only the pods themselves reach the raft port, and everybody reaches the container's other ports.
+    /// Only the pods themselves reach the raft port, and everybody reaches the container's other
+    /// ports.
     fn check_ports(&self, labels: &Value, peers: &Value) {
         let own = json!({ "matchLabels": labels });
         let open = items(&self.container()["ports"]).filter(|port| port["name"] != "raft");
@@ -65,7 +67,8 @@ impl Manifest {
         assert_eq!(peers["ports"], json!(["raft", "metrics"].map(port)));
     }
 
-    /// `deploy/restore.yaml` makes the claim that the StatefulSet would make, and mounts it as its pods do.
+    /// `deploy/restore.yaml` makes the claim that the StatefulSet would make, and mounts it as its
+    /// pods do.
     fn check_restore(&self, labels: &Value) {
         let file = crate::read("restore.yaml").replace("SERVER", self.name());
         let restore = Self::parse(&file.replace("ORDINAL", "2"));

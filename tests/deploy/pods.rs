@@ -123,7 +123,8 @@ impl<'a> Pods<'a> {
         }
     }
 
-    /// The files of a ConfigMap, or a claim: a file system that belongs to root and to the pod's `fsGroup`.
+    /// The files of a ConfigMap, or a claim: a file system that belongs to root and to the pod's
+    /// `fsGroup`.
     fn volume(&self, name: &Value, ordinal: usize) -> PathBuf {
         let folder = self.site.folder(&format!("{}-{ordinal}", text(name)));
         if let Some(volume) = items(&self.manifest.pod()["volumes"]).find(|it| it["name"] == *name)

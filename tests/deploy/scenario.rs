@@ -1,4 +1,5 @@
-//! Plays the life of a StatefulSet, while a client writes through its service. No acknowledged key may be missing after any step.
+//! Plays the life of a StatefulSet, while a client writes through its service. No acknowledged key
+//! may be missing after any step.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -131,8 +132,8 @@ fn write(kind: Kind, endpoints: &Mutex<Vec<String>>, acknowledged: &Weak<Mutex<V
     }
 }
 
-/// All pods die, and three return at other addresses while the API server is down. Their last lists have three lines. Neither
-/// that, nor the missing pods and DNS records, change the members.
+/// All pods die, and three return at other addresses while the API server is down. Their last lists
+/// have three lines. Neither that, nor the missing pods and DNS records, change the members.
 fn outage(pods: &mut Pods<'_>) {
     pods.delete(0..5, Signal::KILL);
     pods.api.set(None);

@@ -1,4 +1,5 @@
-//! Starts, reloads and restarts a unit of `deploy/systemd`, with the configuration that the comment at its head suggests.
+//! Starts, reloads and restarts a unit of `deploy/systemd`, with the configuration that the comment
+//! at its head suggests.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};

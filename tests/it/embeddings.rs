@@ -1,4 +1,5 @@
-//! The examples `store`, `auction`, `kv` and `jobs` as processes that are killed, and some of their state machines in simulated clusters.
+//! The examples `store`, `auction`, `kv` and `jobs` as processes that are killed, and some of their
+//! state machines in simulated clusters.
 
 use std::collections::HashSet;
 use std::fs;
@@ -434,7 +435,8 @@ fn each_job_is_done_once_although_workers_and_servers_are_killed() {
     let status = status(&service).expect("a leader");
     assert_eq!(status["waiting"], 0, "{status}");
     assert_eq!(status["taken"], 0, "{status}");
-    // A worker whose session has expired meanwhile may not know that it has finished a job. But no two finish the same.
+    // A worker whose session has expired meanwhile may not know that it has finished a job. But no
+    // two finish the same.
     let logs = service.processes.log_of(7) + &service.processes.log_of(8);
     let mut finished: Vec<&str> = logs
         .lines()

@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 
 use crate::workspace::{root, source_folders};
 
-/// The modules of a crate, each with those that it imports. A module's own children in `mod` and `pub use` do not count.
+/// The modules of a crate, each with those that it imports. A module's own children in `mod` and
+/// `pub use` do not count.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The order of the folders and single files of a crate.
 struct Layers {
     sources: &'static str,
-    /// From the ground up. A layer imports only those before it, and the names within one layer do not import each other.
+    /// From the ground up. A layer imports only those before it, and the names within one layer do
+    /// not import each other.
     order: &'static [&'static str],
     /// A file, and the folder or file that it imports against the order.
     exceptions: &'static [(&'static str, &'static str)],
@@ -247,8 +249,8 @@ fn unfold(path: &str, found: &mut Vec<String>) {
     }
 }
 
-/// The paths that a file names in `use` statements, or in full from `crate` on. `re_exports`: the file may re-export its children, which
-/// is no import.
+/// The paths that a file names in `use` statements, or in full from `crate` on. `re_exports`: the
+/// file may re-export its children, which is no import.
 fn named(code: &str, re_exports: bool) -> Vec<String> {
     let mut found = Vec::new();
     let mut rest = String::new();

@@ -1,4 +1,5 @@
-//! State machines of examples in simulated clusters. The `ledger` passes, and its planted bug is found. `jobs` has a test of its own.
+//! State machines of examples in simulated clusters. The `ledger` passes, and its planted bug is
+//! found. `jobs` has a test of its own.
 
 use std::panic::catch_unwind;
 
@@ -13,7 +14,8 @@ mod jobs;
 #[test]
 fn the_sum_of_all_accounts_is_conserved_and_the_planted_bug_is_found() {
     example::check(0..4, false);
-    // Few seeds show the bug, and each takes a second. If this test gets slow, start at the seed that it prints.
+    // Few seeds show the bug, and each takes a second. If this test gets slow, start at the seed
+    // that it prints.
     let panic = catch_unwind(|| example::check(58..200, true)).expect_err("there is a bug");
     let text = panic.downcast::<String>().expect("a sentence");
     for says in [

@@ -107,7 +107,8 @@ fn log_lines_name_the_node_the_group_and_the_peer_alike() {
             ..
         } = &line;
         let has = |name: &str| fields.iter().any(|field| field == name);
-        // An embedder filters the lines of all crates by `ringraft`; a crate's own name is another one.
+        // An embedder filters the lines of all crates by `ringraft`; a crate's own name is another
+        // one.
         assert!(
             has("target:") || place.starts_with("src/"),
             "{place}: no target: {text}"
@@ -127,7 +128,8 @@ fn log_lines_name_the_node_the_group_and_the_peer_alike() {
     }
 }
 
-/// The beginning of each warning and error, up to the first colon or value, is in the document, which says what to do.
+/// The beginning of each warning and error, up to the first colon or value, is in the document,
+/// which says what to do.
 #[test]
 fn warnings_and_errors_are_in_the_document_for_operators() {
     let document = ["docs/operating.md", "docs/zookeeper/monitoring.md"]

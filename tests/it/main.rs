@@ -1,7 +1,8 @@
-//! Integration tests through public interfaces only: nodes in this process (`api`), and the examples as processes (`embeddings`).
-//! `tidy`, `imports` and `logs` check the sources.
+//! Integration tests through public interfaces only: nodes in this process (`api`), and the
+//! examples as processes (`embeddings`). `tidy`, `imports` and `logs` check the sources.
 //!
-//! No test sleeps for a fixed time: it waits for a condition and fails if that does not hold within [`DEADLINE`].
+//! No test sleeps for a fixed time: it waits for a condition and fails if that does not hold within
+//! [`DEADLINE`].
 
 mod api;
 mod benchmarks;

@@ -1,5 +1,5 @@
-//! Checks that each planted bug of `tests/mutants` still applies to the code. `cargo run --example mutants`
-//! checks that all are caught.
+//! Checks that each planted bug of `tests/mutants` still applies to the code.
+//! `cargo run --example mutants` checks that all are caught.
 
 #[path = "../mutants/list.rs"]
 #[expect(

@@ -133,7 +133,8 @@ fn published_crates_carry_licences_and_a_readme_and_no_tests() {
     }
 }
 
-/// Cargo runs no test of an example, a benchmark or a target with `test = false`, unless `tests/it` includes its file.
+/// Cargo runs no test of an example, a benchmark or a target with `test = false`, unless `tests/it`
+/// includes its file.
 #[test]
 fn no_test_is_in_a_target_that_is_never_tested() {
     let read = |file: &PathBuf| fs::read_to_string(file).expect("a source file");
@@ -220,7 +221,8 @@ fn paths_in_documents_exist() {
     assert!(seen > 0, "found no path in any document");
 }
 
-/// Earlier releases have other ways to start, to set options, to keep a state on disk and to read the log.
+/// Earlier releases have other ways to start, to set options, to keep a state on disk and to read
+/// the log.
 #[test]
 fn the_guide_and_the_examples_show_one_way() {
     let earlier = [

@@ -1,5 +1,5 @@
-//! The simulator's record of Raft transitions: each line is JSON of the documented form, and the record by itself shows that the run
-//! keeps Raft's rules.
+//! The simulator's record of Raft transitions: each line is JSON of the documented form, and the
+//! record by itself shows that the run keeps Raft's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -125,7 +125,8 @@ impl Sent {
         }
     }
 
-    /// Whether a received message was sent: an append as a part of one, a snapshot perhaps by another node than the last leader.
+    /// Whether a received message was sent: an append as a part of one, a snapshot perhaps by
+    /// another node than the last leader.
     fn was_sent(&self, message: &Value) -> bool {
         match text(message, "type") {
             "MsgSnap" => self.snapshots_to.contains(text(message, "to")),

@@ -12,7 +12,8 @@ pub struct Crate {
     /// The folder of its library and its programs; `None` if it has only benchmarks.
     sources: Option<String>,
     pub is_published: bool,
-    /// The crate's libraries, programs, examples, tests and benchmarks, as `cargo metadata` describes them.
+    /// The crate's libraries, programs, examples, tests and benchmarks, as `cargo metadata`
+    /// describes them.
     pub targets: Vec<Value>,
 }
 

@@ -15,7 +15,8 @@ Json = dict[str, Any]
 PORT = 6443
 URL = f"https://{GATEWAY}:{PORT}"
 ETCD = "http://127.0.0.1:2379"
-# Without the controllers for nodes and volumes: the only node never reports, and a claim is a folder.
+# Without the controllers for nodes and volumes: the only node never reports, and a claim is a
+# folder.
 CONTROLLERS = "statefulset,disruption,endpointslice,serviceaccount,root-ca-cert-publisher,pvc-protection,garbagecollector"
 # Self-signed, so it is also the authority that the pods trust.
 CERTIFICATE, KEY = WORK / "api.crt", WORK / "api.key"

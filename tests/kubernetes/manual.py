@@ -6,7 +6,8 @@ from cluster import Cluster
 from containers import EXEC
 from sandbox import WORK, run
 
-# `kubectl exec` needs a real kubelet. All other commands go to the API server, where a warning is an error.
+# `kubectl exec` needs a real kubelet. All other commands go to the API server, where a warning is
+# an error.
 PRELUDE = f"""
 kubectl() {{
   if [ "$1" != exec ]; then command kubectl --namespace="$namespace" --warnings-as-errors "$@"; return; fi

@@ -64,7 +64,8 @@ def prepare() -> None:
     os.umask(0o022)
     run("mount", "-t", "tmpfs", "-o", "size=4g,mode=755", "sandbox", "/run")
     LOGS.mkdir(parents=True)
-    # A bridge without a fixed hardware address takes that of a port, and changes it when that pod goes.
+    # A bridge without a fixed hardware address takes that of a port, and changes it when that pod
+    # goes.
     commands = f"""link set lo up
         link add {BRIDGE} address 02:00:00:00:00:01 type bridge
         address add {GATEWAY}/24 dev {BRIDGE}

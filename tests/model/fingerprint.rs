@@ -1,7 +1,8 @@
-//! A 64-bit hash of a state that ignores names: ids, incarnations, history numbers and versions count only by their relations.
+//! A 64-bit hash of a state that ignores names: ids, incarnations, history numbers and versions
+//! count only by their relations.
 //!
-//! Directories are sorted by traits that have no names in them, and everything is numbered in that order. A tie can leave two equivalent
-//! states apart, which costs time and hides nothing.
+//! Directories are sorted by traits that have no names in them, and everything is numbered in that
+//! order. A tie can leave two equivalent states apart, which costs time and hides nothing.
 
 use crate::world::{
     Address, CORRECT_LIST, Disk, FOREIGN_LIST, Location, Log, MAX_NODES, Set, Slot, World, each,
@@ -86,7 +87,8 @@ pub fn fingerprint(world: &World) -> u64 {
     hash
 }
 
-/// The directories that can still run. After the last error, a volume is mounted only on advice, for which a log has to name it.
+/// The directories that can still run. After the last error, a volume is mounted only on advice,
+/// for which a log has to name it.
 fn in_play(world: &World) -> Set {
     let volumes = world.select(|_, disk| disk.place == Location::Unmounted);
     let mut kept = world.select(|_, disk| disk.is_started() || disk.place == Location::Off);

@@ -9,7 +9,8 @@
 //!   leftover of a move has no contact with a member that has missed the move.
 //! - The only voter of a group needs no vote, so its copy or its leftover elects itself. In a pair
 //!   a copy counts, for its own move, so each node can form a group with a copy of the other.
-//! - A group begins twice with one backup. So a backup is restored once, on one machine for each id.
+//! - A group begins twice with one backup. So a backup is restored once, on one machine for each
+//!   id.
 //! - A restored group does not stop for a leftover without a leader.
 //! - A leader has been deposed, and does not know it.
 //! - Promise 5 holds once the nodes have judged, and only a leader's own meetings count. The only

@@ -1,7 +1,8 @@
 //! The steps that nodes take by themselves: contacts, verdicts, and a coarse Raft.
 //!
-//! Each step of a leader is a whole term, with an election by the voters that would grant their votes now. So the state has no terms,
-//! votes or roles, any timeout may fire at any moment, and a partition is a step that leaves nodes out.
+//! Each step of a leader is a whole term, with an election by the voters that would grant their
+//! votes now. So the state has no terms, votes or roles, any timeout may fire at any moment, and a
+//! partition is a step that leaves nodes out.
 
 use crate::life_cycle::{Admission, History, Verdict, is_stand_in, names_stand_ins};
 use crate::rules::{Role, Rules, are_in_reach, dials, place};
@@ -26,7 +27,8 @@ pub enum Step {
         entry: Entry,
         to: Set,
     },
-    /// A leader commits a change that gives a waiting directory a seat: a new one, or that of an absent holder.
+    /// A leader commits a change that gives a waiting directory a seat: a new one, or that of an
+    /// absent holder.
     Seat {
         leader: usize,
         with: Set,
@@ -62,7 +64,8 @@ impl Leader {
         world.disks[self.at].log.is_quorum(ids)
     }
 
-    /// Members are in force when they are appended, so a named directory counts for the entry that names it.
+    /// Members are in force when they are appended, so a named directory counts for the entry that
+    /// names it.
     fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
         let named = match entry {
             Entry::Name(disk) | Entry::Address(disk) => 1 << disk,
@@ -109,7 +112,8 @@ pub fn leaders(rules: &Rules, world: &World) -> Vec<Leader> {
     running.filter_map(|at| elect(rules, world, at)).collect()
 }
 
-/// Every step that is possible. The flag marks those that happen sooner or later when nothing fails.
+/// Every step that is possible. The flag marks those that happen sooner or later when nothing
+/// fails.
 pub fn steps(rules: &Rules, world: &World, leaders: &[Leader]) -> Vec<(Step, bool)> {
     let mut steps = Vec::new();
     let running = world.select(|_, disk| disk.runs());
@@ -369,7 +373,8 @@ fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {
     )
 }
 
-/// The directory that `own` has met for the peer's id, and its `joined`, after the two have connected.
+/// The directory that `own` has met for the peer's id, and its `joined`, after the two have
+/// connected.
 fn on_connect(rules: &Rules, world: &World, own: usize, peer: usize) -> (Option<u8>, Option<u64>) {
     let (node, other) = (&world.disks[own], &world.disks[peer]);
     let (mut met, mut joined) = (node.met[other.id as usize], node.joined);

@@ -356,7 +356,8 @@ fn successor(world: &World, at: usize) -> Disk {
     disk
 }
 
-/// The history may add one more command afterwards, by which the two directories can come to differ.
+/// The history may add one more command afterwards, by which the two directories can come to
+/// differ.
 fn copy(world: &mut World, at: usize, twin: Twin) {
     let number = world.disks[at].log.number;
     let stored = world.disks.iter_mut().map(|disk| &mut disk.log);

@@ -1,4 +1,5 @@
-//! Checks the life cycle's promises against the model's facts: the committed logs, and where each directory is. No check calls a rule.
+//! Checks the life cycle's promises against the model's facts: the committed logs, and where each
+//! directory is. No check calls a rule.
 
 use std::collections::HashSet;
 

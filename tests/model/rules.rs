@@ -1,4 +1,5 @@
-//! Gathers the inputs of the product's rules from the model's state, as `flow/network` does from a node's.
+//! Gathers the inputs of the product's rules from the model's state, as `flow/network` does from a
+//! node's.
 
 use crate::life_cycle::{
     self, Admission, Directory, History, Kin, Known, Meeting, Place, Relation, Side, Verdict,

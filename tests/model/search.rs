@@ -37,7 +37,8 @@ pub struct Model {
     pub move_count: u8,
     /// See [`World::faults_left`].
     pub fault_count: Option<u8>,
-    /// All founders have connected before anything else happens, which saves most states of a large group.
+    /// All founders have connected before anything else happens, which saves most states of a large
+    /// group.
     pub starts_connected: bool,
     pub moves: Moves,
     /// The promises to check, from 1 to 5, and [`ADVICE`].

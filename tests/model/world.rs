@@ -1,4 +1,5 @@
-//! The state of the model: every directory that has existed, and the facts that only the model knows.
+//! The state of the model: every directory that has existed, and the facts that only the model
+//! knows.
 //!
 //! A machine is an id and an [`Address`]. A directory is known by its index. Its `origin` is the
 //! index of the directory that it was copied from, or its own, and gives its incarnation.
@@ -6,7 +7,8 @@
 use crate::life_cycle::{Cause, History, Seat};
 
 pub const MAX_NODES: usize = 5;
-/// The number of founders with the correct list. Other lists and the backup have other numbers below 256.
+/// The number of founders with the correct list. Other lists and the backup have other numbers
+/// below 256.
 pub const CORRECT_LIST: u64 = 1;
 /// The low half of the second cluster's number.
 pub const FOREIGN_LIST: u32 = 3;
@@ -56,7 +58,8 @@ pub enum Twin {
 /// A log is a value that a leader copies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Log {
-    /// Stands for the last term and index: a greater version is more up to date. 0: the log is empty.
+    /// Stands for the last term and index: a greater version is more up to date. 0: the log is
+    /// empty.
     pub version: u16,
     pub number: u64,
     pub slots: [Slot; MAX_NODES],
@@ -65,7 +68,8 @@ pub struct Log {
     pub commands: Set,
     /// The log has a server's own command, and none of a client.
     pub has_housekeeping: bool,
-    /// Whether the log has the one command that a history may add to those of a backup or of an earlier history.
+    /// Whether the log has the one command that a history may add to those of a backup or of an
+    /// earlier history.
     pub is_full: bool,
     pub is_restored: bool,
 }
@@ -123,7 +127,8 @@ pub struct World {
     /// A leader may append a command of its own before a client writes.
     pub keeps_house: bool,
     pub moves_left: u8,
-    /// A fault is a term that leaves an entry uncommitted, or a restart that makes a founder tentative again. `None`: any number.
+    /// A fault is a term that leaves an entry uncommitted, or a restart that makes a founder
+    /// tentative again. `None`: any number.
     pub faults_left: Option<u8>,
     pub was_restored: bool,
     pub disks: Vec<Disk>,

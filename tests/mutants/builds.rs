@@ -1,7 +1,7 @@
 //! Builds the programs of the catchers in the sandbox, with as little work as possible.
 //!
-//! The tests of several packages are built together, so that each dependency has one set of features. The crates of others are copied
-//! from the repository's own debug build.
+//! The tests of several packages are built together, so that each dependency has one set of
+//! features. The crates of others are copied from the repository's own debug build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -46,7 +46,8 @@ pub struct Builds<'a> {
     sandbox: &'a Sandbox,
     /// The repository's own debug build.
     own: PathBuf,
-    /// Cargo's option for the packages of the tests. It is the same in each build of a run, and so are the features.
+    /// Cargo's option for the packages of the tests. It is the same in each build of a run, and so
+    /// are the features.
     packages: String,
 }
 
@@ -110,7 +111,8 @@ impl<'a> Builds<'a> {
         mutants.iter().map(find).collect::<Result<_, _>>().map(Some)
     }
 
-    /// Cargo's arguments for the tests. With the integration tests of a package, Cargo builds its programs too.
+    /// Cargo's arguments for the tests. With the integration tests of a package, Cargo builds its
+    /// programs too.
     fn for_tests(&self, mutants: &[Mutant]) -> Option<String> {
         let option = |tests: &Tests| match &tests.target {
             Some(name) => format!(" --test {name}"),

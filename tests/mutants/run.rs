@@ -6,10 +6,11 @@
 //! cargo run --example mutants -- --only vote_not_flushed --seeds 5000
 //! ```
 //!
-//! The bugs are text files in `list`, so the product contains none of them. The source tree is copied to
-//! `target/mutants/tree`, where the bugs are planted and built: most of them together, each behind a switch
-//! (`switches.rs`, `builds.rs`). Each catcher then runs with its bug, and what has failed runs again without it (`trial.rs`).
-//! The output of the catchers is in `target/mutants/logs`.
+//! The bugs are text files in `list`, so the product contains none of them. The source tree is
+//! copied to `target/mutants/tree`, where the bugs are planted and built: most of them together,
+//! each behind a switch (`switches.rs`, `builds.rs`). Each catcher then runs with its bug, and what
+//! has failed runs again without it (`trial.rs`). The output of the catchers is in
+//! `target/mutants/logs`.
 
 mod builds;
 mod list;
@@ -57,7 +58,8 @@ struct Options {
     /// Threads of the simulator, and the number of other catchers that run at the same time
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// The folder below `target` for the tree, the builds and the logs. Two runs at the same time need one each
+    /// The folder below `target` for the tree, the builds and the logs. Two runs at the same time
+    /// need one each
     #[arg(long, default_value = "mutants")]
     dir: PathBuf,
 }

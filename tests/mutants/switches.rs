@@ -1,7 +1,9 @@
-//! Plants many bugs in one build. Each is behind a switch, a variable of the environment, and has no effect without it.
+//! Plants many bugs in one build. Each is behind a switch, a variable of the environment, and has
+//! no effect without it.
 //!
-//! A function that a bug changes gets a second body: `if the switch is on { changed body } else { body }`. A bug that changes
-//! anything else, such as a constant or a signature, needs a build of its own.
+//! A function that a bug changes gets a second body:
+//! `if the switch is on { changed body } else { body }`. A bug that changes anything else, such as
+//! a constant or a signature, needs a build of its own.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,12 +12,14 @@ use std::path::{Path, PathBuf};
 
 use crate::list::Mutant;
 
-/// The variable that turns a bug on. Its value is empty, so reading it allocates nothing, which some tests would count.
+/// The variable that turns a bug on. Its value is empty, so reading it allocates nothing, which
+/// some tests would count.
 pub fn variable(bug: &str) -> String {
     format!("PLANTED_{bug}")
 }
 
-/// The changed bodies of the functions of one file: by the place of the original, the bug and its body.
+/// The changed bodies of the functions of one file: by the place of the original, the bug and its
+/// body.
 type Bodies<'a> = BTreeMap<(usize, usize), Vec<(&'a str, String)>>;
 
 /// The source with the bugs that can have a switch.
@@ -85,8 +89,9 @@ fn with_switches(mut text: String, bodies: &Bodies<'_>) -> String {
     text
 }
 
-/// The lines between the braces of the outermost function that has `part` in them, if it can have a second body. The text must
-/// be formatted by rustfmt, which ends a function with a brace at the indentation of its first line.
+/// The lines between the braces of the outermost function that has `part` in them, if it can have a
+/// second body. The text must be formatted by rustfmt, which ends a function with a brace at the
+/// indentation of its first line.
 fn body_around(text: &str, part: &str) -> Option<Range<usize>> {
     let begin = text.find(part)?;
     let mut at = 0;

@@ -154,8 +154,8 @@ impl Trial<'_> {
     }
 }
 
-/// Runs a command with its output in `log`. Returns whether it succeeded; `None` if it was killed at the time limit.
-/// The first test that fails ends it.
+/// Runs a command with its output in `log`. Returns whether it succeeded; `None` if it was killed
+/// at the time limit. The first test that fails ends it.
 fn wait(command: &mut Command, log: &Path, limit: Duration) -> Result<Option<bool>, String> {
     let shown = format!("{command:?}");
     let failed = |e: std::io::Error| format!("{shown}: {e}");
@@ -185,7 +185,8 @@ fn wait(command: &mut Command, log: &Path, limit: Duration) -> Result<Option<boo
     }
 }
 
-/// Whether the filter has matched no test. A program with `harness = false` has no filter, and prints no count.
+/// Whether the filter has matched no test. A program with `harness = false` has no filter, and
+/// prints no count.
 fn has_checked_nothing(output: &str) -> bool {
     let count = output
         .lines()

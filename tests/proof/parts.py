@@ -34,8 +34,8 @@ STEP_PASSED = r"^\S.* ok \([\d.]+ s\)"
 class Part:
     name: str
     script: str
-    # A regular expression for lines of the output. Without such a line the part has not passed. Its groups are the figures; if it has
-    # none, the lines are counted.
+    # A regular expression for lines of the output. Without such a line the part has not passed. Its
+    # groups are the figures; if it has none, the lines are counted.
     evidence: str
     # For how long it runs by default, besides its builds; 0 if it has a fixed amount of work.
     seconds: int = 0

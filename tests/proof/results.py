@@ -8,7 +8,8 @@ from pathlib import Path
 from parts import Part
 
 PASSED, FAILED = "passed", "FAILED"
-# A line that begins with the word, or with the name of a check and the word. The line of a planted bug has further columns before it.
+# A line that begins with the word, or with the name of a check and the word. The line of a planted
+# bug has further columns before it.
 SKIPPED = re.compile(r"^(?:\S+(?: \S+){0,3} +)?skipped: .*", re.MULTILINE)
 # A fuzz target that tries fewer inputs in a second has hardly left its corpus.
 MIN_INPUTS_PER_SECOND = 10

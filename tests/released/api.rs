@@ -1,8 +1,9 @@
 //! The public API of the published crates, from rustdoc's JSON: `api.txt` of each release.
 //!
-//! It has every path with its signature or type, the traits that each type implements, what a struct literal, a `match` or the
-//! implementation of a trait needs, and the features. A release promises only what its documentation
-//! shows. A later build may hide such an item, and still has to keep it.
+//! It has every path with its signature or type, the traits that each type implements, what a
+//! struct literal, a `match` or the implementation of a trait needs, and the features. A release
+//! promises only what its documentation shows. A later build may hide such an item, and still has
+//! to keep it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -52,8 +53,8 @@ fn is_kept() {
     );
 }
 
-/// The items of the [`INNER`] crates that the documentation shows now, and showed in no release. What is inside such an item is left
-/// out, as are fields, variants and implementations of traits.
+/// The items of the [`INNER`] crates that the documentation shows now, and showed in no release.
+/// What is inside such an item is left out, as are fields, variants and implementations of traits.
 fn newly_shown<'a>(released: &Lines, now: &'a Lines) -> BTreeSet<&'a str> {
     fn path(line: &str) -> Option<&str> {
         let (path, what) = line.split_once(": ")?;
@@ -376,7 +377,8 @@ fn needs(features: &[&str]) -> Vec<String> {
     features.iter().map(|it| format!("feature {it}")).collect()
 }
 
-/// An item of a release, what it becomes, and the beginning of the finding; empty if the change is compatible.
+/// An item of a release, what it becomes, and the beginning of the finding; empty if the change is
+/// compatible.
 #[rustfmt::skip]
 const CHANGES: &[(&str, &str, &str)] = &[
     ("pub fn a() {}", "", "gone: x::a: fn"),

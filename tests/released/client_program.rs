@@ -1,4 +1,5 @@
-//! A user of `ringraft-client` 0.1.1, which the script `run` builds with the client of each release.
+//! A user of `ringraft-client` 0.1.1, which the script `run` builds with the client of each
+//! release.
 //!
 //! Its arguments are the file of a shared key and the addresses of three nodes, which run the state
 //! machine of `library/notes.rs`. It prints a line to ask `library/client.rs` for a fault.

@@ -12,7 +12,8 @@ use crate::release::{Build, Release, claim_ports};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The operations that the tests need of a server. A value of the type is a client's connection to one node.
+/// The operations that the tests need of a server. A value of the type is a client's connection to
+/// one node.
 pub(crate) trait Server: Sized + Send {
     const NAME: &str;
     /// The first of 100 ports.
@@ -35,10 +36,12 @@ pub(crate) trait Server: Sized + Send {
 
     fn has(&mut self, key: &str) -> Outcome<bool>;
 
-    /// Makes every kind of change that `release` has. Round 1 precedes the snapshot, and round 2 follows it.
+    /// Makes every kind of change that `release` has. Round 1 precedes the snapshot, and round 2
+    /// follows it.
     fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()>;
 
-    /// Ends the client that has made them, and removes what the server would remove later by itself.
+    /// Ends the client that has made them, and removes what the server would remove later by
+    /// itself.
     fn leave(self) {}
 
     /// Everything that a client can see of these changes.

@@ -1,6 +1,7 @@
 //! The subcommands and flags of the executables: `flags.txt` of each release, from their `--help`.
 //!
-//! This build is asked for each of them, so a hidden alias counts. `--help` ends every command line, and nothing is executed.
+//! This build is asked for each of them, so a hidden alias counts. `--help` ends every command
+//! line, and nothing is executed.
 //!
 //! | line | holds if |
 //! |---|---|

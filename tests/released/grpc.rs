@@ -1,5 +1,6 @@
-//! A connection to the Nacos server's port for gRPC, with just enough of HTTP/2 and Protocol Buffers for short calls, one at a time.
-//! The client in the server's own tests would add an asynchronous stack to every build of the library's tests.
+//! A connection to the Nacos server's port for gRPC, with just enough of HTTP/2 and Protocol
+//! Buffers for short calls, one at a time. The client in the server's own tests would add an
+//! asynchronous stack to every build of the library's tests.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -104,7 +105,8 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[(number << 3) | 2][..], &length, bytes].concat()
 }
 
-/// The bytes of a field, in a message whose fields all have a length. `None` if the message ends before the field does.
+/// The bytes of a field, in a message whose fields all have a length. `None` if the message ends
+/// before the field does.
 fn find(number: u8, mut message: &[u8]) -> Option<&[u8]> {
     loop {
         let (key, rest) = message.split_first()?;

@@ -12,7 +12,8 @@ use crate::cluster::{Nodes, Outcome, Server};
 use crate::grpc::Grpc;
 use crate::release::{Build, Release};
 
-/// The requests of a round, for which `#` stands. No instance is checked or expires, so none changes by itself.
+/// The requests of a round, for which `#` stands. No instance is checked or expires, so none
+/// changes by itself.
 const CHANGES: &str = r#"
 POST console/namespaces?customNamespaceId=space#&namespaceName=Space&namespaceDesc=first
 PUT console/namespaces?namespace=space1&namespaceShowName=Renamed#&namespaceDesc=edited
@@ -87,8 +88,8 @@ GET auth/roles?pageNo=1&pageSize=100
 GET auth/permissions?pageNo=1&pageSize=100
 POST auth/login?username=user#&password=secret#";
 
-/// The changes of a round by gRPC, from f7023cfe on. The second content is published only if the first is there. No read shows the locks:
-/// they have ended long before a test reads them.
+/// The changes of a round by gRPC, from f7023cfe on. The second content is published only if the
+/// first is there. No read shows the locks: they have ended long before a test reads them.
 const GRPC_CHANGES: &str = r##"
 InstanceRequest {"serviceName":"held#","type":"registerInstance","instance":{"ip":"127.0.0.1","port":5,"weight":3,"metadata":{"round":"#"}}}
 BatchInstanceRequest {"serviceName":"batch#","type":"batchRegisterInstance","instances":[{"ip":"127.0.0.1","port":6,"instanceId":"own"},{"ip":"127.0.0.1","port":7}]}
@@ -129,7 +130,8 @@ pub(crate) fn http_client() -> Agent {
 }
 
 impl Nacos {
-    /// Sends `METHOD PATH`, after which a body in JSON or a `HEADER:VALUE` may follow. Returns status and text.
+    /// Sends `METHOD PATH`, after which a body in JSON or a `HEADER:VALUE` may follow. Returns
+    /// status and text.
     fn send(&self, line: &str) -> Outcome<(u16, String)> {
         let mut parts = line.splitn(3, ' ');
         let mut next = || parts.next().unwrap_or_default();
@@ -263,7 +265,8 @@ impl Server for Nacos {
         let names = "held#\nbatch#\nleft#";
         for name in requests(names, 1).chain(requests(names, 2)) {
             Processes::new().until("the service is removed", || {
-                let _ = self.send(&format!("DELETE ns/service?serviceName={name}")); // Refused while it has instances.
+                // Refused while it has instances.
+                let _ = self.send(&format!("DELETE ns/service?serviceName={name}"));
                 let list = self.send("GET ns/service/list?pageNo=1&pageSize=100");
                 list.ok()
                     .filter(|(status, list)| *status == 200 && !list.contains(&name))

@@ -1,7 +1,8 @@
 //! Lists of what a build offers, one line each, and the comparison with that of a release.
 //!
-//! A line `OFFER => DEMAND` says what a user of the offer has to provide or to handle: a field of a struct literal, a variant in a
-//! `match`, a required flag. A later build may add offers and drop demands, and not the other way round.
+//! A line `OFFER => DEMAND` says what a user of the offer has to provide or to handle: a field of a
+//! struct literal, a variant in a `match`, a required flag. A later build may add offers and drop
+//! demands, and not the other way round.
 
 use std::collections::BTreeSet;
 use std::fs;

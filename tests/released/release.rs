@@ -67,7 +67,8 @@ impl Release {
         dir
     }
 
-    /// Makes the archive `name` of a directory. Zeros become holes: the files of a journal have 32 MiB each.
+    /// Makes the archive `name` of a directory. Zeros become holes: the files of a journal have
+    /// 32 MiB each.
     pub(crate) fn pack(&self, name: &str, dir: &Path) {
         let archive = self.new_file(&format!("{name}.tar.gz"));
         // These name the temporary directory, and each start writes them anew.
@@ -88,7 +89,8 @@ impl Release {
 pub(crate) struct Build(PathBuf);
 
 impl Build {
-    /// This build. Cargo does not bring the executables of other packages up to date for a test, so the first call does.
+    /// This build. Cargo does not bring the executables of other packages up to date for a test, so
+    /// the first call does.
     pub(crate) fn current() -> &'static Self {
         static BUILT: OnceLock<Build> = OnceLock::new();
         BUILT.get_or_init(|| {
@@ -130,8 +132,9 @@ pub(crate) fn run(command: &mut Command) -> String {
     text
 }
 
-/// Reserves the ports after `first`. Directories record the addresses of their members, so each has fixed ports, below those of
-/// `tests/support/src/ports.rs`. Tests that need the same ones take turns.
+/// Reserves the ports after `first`. Directories record the addresses of their members, so each has
+/// fixed ports, below those of `tests/support/src/ports.rs`. Tests that need the same ones take
+/// turns.
 pub(crate) fn claim_ports(first: u16) -> TcpListener {
     let begin = Instant::now();
     loop {

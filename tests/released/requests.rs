@@ -1,7 +1,9 @@
-//! The HTTP routes, requests of gRPC, four-letter words and commands of the servers: `requests.txt` of each release.
+//! The HTTP routes, requests of gRPC, four-letter words and commands of the servers: `requests.txt`
+//! of each release.
 //!
-//! A running server knows a request if it answers it differently from the same request with a name that does not exist. The list of a
-//! release has those that it knows among the quoted words of its source.
+//! A running server knows a request if it answers it differently from the same request with a name
+//! that does not exist. The list of a release has those that it knows among the quoted words of its
+//! source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -123,7 +125,8 @@ fn record() {
     promises::record(release, "requests.txt", &lines);
 }
 
-/// The words and paths between quotes in a folder of the release. A path may follow a method, and loses its query.
+/// The words and paths between quotes in a folder of the release. A path may follow a method, and
+/// loses its query.
 fn quoted(folder: &str) -> BTreeSet<String> {
     let folder = Path::new(&from_script("RELEASED_SOURCE")).join(folder);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_-".contains(c);
@@ -189,7 +192,8 @@ impl Servers {
         }
     }
 
-    /// `line`: the server, and a request whose name is the last word or part of a path before the arguments, which are `0`.
+    /// `line`: the server, and a request whose name is the last word or part of a path before the
+    /// arguments, which are `0`.
     fn knows(&mut self, line: &str) -> bool {
         let (server, request) = line.split_once(' ').expect("a server and a request");
         let named = request.trim_end_matches(" 0");

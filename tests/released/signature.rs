@@ -1,6 +1,7 @@
 //! Prints the types and signatures in rustdoc's JSON, much as Rust writes them.
 //!
-//! A type is its crate and its name, so it may move between private modules. Parameters have no names.
+//! A type is its crate and its name, so it may move between private modules. Parameters have no
+//! names.
 
 use serde_json::Value;
 

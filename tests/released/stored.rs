@@ -1,5 +1,5 @@
-//! The golden directories and backups of the servers: a single node, and a cluster of three. Each node has a snapshot and log after
-//! it, and was ended by SIGKILL.
+//! The golden directories and backups of the servers: a single node, and a cluster of three. Each
+//! node has a snapshot and log after it, and was ended by SIGKILL.
 //!
 //! ```text
 //! SERVER-COUNT.tar.gz
@@ -72,7 +72,8 @@ fn check<S: Server>() {
     }
 }
 
-/// Starts this build on the directories. Every node has to show the expected state, and to take a change.
+/// Starts this build on the directories. Every node has to show the expected state, and to take a
+/// change.
 pub(crate) fn read_back<S: Server>(nodes: Nodes, dir: &Path, expected: &Path) {
     let expected = fs::read(expected).expect("the expected state");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");
@@ -168,7 +169,8 @@ fn record_server<S: Server>(release: Release) {
     }
 }
 
-/// Returns the client, whose connections may own a part of the state, and the state that all nodes show afterwards.
+/// Returns the client, whose connections may own a part of the state, and the state that all nodes
+/// show afterwards.
 fn write_round<S: Server>(cluster: &Cluster, release: Release, round: u32) -> (S, String) {
     let mut client = cluster.until(1, |client: S| Ok(client));
     client.write_everything(release, round).expect("written");

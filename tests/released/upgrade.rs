@@ -1,6 +1,8 @@
-//! Upgrades a loaded cluster of each server from a release, node by node, as docs/upgrading.md says.
+//! Upgrades a loaded cluster of each server from a release, node by node, as docs/upgrading.md
+//! says.
 //!
-//! Clients of the nodes that keep running get no error, and every node ends with every acknowledged write.
+//! Clients of the nodes that keep running get no error, and every node ends with every acknowledged
+//! write.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
@@ -39,7 +41,8 @@ fn nacos() {
     upgrade::<Nacos>();
 }
 
-/// A group without commands is tentative after its upgrade, and must not draw a number that one of its members misses.
+/// A group without commands is tentative after its upgrade, and must not draw a number that one of
+/// its members misses.
 #[test]
 #[ignore = "tests/released/run upgrade"]
 fn without_commands() {
@@ -119,7 +122,8 @@ impl Load {
                     self.errors.lock().expect("no panic").push(error);
                 }
             }
-            thread::sleep(Duration::from_millis(20)); // Bounds the state, and the attempts on a stopped node.
+            // Bounds the state, and the attempts on a stopped node.
+            thread::sleep(Duration::from_millis(20));
         }
     }
 

@@ -63,7 +63,8 @@ impl ZooKeeper {
         Ok(bob)
     }
 
-    /// Creates nodes that only `bob` may use. The later changes succeed only if their entries name that user.
+    /// Creates nodes that only `bob` may use. The later changes succeed only if their entries name
+    /// that user.
     fn write_private(&self, path: &str) -> Outcome<()> {
         let create_for = |path: &str, scheme, id| {
             let node = Packet::default().text(path).text("private");
@@ -229,7 +230,8 @@ fn a_restore_in_the_log_of_a_release_replaces_the_nodes() {
     }
 }
 
-/// A restore by the admin server ends all sessions, and would hide the other changes. So it has an archive of its own.
+/// A restore by the admin server ends all sessions, and would hide the other changes. So it has an
+/// archive of its own.
 #[test]
 #[ignore = "tests/released/run record"]
 fn record() {

@@ -1,7 +1,8 @@
 //! The version and the commit that ringraft's programs print.
 //!
-//! This is a macro, so that only the file that calls it depends on the commit. With a build script, Cargo would build the library of
-//! the same package again after each commit, and all that depends on it.
+//! This is a macro, so that only the file that calls it depends on the commit. With a build script,
+//! Cargo would build the library of the same package again after each commit, and all that depends
+//! on it.
 
 mod origin;
 
@@ -12,7 +13,8 @@ use proc_macro::TokenStream;
 
 use crate::origin::Origin;
 
-/// The version of the calling package with its commit, as a `&'static str`. Call it in a program, never in a library.
+/// The version of the calling package with its commit, as a `&'static str`. Call it in a program,
+/// never in a library.
 ///
 /// | built from | example |
 /// |---|---|

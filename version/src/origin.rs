@@ -1,4 +1,5 @@
-//! Finds the commit that a package is from. It reads git's files itself: `cargo install --git` works without the program `git`.
+//! Finds the commit that a package is from. It reads git's files itself: `cargo install --git`
+//! works without the program `git`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -11,7 +11,8 @@ from typing import Any
 from harness import machine, tools
 from harness.processes import Failed
 
-# A flush of a network disk, or of an SSD whose cache has no protection against power loss, takes about so long.
+# A flush of a network disk, or of an SSD whose cache has no protection against power loss, takes
+# about so long.
 FLUSH_US = 500
 DATA = "/dev/shm"
 LABEL = "own disks (a model)"

@@ -158,7 +158,8 @@ fn absolute(path: &str) -> Result<String, &'static str> {
     checked.ok_or("the nodes open it, so it has to be absolute")
 }
 
-/// Returns the nodes among `nodes` that store the group. Fails before anything is deleted if one of them would refuse.
+/// Returns the nodes among `nodes` that store the group. Fails before anything is deleted if one of
+/// them would refuse.
 fn replicas(
     hosts: &mut Hosts,
     group: u32,

@@ -7,7 +7,8 @@ use super::{AdminArgs, Failure};
 use crate::out::Output;
 use crate::table::Table;
 
-/// Shows the members as the leader knows them; without a leader, as the node with the latest list does.
+/// Shows the members as the leader knows them; without a leader, as the node with the latest list
+/// does.
 pub(super) fn show(
     hosts: &mut Hosts,
     group: u32,

@@ -1,4 +1,5 @@
-//! Explains why commands are slow: the hop that takes the time, followers that lag, and full rings, each with what to do.
+//! Explains why commands are slow: the hop that takes the time, followers that lag, and full rings,
+//! each with what to do.
 
 use ringraft::admin::{GroupReport, HopReport, Hosts};
 use serde_json::json;
@@ -8,7 +9,8 @@ use super::{AdminArgs, Failure};
 use crate::out::Output;
 use crate::table::Table;
 
-/// The hops on the way of a command, except for those that contain others: what each covers, and what makes it faster.
+/// The hops on the way of a command, except for those that contain others: what each covers, and
+/// what makes it faster.
 const HOPS: [(&str, &str, &str); 6] = [
     (
         "queue",

@@ -12,8 +12,8 @@ use crate::out::Output;
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The end of a leader's log when it was first asked. A member that has applied it has everything from before the command, however
-/// fast the log grows.
+/// The end of a leader's log when it was first asked. A member that has applied it has everything
+/// from before the command, however fast the log grows.
 #[derive(Clone, Copy, Debug)]
 struct Goal {
     term: u64,
@@ -78,7 +78,8 @@ fn check(
         let (term, index) = (report.term, report.last);
         let of_this_leader = goal.filter(|goal| goal.term == term);
         let goal = *goal.insert(of_this_leader.unwrap_or(Goal { term, index }));
-        // What the leader knows of the member may be from before its restart. So the member has to answer, too.
+        // What the leader knows of the member may be from before its restart. So the member has to
+        // answer, too.
         let mut nodes = survey.group(group);
         let Some((_, own)) = nodes.find(|(node, _)| *node == id) else {
             return Err(format!("node {id} does not answer for group {group}"));

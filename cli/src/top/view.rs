@@ -110,7 +110,8 @@ fn draw_groups(frame: &mut Frame<'_>, area: Rect, model: &Model, rows: &[&model:
     frame.render_stateful_widget(table, area, &mut state);
 }
 
-/// Each ring as a bar in front of the stage that reads it: where a backlog is, the next stage is slow.
+/// Each ring as a bar in front of the stage that reads it: where a backlog is, the next stage is
+/// slow.
 fn draw_pipeline(frame: &mut Frame<'_>, area: Rect, row: &model::Row) {
     let ring = |name: &str| row.report.rings.iter().find(|ring| ring.name == name);
     let piece = |(name, stage): &(&'static str, &'static str)| {

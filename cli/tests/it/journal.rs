@@ -1,4 +1,5 @@
-//! Tests of the tool on a host that has lost its power: only the journal has the records 2 and 3 of group 7.
+//! Tests of the tool on a host that has lost its power: only the journal has the records 2 and 3 of
+//! group 7.
 
 use super::*;
 

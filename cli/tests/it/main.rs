@@ -1,4 +1,5 @@
-//! Runs the tool on real directories, sound and damaged, and checks that inspecting changes nothing.
+//! Runs the tool on real directories, sound and damaged, and checks that inspecting changes
+//! nothing.
 
 mod backup;
 mod journal;
@@ -25,8 +26,8 @@ use storage::{
 
 const RECORDS: u64 = 60;
 
-/// The data directory of a node with one group: three segments with 60 records of terms 1 and 2. The node founded it alone,
-/// so it cannot heal.
+/// The data directory of a node with one group: three segments with 60 records of terms 1 and 2.
+/// The node founded it alone, so it cannot heal.
 struct Node {
     data: tempfile::TempDir,
 }

@@ -10,7 +10,8 @@ use crate::guard::{Guard, KeyExchange, Loaded, Next};
 use crate::hello::{CHALLENGE, CHANNEL_HELLO, Hello, PROOF, REFUSE, Refusal, guard_name};
 use crate::stream::Stream;
 
-/// The code of a refusal that only channels have: a client must tell a wrong key from a node that has gone down.
+/// The code of a refusal that only channels have: a client must tell a wrong key from a node that
+/// has gone down.
 const WRONG_KEY: u8 = 10;
 
 /// One side's settings for its channels.

@@ -1,8 +1,11 @@
-//! Channels: the connections between `ringraft-client` and a node's port for clients, on either side.
+//! Channels: the connections between `ringraft-client` and a node's port for clients, on either
+//! side.
 //!
-//! A channel has the frames and the guards of a connection between nodes, and a hello with versions of its own. No call blocks.
+//! A channel has the frames and the guards of a connection between nodes, and a hello with versions
+//! of its own. No call blocks.
 //!
-//! Invariant: until the handshake has succeeded, the owner gets no frame, and the other side gets no more buffer than for a hello.
+//! Invariant: until the handshake has succeeded, the owner gets no frame, and the other side gets
+//! no more buffer than for a hello.
 
 mod handshake;
 mod outbox;
@@ -100,7 +103,8 @@ impl Channel {
         self.is_ending |= ready.is_ending;
     }
 
-    /// Reads once, and passes kind and body of each complete frame to `take`. Returns whether any bytes have arrived.
+    /// Reads once, and passes kind and body of each complete frame to `take`. Returns whether any
+    /// bytes have arrived.
     pub fn receive(
         &mut self,
         mut take: impl FnMut(u8, &[u8], &mut Outbox) -> Result<(), ChannelError>,
@@ -154,7 +158,8 @@ impl Channel {
         Ok(false)
     }
 
-    /// The error for an end of the connection. A client with another guard is told so, outside of TLS.
+    /// The error for an end of the connection. A client with another guard is told so, outside of
+    /// TLS.
     fn explain(&mut self, reason: Reason) -> ChannelError {
         let Some(handshake) = &self.handshake else {
             return reason.into();

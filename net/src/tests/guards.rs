@@ -298,7 +298,8 @@ fn nodes_and_clients_connect_with_tls() {
     assert!(error.to_string().contains("admin.CLUSTER"), "{error}");
     exchange(&mut world);
 
-    // Both get new certificates of another authority. The connection stays, and later ones use them.
+    // Both get new certificates of another authority. The connection stays, and later ones use
+    // them.
     let next = Authority::new();
     for (guard, name) in [(&one, "node-1.test"), (&two, "node-2.test")] {
         certify(&next, &files, name, |_| {});
@@ -342,7 +343,8 @@ fn a_certificate_that_cannot_be_trusted_is_refused() {
 
 type Flaw = fn(&mut CertificateParams);
 
-/// Flawed certificates: the flaw, the text of its error, and whether the certificate is good enough for a port for clients.
+/// Flawed certificates: the flaw, the text of its error, and whether the certificate is good enough
+/// for a port for clients.
 const FLAWS: [(Flaw, &str, bool); 6] = [
     (
         |it| it.not_after = date_time_ymd(2020, 1, 1),

@@ -1,5 +1,5 @@
-//! Tests of a process without free descriptors: connections stay up, the poll does not spin, and new connections are
-//! accepted once there is room.
+//! Tests of a process without free descriptors: connections stay up, the poll does not spin, and
+//! new connections are accepted once there is room.
 
 use std::fs::File;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Tests of the poll's wake-ups, and that dead, silent and stuck peers are detected and do not affect the others.
+//! Tests of the poll's wake-ups, and that dead, silent and stuck peers are detected and do not
+//! affect the others.
 
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;

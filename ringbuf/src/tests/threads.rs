@@ -1,4 +1,5 @@
-//! Tests with real threads that park, on small rings: every slot arrives once, complete and in order.
+//! Tests with real threads that park, on small rings: every slot arrives once, complete and in
+//! order.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;

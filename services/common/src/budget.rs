@@ -1,7 +1,9 @@
-//! The memory budget: the bytes that requests and replies may take, for each connection and for the server.
+//! The memory budget: the bytes that requests and replies may take, for each connection and for the
+//! server.
 //!
-//! A server takes a [`Charge`] before it allocates for a client, and holds it as long as the memory. The last quarter of the server's budget
-//! is reserved for small charges, so that clients with large requests cannot stop the pings and beats of others.
+//! A server takes a [`Charge`] before it allocates for a client, and holds it as long as the
+//! memory. The last quarter of the server's budget is reserved for small charges, so that clients
+//! with large requests cannot stop the pings and beats of others.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,7 +48,8 @@ impl Budget {
         Self::within(None, limit)
     }
 
-    /// Creates the budget of a connection, with `limit` bytes. Its charges also count against `self`.
+    /// Creates the budget of a connection, with `limit` bytes. Its charges also count against
+    /// `self`.
     #[must_use]
     pub fn connection(&self, limit: usize) -> Self {
         Self::within(Some(self.clone()), limit)
@@ -127,8 +130,9 @@ impl Charge {
         Ok(())
     }
 
-    /// Changes the charge to `bytes`, even beyond the limits. This is for memory that cannot be refused, such as the reply to a committed
-    /// write. Further charges fail until the excess is returned.
+    /// Changes the charge to `bytes`, even beyond the limits. This is for memory that cannot be
+    /// refused, such as the reply to a committed write. Further charges fail until the excess is
+    /// returned.
     pub fn settle(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         if change != 0 {

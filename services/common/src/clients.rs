@@ -1,4 +1,5 @@
-//! Log lines that clients can cause. Each kind is written once a second at most, so that no client fills the disk or hides another kind.
+//! Log lines that clients can cause. Each kind is written once a second at most, so that no client
+//! fills the disk or hides another kind.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -49,7 +50,8 @@ pub fn cut_off_with(client: SocketAddr, reason: &'static str, details: impl Disp
     }
 }
 
-/// Logs the error that ends a connection, such as a failed TLS handshake. It is no warning if the client has left by itself.
+/// Logs the error that ends a connection, such as a failed TLS handshake. It is no warning if the
+/// client has left by itself.
 pub fn failed(client: SocketAddr, error: &io::Error) {
     match error.kind() {
         ErrorKind::BrokenPipe

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use crate::properties::read_text;
 
-/// The variables that Java itself reads before its command line. A later option overrides an earlier one.
+/// The variables that Java itself reads before its command line. A later option overrides an
+/// earlier one.
 pub const VARIABLES_BEFORE: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"];
 /// The variables that Java reads after its command line.
 pub const VARIABLES_AFTER: [&str; 1] = ["_JAVA_OPTIONS"];
@@ -12,10 +13,11 @@ pub const VARIABLES_AFTER: [&str; 1] = ["_JAVA_OPTIONS"];
 /// An `@FILE` may name a `-XX:VMOptionsFile`, which names no further file.
 const MAX_FILE_DEPTH: usize = 2;
 
-/// Splits a text into arguments, and replaces `@FILE` and `-XX:VMOptionsFile=FILE` with the arguments in the file.
+/// Splits a text into arguments, and replaces `@FILE` and `-XX:VMOptionsFile=FILE` with the
+/// arguments in the file.
 ///
-/// Quotes keep white space in an argument. Start scripts pass a quote on, so here a quote hides no option: a word that begins with
-/// `-` always begins an argument.
+/// Quotes keep white space in an argument. Start scripts pass a quote on, so here a quote hides no
+/// option: a word that begins with `-` always begins an argument.
 ///
 /// # Errors
 /// Names the file that cannot be read.

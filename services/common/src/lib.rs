@@ -1,4 +1,5 @@
-//! The code that the servers of ringraft share, so that an operator runs all of them in the same way.
+//! The code that the servers of ringraft share, so that an operator runs all of them in the same
+//! way.
 //!
 //! - [`log`]: log lines as text or JSON, which never block or end the process.
 //! - [`clients`]: rate-limited lines about clients.

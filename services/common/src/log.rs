@@ -1,6 +1,7 @@
 //! The log of a server: its options, and its lines on standard error as text or JSON.
 //!
-//! Logging never blocks and never fails: lines that the reader does not take are dropped and counted.
+//! Logging never blocks and never fails: lines that the reader does not take are dropped and
+//! counted.
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -18,7 +19,8 @@ use crate::queue::Queue;
 #[derive(Clone, Debug, Args)]
 #[command(about = None, long_about = None)]
 pub struct LogOptions {
-    /// The log filter: a level such as `warn`, or a filter such as `info,ringraft=debug` [default: RUST_LOG, or info]
+    /// The log filter: a level such as `warn`, or a filter such as `info,ringraft=debug` [default:
+    /// RUST_LOG, or info]
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
     /// How to write the log to standard error
@@ -40,8 +42,9 @@ pub struct Log {
 }
 
 impl LogOptions {
-    /// Runs `work` with the log as the global `tracing` subscriber, and returns the exit code of the process. An error of `work` is the
-    /// last line, after the name of the `program`. `level` holds if neither `--log` nor `RUST_LOG` is given.
+    /// Runs `work` with the log as the global `tracing` subscriber, and returns the exit code of
+    /// the process. An error of `work` is the last line, after the name of the `program`. `level`
+    /// holds if neither `--log` nor `RUST_LOG` is given.
     ///
     /// # Panics
     /// The process has a global subscriber already.
@@ -111,7 +114,8 @@ impl Log {
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(move || writer.clone())
-            // Otherwise it reports its own errors with a macro that panics if standard error is closed.
+            // Otherwise it reports its own errors with a macro that panics if standard error is
+            // closed.
             .log_internal_errors(false);
         match format {
             Format::Text => subscriber.with_ansi(io::stderr().is_terminal()).init(),
@@ -143,7 +147,8 @@ impl Format {
             Self::Text => format!("{text}\n"),
             Self::Json => {
                 let mut now = String::new();
-                let _ = SystemTime.format_time(&mut Writer::new(&mut now)); // A string takes everything.
+                // A string takes everything.
+                let _ = SystemTime.format_time(&mut Writer::new(&mut now));
                 let line = serde_json::json!({ "timestamp": now, "level": level.as_str(), "message": text });
                 format!("{line}\n")
             }

@@ -128,7 +128,8 @@ impl Monitor {
     }
 }
 
-/// Ends the [report](Monitor::report) for a node that stops. The endpoint then holds no handle of it, and is not ready.
+/// Ends the [report](Monitor::report) for a node that stops. The endpoint then holds no handle of
+/// it, and is not ready.
 pub fn withdraw(endpoint: &Endpoint) {
     endpoint.report(Registry::default(), || Err("the node is stopping".into()));
 }

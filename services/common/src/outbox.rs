@@ -1,6 +1,7 @@
 //! Gathers the commands of one turn of an event loop, so that few calls propose them all.
 //!
-//! Invariant: commands go to the node in the order in which they were added. Those for which it has no room stay here.
+//! Invariant: commands go to the node in the order in which they were added. Those for which it has
+//! no room stay here.
 
 use ringraft::{Node, ProposeError, QueueId};
 
@@ -50,7 +51,8 @@ impl Outbox {
         self.commands.push((tag, self.bytes.len() - before));
     }
 
-    /// Proposes commands until the node is busy. `failed` gets the tags of those that it refuses for another reason.
+    /// Proposes commands until the node is busy. `failed` gets the tags of those that it refuses
+    /// for another reason.
     pub fn submit(
         &mut self,
         node: &Node,

@@ -13,13 +13,15 @@ use signal_hook::iterator::Signals;
 
 use crate::secrets;
 
-/// The server is the whole program. A program that merely embeds one decides by itself when it is ready.
+/// The server is the whole program. A program that merely embeds one decides by itself when it is
+/// ready.
 static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
 
-/// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads the [`secrets`]. While a caller holds the
-/// flag, further calls return the same one.
+/// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads
+/// the [`secrets`]. While a caller holds the flag, further calls return the same one.
 ///
-/// Call it before anything that waits: the first process of a container ignores the signals that it does not handle.
+/// Call it before anything that waits: the first process of a container ignores the signals that it
+/// does not handle.
 ///
 /// # Errors
 /// The process has no thread or descriptor left.
@@ -50,8 +52,8 @@ pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
     Ok(stop)
 }
 
-/// Tells systemd that the server accepts clients, if [`handle_signals`] was called. Do not wait for a leader: the first server of a
-/// cluster has none until others are started.
+/// Tells systemd that the server accepts clients, if [`handle_signals`] was called. Do not wait for
+/// a leader: the first server of a cluster has none until others are started.
 pub fn notify_ready() {
     if OWNS_PROCESS.load(Ordering::Relaxed) {
         notify("READY=1\n");
@@ -82,7 +84,8 @@ fn notify_address(socket: &OsStr) -> io::Result<SocketAddr> {
     SocketAddr::from_pathname(socket)
 }
 
-/// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the limit; `None` if unlimited.
+/// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the
+/// limit; `None` if unlimited.
 pub fn raise_open_files() -> Option<u64> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -1,10 +1,12 @@
 //! Reads Java's properties files, such as `zoo.cfg` and `application.properties`.
 //!
-//! The syntax is that of `java.util.Properties.load`. This reader is more lenient in two ways: it finds the encoding by itself
-//! ([`read_text`]), and it drops white space of any kind around a value.
+//! The syntax is that of `java.util.Properties.load`. This reader is more lenient in two ways: it
+//! finds the encoding by itself ([`read_text`]), and it drops white space of any kind around a
+//! value.
 //!
-//! The crate `java-properties` 2.0 does not fit. It refuses files that Java reads (`C:\users` in a comment, a surrogate pair as two
-//! escapes), and silently drops a last line that ends with a backslash, which could turn a login off.
+//! The crate `java-properties` 2.0 does not fit. It refuses files that Java reads (`C:\users` in a
+//! comment, a surrogate pair as two escapes), and silently drops a last line that ends with a
+//! backslash, which could turn a login off.
 
 use std::path::Path;
 use std::{fs, io};
@@ -30,9 +32,11 @@ pub fn read(file: &Path) -> Result<Vec<Property>, String> {
     parse(&text).map_err(|why| format!("{}, {why}", file.display()))
 }
 
-/// Reads a file that an operator has written. The result has no byte order mark, and `\n` for each `\r\n` or `\r`.
+/// Reads a file that an operator has written. The result has no byte order mark, and `\n` for each
+/// `\r\n` or `\r`.
 ///
-/// The file is in UTF-16 if its byte order mark says so, or else in UTF-8 if it is valid as such, or else in ISO 8859-1.
+/// The file is in UTF-16 if its byte order mark says so, or else in UTF-8 if it is valid as such,
+/// or else in ISO 8859-1.
 ///
 /// # Errors
 /// The file cannot be read.

@@ -1,8 +1,8 @@
 //! Writes log lines from a separate thread.
 //!
 //! Invariant: logging neither blocks nor fails. If the output is closed or its disk is full, or if
-//! [`MAX_QUEUED_LINES`] are queued, lines are dropped and counted; the count follows the next line that can be
-//! written.
+//! [`MAX_QUEUED_LINES`] are queued, lines are dropped and counted; the count follows the next line
+//! that can be written.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -50,7 +50,8 @@ impl Queue {
         }
     }
 
-    /// Waits briefly for the queued lines. If the queue is full or the reader is stuck, they may be lost.
+    /// Waits briefly for the queued lines. If the queue is full or the reader is stuck, they may be
+    /// lost.
     pub(crate) fn drain(&self) {
         let (done, written) = sync_channel(1);
         if self.to.try_send(Item::Flush(done)).is_ok() {

@@ -1,7 +1,8 @@
 //! Reads certificates, keys and passwords again: after SIGHUP, and when their files change.
 //!
-//! Files are polled by their paths. That also notices a replaced symbolic link anywhere on the path, which is how Kubernetes updates a
-//! secret. Each secret is reloaded by itself: an expired certificate must not keep a removed user in.
+//! Files are polled by their paths. That also notices a replaced symbolic link anywhere on the
+//! path, which is how Kubernetes updates a secret. Each secret is reloaded by itself: an expired
+//! certificate must not keep a removed user in.
 
 use std::fmt;
 use std::fs;
@@ -15,7 +16,8 @@ use std::time::Duration;
 use net::TlsServer;
 use ringraft::Guard;
 
-/// Files are polled this often. A change counts when two polls agree, so that a certificate and its key are read as a pair.
+/// Files are polled this often. A change counts when two polls agree, so that a certificate and its
+/// key are read as a pair.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A failed reload is repeated after this many polls: a certificate may not have been valid yet.
 const RETRY_POLLS: u32 = 120;
@@ -69,7 +71,8 @@ impl Secrets {
         });
     }
 
-    /// Adds a secret that `reload` reads from `files`. After an error, the secret has to be as it was.
+    /// Adds a secret that `reload` reads from `files`. After an error, the secret has to be as it
+    /// was.
     pub fn add(
         &mut self,
         files: Vec<PathBuf>,
@@ -111,7 +114,8 @@ impl Secrets {
         Ok(Watcher { thread, is_dropped })
     }
 
-    /// Reads all of them again, as after SIGHUP, and logs the result. Returns whether all were replaced.
+    /// Reads all of them again, as after SIGHUP, and logs the result. Returns whether all were
+    /// replaced.
     pub fn reload_all(&mut self) -> bool {
         let mut is_complete = true;
         for secret in &mut self.0 {

@@ -1,13 +1,16 @@
-//! The steps of a server before its node starts: it opens the port for probes, and waits for its own names.
+//! The steps of a server before its node starts: it opens the port for probes, and waits for its
+//! own names.
 //!
-//! The name of a new container often resolves only some time after its start. A liveness probe has to pass meanwhile.
+//! The name of a new container often resolves only some time after its start. A liveness probe has
+//! to pass meanwhile.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use monitoring::Endpoint;
 
-/// Serves `/metrics`, `/healthz` and `/readyz` at `addr`, once that name is one of this machine. Call it before anything else that
-/// waits. `None`: there is no address, or `stop` was set meanwhile.
+/// Serves `/metrics`, `/healthz` and `/readyz` at `addr`, once that name is one of this machine.
+/// Call it before anything else that waits. `None`: there is no address, or `stop` was set
+/// meanwhile.
 ///
 /// # Errors
 /// The address cannot be used.
@@ -17,8 +20,9 @@ pub fn open_endpoint(addr: Option<&str>, stop: &AtomicBool) -> Result<Option<End
     endpoint.map_err(|error| error.to_string())
 }
 
-/// Waits until this machine can listen on each `host:port`, or until [`net::wait_for_own_address`] gives up and leaves the error to the
-/// attempt to listen. Returns false if `stop` was set meanwhile.
+/// Waits until this machine can listen on each `host:port`, or until [`net::wait_for_own_address`]
+/// gives up and leaves the error to the attempt to listen. Returns false if `stop` was set
+/// meanwhile.
 pub fn wait_for_names(addrs: impl IntoIterator<Item = impl AsRef<str>>, stop: &AtomicBool) -> bool {
     let is_stopped = || stop.load(Ordering::Relaxed);
     let mut addrs = addrs.into_iter();

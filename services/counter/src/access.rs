@@ -16,8 +16,8 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 #[derive(Args)]
 pub struct AccessArgs {
-    /// Clients have to send AUTH: a file with a line `USER PASSWORD` for each user. `AUTH PASSWORD` is for the user `default`. It is
-    /// read again when it changes, and after SIGHUP.
+    /// Clients have to send AUTH: a file with a line `USER PASSWORD` for each user. `AUTH PASSWORD`
+    /// is for the user `default`. It is read again when it changes, and after SIGHUP.
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
     #[command(flatten)]
@@ -40,7 +40,8 @@ pub struct Access {
     tls: Option<TlsServer>,
 }
 
-/// The proof of a successful `AUTH`. It ends when its user is removed from the file, also if the name returns.
+/// The proof of a successful `AUTH`. It ends when its user is removed from the file, also if the
+/// name returns.
 #[derive(Clone, Debug, Default)]
 pub struct Login(Weak<()>);
 

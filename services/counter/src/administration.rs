@@ -1,7 +1,8 @@
 //! Executes the commands `RAFT …`.
 //!
-//! Each runs on a thread of its own, because it can take minutes: a new node has to receive the log before it votes.
-//! Any server executes them, as an operator with `ringraft admin` does: it asks the leader at its raft address.
+//! Each runs on a thread of its own, because it can take minutes: a new node has to receive the log
+//! before it votes. Any server executes them, as an operator with `ringraft admin` does: it asks
+//! the leader at its raft address.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::servers::Servers;
 
 /// Limit on commands in flight; further ones are refused.
 const MAX_RUNNING: usize = 16;
-/// How long a command waits for a leader, for another change to end, or for a new node that does not answer.
+/// How long a command waits for a leader, for another change to end, or for a new node that does
+/// not answer.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The group of the counters.
@@ -61,7 +63,8 @@ impl Administration {
         let (node, guard) = (self.node.clone(), self.guard.clone());
         let (replies, waker) = (self.reply_to.clone(), self.waker.clone());
         let run = move || {
-            let _ = replies.send((tag, run_command(&node, &guard, &command))); // Fails only after the server has ended.
+            // Fails only after the server has ended.
+            let _ = replies.send((tag, run_command(&node, &guard, &command)));
             waker.wake();
         };
         let thread = std::thread::Builder::new().name("raft command".into());
@@ -147,7 +150,8 @@ fn waits(status: &Status) -> String {
     format!("node {id} waits to be added: send RAFT ADD to a server of the cluster")
 }
 
-/// Whether the node was removed from the cluster, as far as it knows. It may have been started again since.
+/// Whether the node was removed from the cluster, as far as it knows. It may have been started
+/// again since.
 fn is_outside(status: &Status) -> bool {
     let mut members = status.members.list.iter();
     let is_listed = members.len() == 0 || members.any(|member| member.id == status.id);
@@ -237,7 +241,8 @@ fn servers(node: &Node) -> Servers {
     }
 }
 
-/// Records where the server of this node accepts clients, as soon as there is a leader. Blocks until then.
+/// Records where the server of this node accepts clients, as soon as there is a leader. Blocks
+/// until then.
 pub fn register(node: &Node, addr: &str) {
     let id = node.status().id.0;
     let mut entry = Vec::new();

@@ -1,10 +1,10 @@
 //! The commands: parsing, and the action each one requires. Error texts are those of Redis.
 //!
-//! `SESSION id seq [acked] COMMAND …` applies a command once, however often and to whichever server it is sent, and
-//! always returns the first reply (`ringraft::session`).
+//! `SESSION id seq [acked] COMMAND …` applies a command once, however often and to whichever server
+//! it is sent, and always returns the first reply (`ringraft::session`).
 //!
-//! Between `MULTI` and `EXEC`, commands are queued ([`Transaction`]). A command that cannot be queued gets an error
-//! immediately, and `EXEC` then applies nothing.
+//! Between `MULTI` and `EXEC`, commands are queued ([`Transaction`]). A command that cannot be
+//! queued gets an error immediately, and `EXEC` then applies nothing.
 
 use ringraft::session::{self, Request};
 
@@ -37,7 +37,8 @@ pub enum Action {
     Members(members::Command),
 }
 
-/// Parses a request. Writes an immediate reply to `out`, or a command or query for the cluster to `encoded`.
+/// Parses a request. Writes an immediate reply to `out`, or a command or query for the cluster to
+/// `encoded`.
 pub fn dispatch(
     args: &[&[u8]],
     client: &mut Client,
@@ -61,8 +62,8 @@ pub fn dispatch(
         out,
         resp3: client.resp3,
     };
-    // A web page can make a browser send a POST with any body to this port. These words precede the body, and no
-    // Redis client sends them as a command.
+    // A web page can make a browser send a POST with any body to this port. These words precede the
+    // body, and no Redis client sends them as a command.
     if matches!(lower, "post" | "host:") {
         return Action::Http;
     }
@@ -77,7 +78,8 @@ pub fn dispatch(
         }
     };
     let needs_password = !context.access.admits(&client.login);
-    // The client of a user who was removed during a transaction has to leave it before it can log in.
+    // The client of a user who was removed during a transaction has to leave it before it can log
+    // in.
     let discards = name == "discard" && client.transaction.is_some();
     if needs_password && !discards && !matches!(name, "auth" | "hello" | "quit" | "reset") {
         reply.error("NOAUTH Authentication required.");
@@ -128,8 +130,8 @@ pub fn dispatch(
     })
 }
 
-/// Handles `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH` and `SESSION`, which inside a transaction may only precede
-/// `EXEC`.
+/// Handles `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH` and `SESSION`, which inside a transaction
+/// may only precede `EXEC`.
 fn handle_transaction(
     name: &str,
     args: &[&[u8]],
@@ -393,7 +395,8 @@ fn session_prefix<'a, 'b>(args: &'b [&'a [u8]]) -> Result<(Request, &'b [&'a [u8
     Ok((request, rest))
 }
 
-/// Encodes `SESSION …` for the cluster. Returns the request, and the command in it including its name.
+/// Encodes `SESSION …` for the cluster. Returns the request, and the command in it including its
+/// name.
 fn session_request<'a, 'b>(
     args: &'b [&'a [u8]],
     encoded: &mut Vec<u8>,

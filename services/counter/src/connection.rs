@@ -1,14 +1,17 @@
 //! One client connection: received input, outstanding requests, and replies to send.
 //!
-//! Replies leave in the order of the requests, but become known in another order. So every outstanding request has an
-//! entry in `pending`, and replies that are known earlier wait behind it.
+//! Replies leave in the order of the requests, but become known in another order. So every
+//! outstanding request has an entry in `pending`, and replies that are known earlier wait behind
+//! it.
 //!
-//! A connection also observes its own requests in order. No write is submitted while a read is outstanding, since the
-//! read might see it; a read that follows outstanding writes goes through the log, behind them.
+//! A connection also observes its own requests in order. No write is submitted while a read is
+//! outstanding, since the read might see it; a read that follows outstanding writes goes through
+//! the log, behind them.
 //!
-//! A request that the cluster refused, usually because it lost its leader, was not applied and is submitted again, so
-//! clients do not notice most elections. This must not reorder requests either: no new request starts meanwhile, and
-//! if a later request of the connection has already been applied, the client gets the error instead.
+//! A request that the cluster refused, usually because it lost its leader, was not applied and is
+//! submitted again, so clients do not notice most elections. This must not reorder requests either:
+//! no new request starts meanwhile, and if a later request of the connection has already been
+//! applied, the client gets the error instead.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -28,9 +31,11 @@ pub const MAX_PENDING: usize = 1024;
 pub const NUMBER_BITS: u32 = 12;
 // Outstanding requests have consecutive numbers, so the low bits identify them.
 const _: () = assert!(MAX_PENDING <= 1 << NUMBER_BITS);
-/// Limit for unsent replies, in bytes. At the limit no further request starts. Requests already submitted may exceed it.
+/// Limit for unsent replies, in bytes. At the limit no further request starts. Requests already
+/// submitted may exceed it.
 const MAX_REPLY_BYTES: usize = 64 << 20;
-/// Limit for the commands of outstanding requests, in bytes; at the limit no further request starts.
+/// Limit for the commands of outstanding requests, in bytes; at the limit no further request
+/// starts.
 const MAX_COMMAND_BYTES: usize = 4 << 20;
 /// Capacity that each buffer of an idle connection keeps; enough for short requests.
 const KEEP_BYTES: usize = 1 << 10;
@@ -38,7 +43,8 @@ const KEEP_PENDING: usize = 16;
 /// Commands of completed requests are removed once they exceed this size.
 const COMPACT_COMMAND_BYTES: u64 = 64 << 10;
 
-/// A request submitted to the node. Its encoded command is at `offset`, counted from the connection's first command.
+/// A request submitted to the node. Its encoded command is at `offset`, counted from the
+/// connection's first command.
 #[derive(Clone, Copy, Debug)]
 struct Submitted {
     is_read: bool,
@@ -143,7 +149,8 @@ impl Connection {
             + self.client.memory()
     }
 
-    /// Releases capacity that large requests and replies needed, once little or nothing of them is left.
+    /// Releases capacity that large requests and replies needed, once little or nothing of them is
+    /// left.
     pub fn shrink(&mut self) {
         if self.socket.begin * 2 > self.socket.input.len() {
             self.socket.input.drain(..self.socket.begin);
@@ -157,7 +164,8 @@ impl Connection {
             if buffer.is_empty() && buffer.capacity() > KEEP_BYTES {
                 *buffer = Vec::new();
             } else if buffer.capacity() > 4 * buffer.len().max(KEEP_BYTES) {
-                // A growing buffer has up to twice the capacity it needs; do not shrink it meanwhile.
+                // A growing buffer has up to twice the capacity it needs; do not shrink it
+                // meanwhile.
                 buffer.shrink_to(buffer.len().max(KEEP_BYTES));
             }
         }
@@ -230,8 +238,9 @@ impl Connection {
         self.set_reply(at, submitted, true, write);
     }
 
-    /// Updates the watched keys from the reply to request `number`; `answer` is `None` for an error. Returns true if
-    /// this completes a `WATCH`, whose client gets `OK` instead of the values.
+    /// Updates the watched keys from the reply to request `number`; `answer` is `None` for an
+    /// error. Returns true if this completes a `WATCH`, whose client gets `OK` instead of the
+    /// values.
     pub fn update_watches(&mut self, number: u32, answer: Option<&[u8]>) -> bool {
         let Some(&Pending::InFlight(submitted)) = self.pending.get(self.position(number)) else {
             return false;
@@ -325,7 +334,8 @@ impl Connection {
         }
     }
 
-    /// Sets the reply to the request at index `at`, and moves all replies that are now in order to the output.
+    /// Sets the reply to the request at index `at`, and moves all replies that are now in order to
+    /// the output.
     fn set_reply(
         &mut self,
         at: usize,
@@ -411,7 +421,8 @@ mod tests {
             }
             at = 0;
         }
-        // A growing buffer has twice the capacity it needs, and half of its content may already be sent.
+        // A growing buffer has twice the capacity it needs, and half of its content may already be
+        // sent.
         assert!(most > LAG * REPLY / 2, "{most} bytes");
         assert!(
             most < 5 * LAG * REPLY,

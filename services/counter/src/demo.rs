@@ -1,8 +1,8 @@
-//! The demonstration: three nodes in this process, with real sockets and files, under load. The leader is killed
-//! halfway, and at the end every increment is accounted for.
+//! The demonstration: three nodes in this process, with real sockets and files, under load. The
+//! leader is killed halfway, and at the end every increment is accounted for.
 //!
-//! Each load thread uses a session: it retries an increment with an unknown outcome, on another node if necessary,
-//! and the increment is still applied only once. So the final count is exact.
+//! Each load thread uses a session: it retries an increment with an unknown outcome, on another
+//! node if necessary, and the increment is still applied only once. So the final count is exact.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
@@ -46,8 +46,8 @@ struct Counts {
     refused: AtomicU64,
     /// Replies that are invalid for an increment.
     invalid: Mutex<Vec<String>>,
-    /// In microseconds since the start: when the leader was killed, and the first acknowledgement of an increment
-    /// that was proposed after that.
+    /// In microseconds since the start: when the leader was killed, and the first acknowledgement
+    /// of an increment that was proposed after that.
     killed_us: AtomicU64,
     recovered_us: AtomicU64,
     stop: AtomicBool,
@@ -318,7 +318,8 @@ struct LoadThread {
     tracker: SequenceTracker,
     /// When each increment was first proposed, by its number within the window.
     started_us: Vec<u64>,
-    /// Increments without a final outcome; how many of them a node is processing; and which of them to retry.
+    /// Increments without a final outcome; how many of them a node is processing; and which of them
+    /// to retry.
     unresolved: usize,
     in_flight: usize,
     retries: Vec<Sequence>,
@@ -383,7 +384,8 @@ impl LoadThread {
         let refused = !self.fill(begin);
         if self.drain() == 0 {
             if !self.retries.is_empty() {
-                return std::thread::sleep(Duration::from_millis(1)); // Do not spin during an election.
+                // Do not spin during an election.
+                return std::thread::sleep(Duration::from_millis(1));
             }
             // Refused: no leader for now. Otherwise a completion will wake this thread.
             self.sleep(if refused {

@@ -8,7 +8,8 @@ use ringraft::{Guard, GuardError};
 pub struct GuardArgs {
     #[command(flatten)]
     options: GuardOptions,
-    /// Accept a certificate only from the node that it names: `node-ID.NAME`, and `admin.NAME` for administrators.
+    /// Accept a certificate only from the node that it names: `node-ID.NAME`, and `admin.NAME` for
+    /// administrators.
     #[arg(long, value_name = "NAME", requires = "tls_cert")]
     tls_cluster: Option<String>,
 }

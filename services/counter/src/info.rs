@@ -9,7 +9,8 @@ use crate::client::Context;
 /// The Redis version whose commands and texts this server follows.
 pub const REDIS_VERSION: &str = "7.0.15";
 
-/// The role in the terms of Redis. A follower accepts writes too, but tools know only masters and replicas.
+/// The role in the terms of Redis. A follower accepts writes too, but tools know only masters and
+/// replicas.
 pub fn redis_role(status: &Status) -> &'static str {
     if status.role == Role::Leader {
         "master"

@@ -10,8 +10,8 @@ use ringraft::admin::Client;
 const PAUSE: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The id of the cluster, for `Builder::cluster`. Blocks until one of the servers answers; `None` if `stop` was
-/// set before.
+/// The id of the cluster, for `Builder::cluster`. Blocks until one of the servers answers; `None`
+/// if `stop` was set before.
 pub fn cluster_of(
     contacts: &[String],
     guard: &Guard,

@@ -1,10 +1,11 @@
 //! Replicated 64-bit counters: a server for any Redis client.
 //!
-//! [`run`] is the whole program. `ringraft-counter serve` runs one node of a cluster; see `--help`. Without arguments
-//! the program runs a demonstration: three nodes in this process under load, whose leader is killed halfway.
+//! [`run`] is the whole program. `ringraft-counter serve` runs one node of a cluster; see `--help`.
+//! Without arguments the program runs a demonstration: three nodes in this process under load,
+//! whose leader is killed halfway.
 //!
-//! Read `machine` first (the replicated state), then `server` (the path of a request), `connection` and `commands`.
-//! `members` and `administration` change the members of the cluster.
+//! Read `machine` first (the replicated state), then `server` (the path of a request), `connection`
+//! and `commands`. `members` and `administration` change the members of the cluster.
 
 mod access;
 mod administration;
@@ -97,19 +98,21 @@ struct ServeArgs {
     /// Data directory; created on the first start. Only one process may use it.
     #[arg(long)]
     data: PathBuf,
-    /// The nodes that found the cluster, identical on each of them: `ID=RAFT_HOST:PORT/CLIENT_HOST:PORT`, separated
-    /// by commas. With --follow-list, the members that it is to have.
+    /// The nodes that found the cluster, identical on each of them:
+    /// `ID=RAFT_HOST:PORT/CLIENT_HOST:PORT`, separated by commas. With --follow-list, the members
+    /// that it is to have.
     #[arg(long, value_delimiter = ',', value_parser = parse_member)]
     members: Vec<MemberArg>,
-    /// Let the members follow --members: when most nodes have been restarted with a new list, the leader adds, removes
-    /// and moves members. A node that has lost its directory gets its place back by itself. Set it on every node.
+    /// Let the members follow --members: when most nodes have been restarted with a new list, the
+    /// leader adds, removes and moves members. A node that has lost its directory gets its place
+    /// back by itself. Set it on every node.
     #[arg(long)]
     follow_list: bool,
     /// The ids of those in --members that receive the log without voting, identical on each node.
     #[arg(long, value_delimiter = ',', value_name = "ID", requires = "members")]
     learners: Vec<u32>,
-    /// Join a cluster that runs, in place of --members: the raft addresses of some of its nodes. This node waits until
-    /// `RAFT ADD` or `RAFT REPLACE` on one of them names it.
+    /// Join a cluster that runs, in place of --members: the raft addresses of some of its nodes.
+    /// This node waits until `RAFT ADD` or `RAFT REPLACE` on one of them names it.
     #[arg(long, value_delimiter = ',', value_name = "RAFT_HOST:PORT", requires = "addr",
         conflicts_with_all = ["members", "learners", "rejoin"], value_parser = parse_addr)]
     join: Vec<String>,
@@ -120,7 +123,8 @@ struct ServeArgs {
     pod_options: PodOptions,
     #[arg(skip)]
     own_pod: Option<Pod>,
-    /// Where to listen for peers, if not on RAFT_HOST:PORT. `0.0.0.0:PORT` listens on all interfaces.
+    /// Where to listen for peers, if not on RAFT_HOST:PORT. `0.0.0.0:PORT` listens on all
+    /// interfaces.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// Where to listen for clients, if not on CLIENT_HOST:PORT.
@@ -144,12 +148,13 @@ struct ServeArgs {
     /// Never flush: a power cut may lose acknowledged writes. For tests only.
     #[arg(long, conflicts_with = "flush")]
     no_sync: bool,
-    /// Enable leader leases, used by `READMODE lease`. The value is the maximum clock drift of any node, in parts
-    /// per million; it must be the same on every node.
+    /// Enable leader leases, used by `READMODE lease`. The value is the maximum clock drift of any
+    /// node, in parts per million; it must be the same on every node.
     #[arg(long, value_name = "PPM", num_args = 0..=1, default_missing_value = "10000")]
     lease: Option<u32>,
-    /// Rejoin under the same id after the data directory was lost for good, with an empty one. All other members must
-    /// be running, and no process may use a copy of the old directory. Has no effect if the directory is not empty.
+    /// Rejoin under the same id after the data directory was lost for good, with an empty one. All
+    /// other members must be running, and no process may use a copy of the old directory. Has no
+    /// effect if the directory is not empty.
     #[arg(long)]
     rejoin: bool,
     /// Size of a log segment in MiB. Segments are preallocated.
@@ -158,32 +163,36 @@ struct ServeArgs {
     /// Take a snapshot after applying this many bytes of the log. 0: not by size.
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20)]
     snapshot_every_bytes: u64,
-    /// Take a snapshot after this time, if anything was applied: seconds, or with a unit as in `10m`. 0: not by time.
+    /// Take a snapshot after this time, if anything was applied: seconds, or with a unit as in
+    /// `10m`. 0: not by time.
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = parse_time)]
     snapshot_every: Duration,
     /// Rate limit for writing and sending snapshots, in bytes per second. 0: unlimited.
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     snapshot_bytes_per_second: u64,
-    /// Entries kept in the log before the newest snapshot, for followers that lag a little. Their size is also
-    /// bounded by --snapshot-every-bytes.
+    /// Entries kept in the log before the newest snapshot, for followers that lag a little. Their
+    /// size is also bounded by --snapshot-every-bytes.
     #[arg(long, visible_alias = "log-tail-entries", value_name = "COUNT", default_value_t = 64 << 10)]
     trailing_entries: u64,
     /// Interval between full reads of log and snapshots, which detect corruption on disk. 0: never.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_time)]
     scrub_every: Duration,
-    /// Maximum number of clients; further ones are rejected. Lower if the limit of open files requires it: 64
-    /// descriptors, and 4 per other member, are reserved for the node, or half of all if there are few.
+    /// Maximum number of clients; further ones are rejected. Lower if the limit of open files
+    /// requires it: 64 descriptors, and 4 per other member, are reserved for the node, or half of
+    /// all if there are few.
     #[arg(long, value_name = "COUNT", default_value_t = limits::MAX_CLIENTS as u64,
         value_parser = clap::value_parser!(u64).range(1..=limits::MAX_CLIENTS as u64))]
     max_clients: u64,
-    /// Maximum memory for the buffers of all clients. Above it, the client with the largest buffers is disconnected.
+    /// Maximum memory for the buffers of all clients. Above it, the client with the largest buffers
+    /// is disconnected.
     #[arg(long, value_name = "BYTES", default_value_t = 512 << 20,
         value_parser = clap::value_parser!(u64).range(4 << 20..))]
     client_memory: u64,
 }
 
 impl ServeArgs {
-    /// Takes the id and the members from --pod, if that was given. All pods have the ports on which this one listens.
+    /// Takes the id and the members from --pod, if that was given. All pods have the ports on which
+    /// this one listens.
     fn take_pod(&mut self) -> Result<(), String> {
         let Some(pod) = self.pod_options.load(&self.data)? else {
             return Ok(());
@@ -361,11 +370,11 @@ fn parse_addr(text: &str) -> Result<String, String> {
     }
 }
 
-/// Runs the program with the arguments of this process, and returns its exit code. `program` is its name in
-/// `--version` and in error messages.
+/// Runs the program with the arguments of this process, and returns its exit code. `program` is its
+/// name in `--version` and in error messages.
 ///
-/// Call it once, from `main`: it installs signal handlers and the global `tracing` subscriber, and it exits the
-/// process after `--help` or an invalid argument.
+/// Call it once, from `main`: it installs signal handlers and the global `tracing` subscriber, and
+/// it exits the process after `--help` or an invalid argument.
 pub fn run(program: &'static str) -> ExitCode {
     run_with_version(program, env!("CARGO_PKG_VERSION"))
 }
@@ -473,8 +482,8 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     }
 }
 
-/// Starts the node. A directory knows its cluster, and a new one asks the servers of --join; `None` if `stop` was
-/// set meanwhile.
+/// Starts the node. A directory knows its cluster, and a new one asks the servers of --join; `None`
+/// if `stop` was set meanwhile.
 fn start(
     args: &ServeArgs,
     own: &Addrs,

@@ -1,7 +1,7 @@
 //! Limits for the number of clients and the memory of their buffers.
 //!
-//! The node has priority: without a descriptor for its next segment it stops, while a client without one is merely
-//! rejected. So [`reserved`] descriptors are never given to clients.
+//! The node has priority: without a descriptor for its next segment it stops, while a client
+//! without one is merely rejected. So [`reserved`] descriptors are never given to clients.
 
 /// Maximum number of concurrent connections that completion tags can distinguish.
 pub const MAX_CLIENTS: usize = 1 << 16;
@@ -9,9 +9,11 @@ pub const MAX_CLIENTS: usize = 1 << 16;
 pub const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Descriptors for the log, snapshots, locks, wake-ups of threads and standard streams.
 const RESERVED: u64 = 64;
-/// Descriptors for each other member: a connection in each direction, and their replacements after a failure.
+/// Descriptors for each other member: a connection in each direction, and their replacements after
+/// a failure.
 const RESERVED_PER_PEER: u64 = 4;
-/// The cluster may grow to this many members without a restart of its nodes, as far as descriptors are concerned.
+/// The cluster may grow to this many members without a restart of its nodes, as far as descriptors
+/// are concerned.
 pub const MIN_MEMBERS: usize = 5;
 /// The minimum for a node, which uses about 20 when idle.
 const LEAST_OPEN_FILES: u64 = 48;
@@ -31,8 +33,8 @@ fn reserved(open_files: u64, peers: usize) -> u64 {
     (RESERVED + RESERVED_PER_PEER * peers as u64).min(open_files / 2)
 }
 
-/// The number of clients that a process with `open_files` descriptors can serve, up to `wanted`. `None` means
-/// unlimited descriptors.
+/// The number of clients that a process with `open_files` descriptors can serve, up to `wanted`.
+/// `None` means unlimited descriptors.
 pub fn max_clients(open_files: Option<u64>, peers: usize, wanted: usize) -> Result<usize, String> {
     let Some(open_files) = open_files else {
         return Ok(wanted);

@@ -72,8 +72,8 @@ pub fn answer(
         "readmode" => read_mode(args, client, &mut reply),
         "bgsave" => match args {
             [] => background_save(context, &mut reply),
-            // In Redis this would schedule the snapshot after a rewrite of the append-only file; there is no such
-            // rewrite here.
+            // In Redis this would schedule the snapshot after a rewrite of the append-only file;
+            // there is no such rewrite here.
             [when] if when.eq_ignore_ascii_case(b"schedule") => {
                 background_save(context, &mut reply);
             }
@@ -84,7 +84,8 @@ pub fn answer(
     }
 }
 
-/// The error of a server whose node waits to join, was removed or is excluded. Its state says nothing about the cluster's.
+/// The error of a server whose node waits to join, was removed or is excluded. Its state says
+/// nothing about the cluster's.
 pub fn not_member(node: &Node) -> Option<String> {
     if node.is_member() {
         return None;
@@ -169,7 +170,8 @@ fn client_command(args: &[&[u8]], client: &mut Client, reply: &mut Writer<'_>) {
     }
 }
 
-/// `READMODE [index | lease | stale [milliseconds] | log]`: sets the consistency of this connection's reads.
+/// `READMODE [index | lease | stale [milliseconds] | log]`: sets the consistency of this
+/// connection's reads.
 fn read_mode(args: &[&[u8]], client: &mut Client, reply: &mut Writer<'_>) {
     let wanted = match args {
         [] => return reply.bulk(mode_name(client.reads).as_bytes()),

@@ -1,7 +1,8 @@
-//! The replicated state machine: named 64-bit counters, and the encoding of commands, queries and replies.
+//! The replicated state machine: named 64-bit counters, and the encoding of commands, queries and
+//! replies.
 //!
-//! A [`Command`] is validated before it is proposed. `apply` nevertheless accepts any bytes: it answers what it
-//! cannot decode with [`Answer::Malformed`] and changes nothing.
+//! A [`Command`] is validated before it is proposed. `apply` nevertheless accepts any bytes: it
+//! answers what it cannot decode with [`Answer::Malformed`] and changes nothing.
 
 use std::io;
 
@@ -20,13 +21,14 @@ const GET: u8 = 6;
 const GET_MANY: u8 = 7;
 const EXISTS: u8 = 8;
 const SIZE: u8 = 9;
-/// `TRANSACTION │ watched: u32 │ for each: length: u16 │ key │ exists: u8 │ value: i64 ‖ for each: length: u32 │
-/// command`
+/// `TRANSACTION │ watched: u32 │ for each: length: u16 │ key │ exists: u8 │ value: i64 ‖ for each:
+/// length: u32 │ command`
 const TRANSACTION: u8 = 10;
 const REGISTER: u8 = 11;
 const SERVERS: u8 = 12;
 
-/// An operation on the counters. The last five change nothing, so they can be queries as well as commands.
+/// An operation on the counters. The last five change nothing, so they can be queries as well as
+/// commands.
 #[derive(Clone, Copy, Debug)]
 pub enum Command<'a, 'b> {
     Set {
@@ -97,8 +99,8 @@ impl Command<'_, '_> {
     }
 }
 
-/// Appends a transaction, which applies `commands` (each with its length in four bytes before it) if all watched keys
-/// still have these values.
+/// Appends a transaction, which applies `commands` (each with its length in four bytes before it)
+/// if all watched keys still have these values.
 pub fn encode_transaction<'a>(
     watched: impl ExactSizeIterator<Item = (&'a [u8], Option<i64>)>,
     commands: &[u8],
@@ -302,7 +304,8 @@ impl StateMachine for Counters {
         let mut front = [0; MAGIC.len()];
         from.read_exact(&mut front)?;
         let mut from = io::Read::chain(&front[..], from);
-        // The snapshots of c85b340 begin with the counters. No list of servers is so long that it begins with these bytes.
+        // The snapshots of c85b340 begin with the counters. No list of servers is so long that it
+        // begins with these bytes.
         let servers = if front == *MAGIC {
             Servers::default()
         } else {
@@ -371,8 +374,8 @@ impl Counters {
         Some(())
     }
 
-    /// Applies a transaction, after decoding it completely. As in Redis, an overflow fails only its own command; the
-    /// others are applied.
+    /// Applies a transaction, after decoding it completely. As in Redis, an overflow fails only its
+    /// own command; the others are applied.
     fn apply_transaction(&mut self, transaction: &[u8], reply: &mut Vec<u8>) -> Option<()> {
         let (count, mut rest) = transaction.split_first_chunk()?;
         let mut unchanged = true;
@@ -812,7 +815,8 @@ mod tests {
         };
         let last = Command::Delete { keys };
         let whole = transaction(&[(b"key", Some(1))], &[set, last]);
-        let ends = [19, 19 + 4 + 1 + 8 + 2 + 3]; // Valid transactions: without commands, and with only the first.
+        // Valid transactions: without commands, and with only the first.
+        let ends = [19, 19 + 4 + 1 + 8 + 2 + 3];
         for cut in (0..whole.len()).filter(|cut| !ends.contains(cut)) {
             let mut counters = Counters::default();
             counters.values.insert(b"key", 1);

@@ -1,5 +1,5 @@
-//! The commands `RAFT …` that a server executes for its own node, whatever the others do: the latest events, and the
-//! reset of the members after most of them were lost.
+//! The commands `RAFT …` that a server executes for its own node, whatever the others do: the
+//! latest events, and the reset of the members after most of them were lost.
 
 use std::collections::VecDeque;
 use std::time::Duration;

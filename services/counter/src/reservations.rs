@@ -1,8 +1,10 @@
-//! Reserves memory for the reply to a command, before the node gets the command. A command without a reservation waits.
+//! Reserves memory for the reply to a command, before the node gets the command. A command without
+//! a reservation waits.
 //!
-//! Two kinds of reply can be long. A command with many keys gets a value for each, so it is charged by its length. The retry of a session's
-//! command gets the first reply, however short the retry is. Only one attempt of each is in flight, so these replies together are no
-//! longer than those that the sessions keep.
+//! Two kinds of reply can be long. A command with many keys gets a value for each, so it is charged
+//! by its length. The retry of a session's command gets the first reply, however short the retry
+//! is. Only one attempt of each is in flight, so these replies together are no longer than those
+//! that the sessions keep.
 
 use common::budget::{Budget, Charge};
 use foldhash::{HashMap, HashSet};
@@ -10,7 +12,8 @@ use ringraft::session::Request;
 
 /// The node's limit of pending requests bounds the replies to commands of up to this length.
 const SHORT_COMMAND_BYTES: usize = 256;
-/// An empty key has 2 bytes in a command. Its value has 9 in the node's reply, and up to 27 as text.
+/// An empty key has 2 bytes in a command. Its value has 9 in the node's reply, and up to 27 as
+/// text.
 const REPLY_BYTES_PER_BYTE: usize = 18;
 
 #[derive(Debug)]
@@ -37,7 +40,8 @@ impl Reservations {
         }
     }
 
-    /// Returns false if the command has to wait for another one's reply. `buffer_bytes` is the memory of all connections.
+    /// Returns false if the command has to wait for another one's reply. `buffer_bytes` is the
+    /// memory of all connections.
     pub fn reserve(&mut self, tag: u64, command: &[u8], buffer_bytes: usize) -> bool {
         if let Some((
             Request::Numbered {
@@ -58,7 +62,8 @@ impl Reservations {
                 command.len() * REPLY_BYTES_PER_BYTE,
             );
             if self.long.is_empty() {
-                // No reply would free memory. If the buffers exceed the limit afterwards, the largest one is evicted.
+                // No reply would free memory. If the buffers exceed the limit afterwards, the
+                // largest one is evicted.
                 charge.settle(bytes);
             } else if charge.resize(bytes).is_err() {
                 self.release(tag);

@@ -1,8 +1,8 @@
 //! The Redis serialization protocol: parses requests and writes replies.
 //! <https://redis.io/docs/latest/develop/reference/protocol-spec/>
 //!
-//! Requests arrive as arrays of bulk strings or as inline commands, split at any point. After an invalid request the
-//! connection closes, as in Redis.
+//! Requests arrive as arrays of bulk strings or as inline commands, split at any point. After an
+//! invalid request the connection closes, as in Redis.
 
 use std::fmt;
 use std::ops::Range;
@@ -57,7 +57,8 @@ impl fmt::Display for ProtocolError {
     }
 }
 
-/// Finds requests in a buffer that grows at its end. It remembers its position, so no byte is examined twice.
+/// Finds requests in a buffer that grows at its end. It remembers its position, so no byte is
+/// examined twice.
 #[derive(Debug, Default)]
 pub struct Parser {
     /// Offset of the next element, from the start of the request.
@@ -72,8 +73,9 @@ pub struct Parser {
 }
 
 impl Parser {
-    /// Parses the request at the start of `buffer`. `Some(n)` means that it is complete and takes the first `n`
-    /// bytes. Its arguments are then in [`args`](Parser::args) until [`next`](Parser::next); an empty line has none.
+    /// Parses the request at the start of `buffer`. `Some(n)` means that it is complete and takes
+    /// the first `n` bytes. Its arguments are then in [`args`](Parser::args) until
+    /// [`next`](Parser::next); an empty line has none.
     pub fn parse(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
         if self.missing.is_none() {
             if buffer.first().is_some_and(|&byte| byte != b'*') {

@@ -1,6 +1,7 @@
 //! `BGSAVE` and `LASTSAVE`: snapshots requested by clients.
 //!
-//! Tracks the requested snapshots until they complete. Those that the node takes by itself appear in its status.
+//! Tracks the requested snapshots until they complete. Those that the node takes by itself appear
+//! in its status.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,6 +1,6 @@
-//! The client address of each server, by node. It is part of the replicated state, because the members of the group are
-//! known by their raft addresses only: so each server can name the others to its clients, and pass commands on to the
-//! leader.
+//! The client address of each server, by node. It is part of the replicated state, because the
+//! members of the group are known by their raft addresses only: so each server can name the others
+//! to its clients, and pass commands on to the leader.
 //!
 //! ```text
 //! count: u32 │ for each server, by id:  node: u32 │ length: u16 │ HOST:PORT

@@ -1,9 +1,10 @@
-//! A map of counters that can be captured for a snapshot in a fraction of a millisecond, whatever its size.
+//! A map of counters that can be captured for a snapshot in a fraction of a millisecond, whatever
+//! its size.
 //!
-//! The map has a fixed number of shards. A capture moves each shard into an `Arc` shared by the map and the snapshot.
-//! The first write to a shard after that copies it (a few hundred of a million keys, whose bytes stay shared), unless
-//! the snapshot has released it by then. Between snapshots the map owns its shards, and a write does not check any
-//! reference count.
+//! The map has a fixed number of shards. A capture moves each shard into an `Arc` shared by the map
+//! and the snapshot. The first write to a shard after that copies it (a few hundred of a million
+//! keys, whose bytes stay shared), unless the snapshot has released it by then. Between snapshots
+//! the map owns its shards, and a write does not check any reference count.
 //!
 //! ```text
 //! "COUNTERS" │ count: u64 │ for each counter, sorted by key:  length: u16 │ key │ value: i64
@@ -59,7 +60,8 @@ pub struct Store {
     shards: Box<[Shard]>,
     len: usize,
     hasher: RandomState,
-    /// The wrapping sum of the hashes of all counters. Unlike those of the tables, they are the same on every node.
+    /// The wrapping sum of the hashes of all counters. Unlike those of the tables, they are the
+    /// same on every node.
     digest: u64,
 }
 

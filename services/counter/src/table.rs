@@ -1,4 +1,5 @@
-//! The command table: the names of all commands, the errors for unsupported ones, and the replies to `COMMAND`.
+//! The command table: the names of all commands, the errors for unsupported ones, and the replies
+//! to `COMMAND`.
 
 use crate::resp::Writer;
 use crate::store::MAX_KEY_BYTES;
@@ -116,8 +117,8 @@ pub fn command(args: &[&[u8]], reply: &mut Writer<'_>) {
     }
 }
 
-/// Writes the ten fields that Redis 7 has for a command. The last four are empty: categories, tips, key specifications
-/// and subcommands.
+/// Writes the ten fields that Redis 7 has for a command. The last four are empty: categories, tips,
+/// key specifications and subcommands.
 fn describe(&(name, arity): &(&str, i64), reply: &mut Writer<'_>) {
     let (flag, first, last) = match name {
         "get" => (Some("readonly"), 1, 1),

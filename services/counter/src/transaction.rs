@@ -1,14 +1,14 @@
 //! `MULTI … EXEC` and `WATCH` for one connection.
 //!
-//! The commands between `MULTI` and `EXEC` are queued here in encoded form. `EXEC` proposes them as one log entry,
-//! which the state machine applies atomically: all of them, or none if one could not be queued or a watched key has
-//! changed.
+//! The commands between `MULTI` and `EXEC` are queued here in encoded form. `EXEC` proposes them as
+//! one log entry, which the state machine applies atomically: all of them, or none if one could not
+//! be queued or a watched key has changed.
 //!
-//! `WATCH` reads the values of its keys. The transaction's entry contains them, and the state machine compares them
-//! before it applies anything. This comparison misses a value that changed and changed back, so the client must not
-//! have seen the value in between: if a read of this connection returns another value of a watched key than `WATCH`
-//! did ([`Watches::observe`]), the transaction is void. The same holds if a command of this connection names a
-//! watched key.
+//! `WATCH` reads the values of its keys. The transaction's entry contains them, and the state
+//! machine compares them before it applies anything. This comparison misses a value that changed
+//! and changed back, so the client must not have seen the value in between: if a read of this
+//! connection returns another value of a watched key than `WATCH` did ([`Watches::observe`]), the
+//! transaction is void. The same holds if a command of this connection names a watched key.
 //!
 //! Limits: the queued commands together with the watched keys must fit into one log entry.
 
@@ -30,7 +30,8 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Queues an encoded command. Returns false, and fails the transaction, if it would exceed `max_bytes`.
+    /// Queues an encoded command. Returns false, and fails the transaction, if it would exceed
+    /// `max_bytes`.
     pub fn push(&mut self, command: &[u8], max_bytes: usize) -> bool {
         if self.commands.len() + 4 + command.len() > max_bytes {
             self.failed = true;
@@ -81,8 +82,8 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// Whether any key is watched, or should be. Such a connection has only one outstanding request, because the
-    /// effect of `EXEC` depends on the replies before it.
+    /// Whether any key is watched, or should be. Such a connection has only one outstanding
+    /// request, because the effect of `EXEC` depends on the replies before it.
     pub fn any(&self) -> bool {
         self.pending || self.failed || !self.keys.is_empty()
     }

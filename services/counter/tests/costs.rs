@@ -1,6 +1,8 @@
-//! Bounds the memory that each command takes, for the most expensive input of a size. `SEED` chooses other inputs.
+//! Bounds the memory that each command takes, for the most expensive input of a size. `SEED`
+//! chooses other inputs.
 //!
-//! The server reads the arguments of its process. So this program starts itself again with them, and runs the server beside its client.
+//! The server reads the arguments of its process. So this program starts itself again with them,
+//! and runs the server beside its client.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,8 +21,8 @@ const BYTES_PER_BYTE: usize = 80;
 const CONSTANT_BYTES: usize = 512 << 10;
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// The inputs for each command. `…` repeats the word before it up to the size, `*` repeats the line, and `#` is one long word. The keys
-/// are `K`, and have the longest value.
+/// The inputs for each command. `…` repeats the word before it up to the size, `*` repeats the
+/// line, and `#` is one long word. The keys are `K`, and have the longest value.
 fn inputs(command: &str) -> &'static [&'static str] {
     match command {
         "ping" | "echo" | "select" | "get" | "incr" | "decr" => &["$ #", "$ K *"],
@@ -102,7 +104,8 @@ fn measure(port: u16) {
             }
         }
     }
-    // Each short retry gets the long reply of the first attempt. The client reads nothing, and the server stops at 64 MiB of replies.
+    // Each short retry gets the long reply of the first attempt. The client reads nothing, and the
+    // server stops at 64 MiB of replies.
     let retries = format!("session {session} 2 dbsize\n").repeat(500);
     let (_client, peak) = peak_of(|| {
         let mut client = connect(port);
@@ -142,7 +145,8 @@ fn expand(form: &str, size: usize, rng: &mut Rng) -> String {
 fn exchange(port: u16, input: &str, mut take: impl FnMut(&[u8])) {
     let (mut client, mut piece) = (connect(port), [0; 16 << 10]);
     client.write_all(input.as_bytes()).expect("sent");
-    let _ = client.shutdown(std::net::Shutdown::Write); // The server has closed its side after `QUIT`.
+    // The server has closed its side after `QUIT`.
+    let _ = client.shutdown(std::net::Shutdown::Write);
     while let count @ 1.. = client.read(&mut piece).expect("a reply") {
         take(&piece[..count]);
     }

@@ -1,7 +1,8 @@
 //! The HTTP endpoint: `/metrics`, `/healthz` and `/readyz`.
 //!
-//! It has threads of its own, and reads only what the stages publish. So nothing that a client does here delays the node: a request has
-//! a time limit and a maximum size, and the number of connections is limited. Clients that connect and ask nothing cannot keep others out.
+//! It has threads of its own, and reads only what the stages publish. So nothing that a client does
+//! here delays the node: a request has a time limit and a maximum size, and the number of
+//! connections is limited. Clients that connect and ask nothing cannot keep others out.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 
-/// Connections at a time. A further one replaces one that has its answer, or the oldest that has not sent its request, or is closed at
-/// once.
+/// Connections at a time. A further one replaces one that has its answer, or the oldest that has
+/// not sent its request, or is closed at once.
 const MAX_CONNECTIONS: usize = 16;
 /// Maximum size of a request.
 const MAX_REQUEST_BYTES: usize = 8 << 10;
@@ -47,7 +48,8 @@ struct Server {
 #[derive(Default)]
 struct Connections {
     count: usize,
-    /// The connections that may be closed: first the answered ones, then those with an incomplete request, the oldest first.
+    /// The connections that may be closed: first the answered ones, then those with an incomplete
+    /// request, the oldest first.
     waiting: VecDeque<Arc<TcpStream>>,
 }
 
@@ -66,7 +68,8 @@ impl fmt::Debug for Endpoint {
 
 impl Endpoint {
     /// The most descriptors that it uses.
-    pub const MAX_DESCRIPTORS: usize = MAX_CONNECTIONS + 2; // The listener, and a connection that is about to be closed.
+    // The listener, and a connection that is about to be closed.
+    pub const MAX_DESCRIPTORS: usize = MAX_CONNECTIONS + 2;
 
     /// Listens on `addr`, `HOST:PORT`, and answers these requests:
     ///
@@ -74,12 +77,12 @@ impl Endpoint {
     /// - `/healthz`: `ok`, as long as the process lives.
     /// - `/readyz`: `ready`, or status 503 and the reason why not.
     ///
-    /// Call this before a node is started, which may take long: until [`report`](Self::report) is called, there are no metrics, and
-    /// the process is not ready.
+    /// Call this before a node is started, which may take long: until [`report`](Self::report) is
+    /// called, there are no metrics, and the process is not ready.
     ///
     /// # Errors
-    /// The address does not resolve or cannot be used, for example because another process listens on the port. The error names
-    /// the address.
+    /// The address does not resolve or cannot be used, for example because another process listens
+    /// on the port. The error names the address.
     pub fn start(addr: &str) -> io::Result<Self> {
         let failed = |error: io::Error| {
             let text = format!("listening for metrics on {addr}: {error}");
@@ -98,8 +101,8 @@ impl Endpoint {
         Ok(Self { addr, server })
     }
 
-    /// Answers from now on with the metrics in `registry`, and with the result of `readiness`, for example of
-    /// [`readiness`](crate::readiness()).
+    /// Answers from now on with the metrics in `registry`, and with the result of `readiness`, for
+    /// example of [`readiness`](crate::readiness()).
     pub fn report(
         &self,
         registry: Registry,
@@ -345,7 +348,8 @@ fn read_request(stream: &mut Limited<'_>) -> io::Result<Request> {
     }
 }
 
-/// A connection whose reads and writes have one deadline together, so that sending a byte now and then does not help.
+/// A connection whose reads and writes have one deadline together, so that sending a byte now and
+/// then does not help.
 struct Limited<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
@@ -364,7 +368,8 @@ impl<'a> Limited<'a> {
         }
     }
 
-    /// Waits until the client has the answer: closing a connection with unread input would discard the bytes still in flight.
+    /// Waits until the client has the answer: closing a connection with unread input would discard
+    /// the bytes still in flight.
     fn close(mut self) -> io::Result<()> {
         self.stream.shutdown(Shutdown::Write)?;
         self.deadline = self.deadline.min(Instant::now() + REQUEST_TIMEOUT);

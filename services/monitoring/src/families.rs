@@ -1,4 +1,5 @@
-//! The metrics: name, meaning, and where the status has the values. `docs/metrics.md` explains each; a test compares the two.
+//! The metrics: name, meaning, and where the status has the values. `docs/metrics.md` explains
+//! each; a test compares the two.
 
 use std::fmt;
 
@@ -8,7 +9,8 @@ use ringraft::{Role, Status, TransferStatus, Unfit};
 use crate::values::LabelValue::{Name, Node};
 use crate::values::{Scale, Values};
 
-/// Times are measured in microseconds and reported in seconds. Whether something took 1 µs or 10 is of no interest.
+/// Times are measured in microseconds and reported in seconds. Whether something took 1 µs or 10 is
+/// of no interest.
 const MICROSECONDS: Scale = Scale {
     divisor: 1e6,
     first: 4,

@@ -1,8 +1,9 @@
 //! Metrics and health of ringraft nodes, for Prometheus and for load balancers.
 //!
-//! [`Metrics`] reads the status of the nodes of a process whenever it is scraped; nothing is recorded in between.
-//! [`Endpoint`] serves them over HTTP, and says whether the process is ready ([`readiness`]). `docs/metrics.md` lists the
-//! metrics; a dashboard and alert rules are beside this crate's sources.
+//! [`Metrics`] reads the status of the nodes of a process whenever it is scraped; nothing is
+//! recorded in between. [`Endpoint`] serves them over HTTP, and says whether the process is ready
+//! ([`readiness`]). `docs/metrics.md` lists the metrics; a dashboard and alert rules are beside
+//! this crate's sources.
 //!
 //! ```no_run
 //! # fn f(start_node: impl Fn() -> ringraft::Node) -> std::io::Result<()> {
@@ -28,7 +29,8 @@ mod values;
 
 pub use endpoint::Endpoint;
 pub use metrics::Metrics;
-/// Writes the metrics of a [`Registry`] in the text format, for a server that has an HTTP port of its own.
+/// Writes the metrics of a [`Registry`] in the text format, for a server that has an HTTP port of
+/// its own.
 pub use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 pub use prometheus_client::registry::Registry;
 pub use readiness::{readiness, readiness_after_round};

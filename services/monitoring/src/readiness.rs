@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ringraft::{Node, Status, Unfit};
 
-/// How long a node may take to show that it has caught up. Probes usually wait for a second or longer.
+/// How long a node may take to show that it has caught up. Probes usually wait for a second or
+/// longer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Whether the node is [fit](Node::fitness), and is not [recovering](Status::why_recovering): an

@@ -1,4 +1,5 @@
-//! The metrics that only the server around a node knows: the name of its cluster, the size of its log, its certificates.
+//! The metrics that only the server around a node knows: the name of its cluster, the size of its
+//! log, its certificates.
 
 use std::fmt;
 

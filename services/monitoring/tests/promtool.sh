@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lets Prometheus parse the queries of the dashboard and the alert rules, and test the alerts. The argument is the path of `promtool`.
+# Lets Prometheus parse the queries of the dashboard and the alert rules, and test the alerts. The
+# argument is the path of `promtool`.
 set -euo pipefail
 promtool=${1:-promtool} tests=$(dirname "$0")
 

@@ -1,4 +1,5 @@
-//! Tests that the dashboard and the alert rules query only metrics that exist. `promtool.sh` checks the syntax of the queries.
+//! Tests that the dashboard and the alert rules query only metrics that exist. `promtool.sh` checks
+//! the syntax of the queries.
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +31,8 @@ fn file(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The metrics that a query reads: its words, except for labels, durations, functions, operators and numbers.
+/// The metrics that a query reads: its words, except for labels, durations, functions, operators
+/// and numbers.
 fn metrics_of(query: &str) -> Vec<&str> {
     let is_in_word = |c: char| c.is_ascii_alphanumeric() || "_:.".contains(c);
     let (mut rest, mut found) = (query, Vec::new());
@@ -68,7 +70,8 @@ fn check_query(query: &str, metrics: &Metrics) {
     let queried = metrics_of(query);
     assert!(!queried.is_empty(), "{query}");
     for series in queried {
-        // A histogram has no series with its own name. Prometheus has `up` for each server that it scrapes.
+        // A histogram has no series with its own name. Prometheus has `up` for each server that it
+        // scrapes.
         let exists = series == "up"
             || metrics.iter().any(|(name, kind)| match kind.as_str() {
                 "histogram" => ["_bucket", "_sum", "_count"]

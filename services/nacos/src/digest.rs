@@ -1,11 +1,12 @@
-//! Hashes of parts of the state, by which the servers compare theirs. Small parts are hashed when the digest is asked for. Large ones
-//! keep a [`Sum`] up to date.
+//! Hashes of parts of the state, by which the servers compare theirs. Small parts are hashed when
+//! the digest is asked for. Large ones keep a [`Sum`] up to date.
 
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Raise it with everything that gives the same changes another result, or the same state another digest.
+/// Raise it with everything that gives the same changes another result, or the same state another
+/// digest.
 pub(crate) const VERSION: u32 = 2;
 
 /// The hash of a value as a snapshot has it.

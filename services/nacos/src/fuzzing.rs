@@ -1,8 +1,9 @@
-//! The fuzz target for client input. It reads arbitrary bytes as a form, a beat, the list of a listener, an archive, a content in the
-//! editor, or a message of gRPC.
+//! The fuzz target for client input. It reads arbitrary bytes as a form, a beat, the list of a
+//! listener, an archive, a content in the editor, or a message of gRPC.
 //!
-//! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the state stays consistent. `fuzz/run nacos`
-//! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
+//! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the
+//! state stays consistent. `fuzz/run nacos` makes the inputs, and a test replays those of
+//! `fuzz/corpus/nacos`.
 
 use crate::api::{config, naming};
 use crate::app::cost;

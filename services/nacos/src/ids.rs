@@ -1,15 +1,18 @@
-//! The ids of the servers. Nacos's list has none, and a server keeps its id for life, wherever its line moves. So a server asks the
-//! listed ones at its start, and gives each line the first of these ids that is still free:
+//! The ids of the servers. Nacos's list has none, and a server keeps its id for life, wherever its
+//! line moves. So a server asks the listed ones at its start, and gives each line the first of
+//! these ids that is still free:
 //!
-//! 1. the one behind `?id=`; for its own line, that of its directory, if that has entries and other members
+//! 1. the one behind `?id=`; for its own line, that of its directory, if that has entries and other
+//!    members
 //! 2. that of the server which answers there with entries, or of the member at that address
 //! 3. the one that the list of a server with entries has for it, or its own last list
 //! 4. that of the empty server which answers there
 //! 5. that of a member which is not listed and does not answer: it has moved, or is replaced
 //! 6. its position in the list, or else the lowest
 //!
-//! If no server has entries, the ids are the positions. An empty server that has guessed so goes on asking, and starts again if it was wrong.
-//! So does a server with entries and a changed list: if all servers move at once, none may answer at the start of another.
+//! If no server has entries, the ids are the positions. An empty server that has guessed so goes on
+//! asking, and starts again if it was wrong. So does a server with entries and a changed list: if
+//! all servers move at once, none may answer at the start of another.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -65,7 +68,8 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
         members: lines(&stored.members),
         listed: lines(&stored.last_list),
     });
-    // The usual start asks nobody, and has the same ids as the last one: an unchanged list has to stay so.
+    // The usual start asks nobody, and has the same ids as the last one: an unchanged list has to
+    // stay so.
     if let Some(directory) = directory.as_ref().filter(|_| is_settled)
         && directory.listed.len() == options.servers.len()
         && let Some(servers) = as_known(&options.servers, &directory.listed)
@@ -80,7 +84,8 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
     Assigned::Guessed(assign(&options.servers, directory.as_ref(), &witnesses))
 }
 
-/// The ids that an empty server should have instead of those with which it runs, if a listed server with entries shows that.
+/// The ids that an empty server should have instead of those with which it runs, if a listed server
+/// with entries shows that.
 pub(crate) fn revised(listed: &Options, running: &Options) -> Option<Vec<Server>> {
     let (options, servers, own) = (listed, &running.servers, &running.own().ok()?);
     let running = Witness {
@@ -93,7 +98,8 @@ pub(crate) fn revised(listed: &Options, running: &Options) -> Option<Vec<Server>
     (has_evidence && revised != *servers).then_some(revised)
 }
 
-/// Compares the ids with which a server with entries runs with those that the listed servers have. Blocks.
+/// Compares the ids with which a server with entries runs with those that the listed servers have.
+/// Blocks.
 pub(crate) fn checked(listed: &Options, running: &Options, status: &Status) -> Assigned {
     let servers = &running.servers;
     let lines: Vec<Line> = servers.iter().map(|it| line_of(&it.member())).collect();
@@ -114,7 +120,8 @@ pub(crate) fn checked(listed: &Options, running: &Options, status: &Status) -> A
     compare(&listed.servers, servers, &directory, &witnesses)
 }
 
-/// Only a server of the same cluster that answers with entries and another id changes the `running` ids, which `directory` lists.
+/// Only a server of the same cluster that answers with entries and another id changes the `running`
+/// ids, which `directory` lists.
 fn compare(
     listed: &[Server],
     running: &[Server],
@@ -198,7 +205,8 @@ pub(crate) fn report_of(client: &mut Client) -> Result<GroupReport, String> {
     }
 }
 
-/// The cluster that the list means: that of the directory, or the one with entries that knows most of its lines.
+/// The cluster that the list means: that of the directory, or the one with entries that knows most
+/// of its lines.
 fn cluster_of(listed: &[String], directory: Option<&Witness>, others: &[Witness]) -> Option<u64> {
     let known = |witness: &&Witness| {
         let lines = witness.lines().into_iter();
@@ -217,7 +225,8 @@ fn assign(servers: &[Server], directory: Option<&Witness>, others: &[Witness]) -
     let is_alone = |it: &Witness| it.has_entries && it.members.len() == 1;
     let last_list = directory.and_then(|directory| as_known(servers, &directory.listed));
     if cluster.is_none() || directory.is_some_and(is_alone) {
-        // The others are empty, or have begun without this server. A directory without peers can take any id.
+        // The others are empty, or have begun without this server. A directory without peers can
+        // take any id.
         let peers = others.iter().filter(|_| cluster.is_some());
         let mut theirs = peers.filter_map(|other| as_known(servers, &other.lines()));
         if let Some(known) = theirs.next().or(last_list) {

@@ -1,8 +1,9 @@
-//! A server for Nacos's clients, on ringraft: configurations and services behind Nacos's interfaces for gRPC and HTTP, replicated and
-//! durable.
+//! A server for Nacos's clients, on ringraft: configurations and services behind Nacos's interfaces
+//! for gRPC and HTTP, replicated and durable.
 //!
-//! A change is a command in the log (`store/command.rs`). Every server applies it to its state (`store/machine.rs`), and answers reads
-//! from there. The folders are layers, each of which imports only those before it: `store`, `app`, `http`, `api`, `grpc`, `tasks`.
+//! A change is a command in the log (`store/command.rs`). Every server applies it to its state
+//! (`store/machine.rs`), and answers reads from there. The folders are layers, each of which
+//! imports only those before it: `store`, `app`, `http`, `api`, `grpc`, `tasks`.
 
 #![warn(unreachable_pub)]
 

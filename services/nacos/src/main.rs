@@ -33,20 +33,24 @@ struct Args {
     /// Where it listens for clients [default: 127.0.0.1:8848]
     #[arg(long)]
     listen: Option<String>,
-    /// This server's port for gRPC, if clients are told another one than usual [default: the port of --listen plus 1000]
+    /// This server's port for gRPC, if clients are told another one than usual [default: the port
+    /// of --listen plus 1000]
     #[arg(long, value_name = "PORT")]
     grpc_port: Option<u16>,
-    /// The host by which the list names it, if that is not where it listens [default: NACOS_SERVER_IP, or that of the file]
+    /// The host by which the list names it, if that is not where it listens [default:
+    /// NACOS_SERVER_IP, or that of the file]
     #[arg(long, value_name = "HOST")]
     server_ip: Option<String>,
-    /// The addresses of all servers for clients, separated by commas: the same list in the same order on each
+    /// The addresses of all servers for clients, separated by commas: the same list in the same
+    /// order on each
     #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
-    /// Change no member when the list of servers changes, and do not take back a server that has lost its directory
+    /// Change no member when the list of servers changes, and do not take back a server that has
+    /// lost its directory
     #[arg(long)]
     no_follow_list: bool,
-    /// Start with an empty directory in place of one that is lost for good, also at another address or with --no-follow-list.
-    /// Unsafe if it can come back
+    /// Start with an empty directory in place of one that is lost for good, also at another address
+    /// or with --no-follow-list. Unsafe if it can come back
     #[arg(long)]
     rejoin: bool,
     #[command(flatten)]
@@ -72,7 +76,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Copy namespaces, configurations and persistent instances from a running Nacos, and compare both. It can be repeated
+    /// Copy namespaces, configurations and persistent instances from a running Nacos, and compare
+    /// both. It can be repeated
     Import(ImportOptions),
 }
 

@@ -1,8 +1,10 @@
-//! Finds this server's line in the list, and the address on which it listens. The line is the first of these that has its port for clients:
+//! Finds this server's line in the list, and the address on which it listens. The line is the first
+//! of these that has its port for clients:
 //!
 //! 1. the one with the host that the operator names, as Nacos's `nacos.server.ip` does
 //! 2. the one with the host on which it listens
-//! 3. if it listens on all addresses: the only one, or else the only one with an address of this machine
+//! 3. if it listens on all addresses: the only one, or else the only one with an address of this
+//!    machine
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +21,9 @@ pub(crate) struct Listening {
     pub(crate) peers: Option<String>,
 }
 
-/// Finds the server's line, and waits for the names on which it is to listen. Afterwards `options.listen` identifies that line, so
-/// only the result says where to listen. `None`: `stop` was set meanwhile.
+/// Finds the server's line, and waits for the names on which it is to listen. Afterwards
+/// `options.listen` identifies that line, so only the result says where to listen. `None`: `stop`
+/// was set meanwhile.
 pub(crate) fn settle(
     options: &mut Options,
     named: Option<&str>,
@@ -115,7 +118,8 @@ fn ip(host: &str) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    /// The id of the server, and where it listens. Nothing is sent to the listed addresses, which are reserved for documentation.
+    /// The id of the server, and where it listens. Nothing is sent to the listed addresses, which
+    /// are reserved for documentation.
     fn settled(
         list: &str,
         listen: &str,

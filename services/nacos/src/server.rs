@@ -62,7 +62,8 @@ pub struct Setup {
     pub options: Options,
     /// The members follow the list of servers, and a lost directory heals by itself. On by default.
     pub follows_list: bool,
-    /// The host by which the list names this server, if that is not where it listens (`nacos.server.ip`).
+    /// The host by which the list names this server, if that is not where it listens
+    /// (`nacos.server.ip`).
     pub server_ip: Option<String>,
     /// Where to serve `/metrics`, `/healthz` and `/readyz` without a login, as `host:port`.
     pub metrics_addr: Option<String>,
@@ -110,7 +111,8 @@ impl Setup {
         })
     }
 
-    /// Takes the list of servers from `--pod`, if that was given. All pods have the port on which this one listens.
+    /// Takes the list of servers from `--pod`, if that was given. All pods have the port on which
+    /// this one listens.
     ///
     /// # Errors
     /// The members do not follow the list, or the number of replicas is unknown.
@@ -392,7 +394,8 @@ async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> 
     std::future::pending().await
 }
 
-/// Serves clients until a signal comes, the node has stopped by itself, or the servers get other ids.
+/// Serves clients until a signal comes, the node has stopped by itself, or the servers get other
+/// ids.
 async fn accept(
     listener: TcpListener,
     grpc: impl Future<Output = TcpListener> + Send + 'static,

@@ -1,9 +1,10 @@
 //! Measures the latency of a client while a neighbour repeats one of the most expensive requests.
 //!
-//! `cargo run --release -p ringraft-zookeeper --example neighbour -- target/release/ringraft-zookeeper`
+//! `cargo run --release -p ringraft-zookeeper --example neighbour --
+//! target/release/ringraft-zookeeper`
 //!
-//! The client sends one request after the other: nine `getData`, then a `setData`. A request of the neighbour delays one of them, so the
-//! maximum shows how long such a request takes.
+//! The client sends one request after the other: nine `getData`, then a `setData`. A request of the
+//! neighbour delays one of them, so the maximum shows how long such a request takes.
 //!
 //! The two share the server's time, so the client may wait for a request of the neighbour, but not
 //! for a series. The ratio divides its p99 by the sum of its p99 alone and the neighbour's time for
@@ -27,7 +28,8 @@ use crate::cases::{CASES, OPTIONS, Source, WORDS, ask, prepare};
 
 #[derive(Parser)]
 struct Options {
-    /// The program of the server, or `host:port` of one that has the options of tests/cost/cases.rs. Nodes below /cost are left there.
+    /// The program of the server, or `host:port` of one that has the options of
+    /// tests/cost/cases.rs. Nodes below /cost are left there.
     server: String,
     /// The size of the neighbour's requests, in bytes.
     #[arg(long, default_value_t = 1_000_000)]

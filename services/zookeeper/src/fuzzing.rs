@@ -1,7 +1,9 @@
-//! The fuzz target: passes arbitrary bytes to one state machine as requests, and to each other input of a server.
+//! The fuzz target: passes arbitrary bytes to one state machine as requests, and to each other
+//! input of a server.
 //!
-//! Checked: none panics; every answer is made of complete packets and fits its room; a query that waits for room sets no watch; a change gets
-//! the next zxid; the tree stays consistent, and its snapshot is read as the same state.
+//! Checked: none panics; every answer is made of complete packets and fits its room; a query that
+//! waits for room sets no watch; a change gets the next zxid; the tree stays consistent, and its
+//! snapshot is read as the same state.
 //!
 //! `fuzz/run zookeeper` makes the inputs, and a test replays those of `fuzz/corpus/zookeeper`.
 
@@ -54,7 +56,8 @@ impl Client {
 
     fn request(&mut self, operation: i32, body: &[u8]) {
         let ids = self.ids.get();
-        // Released servers have logged requests of any cost, so the state machine gets the refused ones too.
+        // Released servers have logged requests of any cost, so the state machine gets the refused
+        // ones too.
         let _ = Cost::of(operation, body, ids);
         if Query::is(operation) {
             let (mut encoded, mut reply) = (Vec::new(), Vec::new());
@@ -66,7 +69,8 @@ impl Client {
                 operation,
                 body,
             };
-            // The room is so small that short inputs exceed it, and alternates between waiting and an error.
+            // The room is so small that short inputs exceed it, and alternates between waiting and
+            // an error.
             let room = Room {
                 bytes: 200,
                 is_limit: body.len().is_multiple_of(2),
@@ -169,7 +173,8 @@ pub fn check(data: &[u8]) {
         let body = input.take(usize::from(len)).unwrap_or(input.0);
         match i32::from(operation) {
             op::AUTH => client.ids.add(&acl::digest(body)),
-            // A command as another server may send it. An import and a restore have their own checks.
+            // A command as another server may send it. An import and a restore have their own
+            // checks.
             0 if !matches!(body.first(), Some(7 | 8)) => {
                 client.propose(body);
                 let session = client.machine.state().sessions.get(&SESSION);

@@ -1,9 +1,12 @@
-//! A server for ZooKeeper's clients, on ringraft: a tree of nodes with sessions, watches and ephemeral nodes, replicated and durable.
+//! A server for ZooKeeper's clients, on ringraft: a tree of nodes with sessions, watches and
+//! ephemeral nodes, replicated and durable.
 //!
-//! A client's request is a command in the log, and every server decides on it when it applies it (`store/machine.rs`). Queries are
-//! answered from the state of the server that the client is connected to (`store/query.rs`).
+//! A client's request is a command in the log, and every server decides on it when it applies it
+//! (`store/machine.rs`). Queries are answered from the state of the server that the client is
+//! connected to (`store/query.rs`).
 //!
-//! The layers are `protocol`, `store`, `auth`, `clients`, `admin` and `server`. Each imports only those before it.
+//! The layers are `protocol`, `store`, `auth`, `clients`, `admin` and `server`. Each imports only
+//! those before it.
 
 #![warn(unreachable_pub)]
 

@@ -12,7 +12,8 @@ use common::process;
 use tracing::Level;
 use zookeeper::{Config, Moved, Setup, Sources};
 
-/// A server for ZooKeeper's clients: durable, and replicated if its configuration names several servers
+/// A server for ZooKeeper's clients: durable, and replicated if its configuration names several
+/// servers
 #[derive(Parser)]
 #[command(version = ringraft_version::version!(), args_conflicts_with_subcommands = true)]
 struct Args {
@@ -30,7 +31,8 @@ struct Args {
 
 #[derive(clap::Subcommand)]
 enum Work {
-    /// Read the data of one of ZooKeeper's own servers, which has stopped, into a new ensemble. Stop this server first; the others run
+    /// Read the data of one of ZooKeeper's own servers, which has stopped, into a new ensemble.
+    /// Stop this server first; the others run
     Import {
         /// The dataDir of ZooKeeper's server
         #[arg(long, value_name = "DATA_DIR")]
@@ -53,7 +55,8 @@ enum Work {
 
 #[derive(clap::Args)]
 struct Server {
-    /// A configuration file of ZooKeeper; without one, the ZOO_* variables of its image, or a single server with its data in --data
+    /// A configuration file of ZooKeeper; without one, the ZOO_* variables of its image, or a
+    /// single server with its data in --data
     config: Option<PathBuf>,
     /// Where a server without a configuration file stores its data
     #[arg(long, default_value = "./data", conflicts_with = "config")]
@@ -61,7 +64,8 @@ struct Server {
     /// Where it listens for clients [default: 127.0.0.1:2181]
     #[arg(long, conflicts_with = "config")]
     listen: Option<String>,
-    /// A property of Java, such as -Dzookeeper.skipACL=yes; also read from JVMFLAGS, java.env and the like
+    /// A property of Java, such as -Dzookeeper.skipACL=yes; also read from JVMFLAGS, java.env and
+    /// the like
     #[arg(short = 'D', value_name = "NAME=VALUE")]
     defined: Vec<String>,
 }
@@ -74,7 +78,8 @@ fn main() -> ExitCode {
         .properties()
         .get("java.security.krb5.conf")
     {
-        // SAFETY: The process has no other thread yet. The library of Kerberos takes the name of its file only from here.
+        // SAFETY: The process has no other thread yet. The library of Kerberos takes the name of
+        // its file only from here.
         unsafe { std::env::set_var("KRB5_CONFIG", file) };
     }
     let log = args.log.clone();

@@ -1,8 +1,8 @@
 //! The address at which the other servers reach this one, if its own line says `0.0.0.0`.
 //!
-//! The members in the log have to be the same on all servers, so a server takes the address that the others have for it. It asks them
-//! at each start, as an administration client. While it waits it answers such clients with its own lines, since the others may be
-//! waiting too.
+//! The members in the log have to be the same on all servers, so a server takes the address that
+//! the others have for it. It asks them at each start, as an administration client. While it waits
+//! it answers such clients with its own lines, since the others may be waiting too.
 //!
 //! | the others | the directory | address |
 //! |---|---|---|
@@ -33,11 +33,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The only group of a server.
 const GROUP: u32 = 0;
-/// The cluster id of a server that waits. It is that of no ensemble, so their nodes take this server for no member yet.
+/// The cluster id of a server that waits. It is that of no ensemble, so their nodes take this
+/// server for no member yet.
 const WAITING: u64 = u64::MAX;
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 
-/// Puts this server's address into its line, and waits for the names on which it is to listen. `None`: `stop` was set meanwhile.
+/// Puts this server's address into its line, and waits for the names on which it is to listen.
+/// `None`: `stop` was set meanwhile.
 pub(crate) fn settle(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup>, String> {
     let mut listening = Vec::new();
     let config = &setup.config;
@@ -62,7 +64,8 @@ pub(crate) fn settle(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup
     Ok(wait_for_names(listening, stop).then_some(setup))
 }
 
-/// The address on which to listen. In Java `0.0.0.0` includes IPv6, and clients that resolve `localhost` to `::1` rely on that.
+/// The address on which to listen. In Java `0.0.0.0` includes IPv6, and clients that resolve
+/// `localhost` to `::1` rely on that.
 pub(crate) fn with_ipv6(addr: &str, settings: &Settings) -> String {
     match addr.strip_prefix("0.0.0.0:").map(str::parse) {
         Some(Ok(port)) if !settings.prefers_ipv4 => net::all_addresses(port).to_string(),

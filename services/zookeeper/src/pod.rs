@@ -20,7 +20,8 @@ impl Setup {
                     .into(),
             );
         }
-        // Without a port for clients, so that one that follows `/zookeeper/config` stays with the address of the service.
+        // Without a port for clients, so that one that follows `/zookeeper/config` stays with the
+        // address of the service.
         let line = |(id, host)| ServerLine::parse(&format!("server.{id}={host}:{POD_PORT}:3888"));
         self.config.servers = pod.hosts().map(line).collect::<Result<_, _>>()?;
         self.config.id = pod.id();

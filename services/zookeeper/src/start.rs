@@ -34,7 +34,8 @@ pub(crate) fn start_guarded(
         None => node.renumber(true).follow_list(setup.follows_list),
     };
     let node = if setup.config.servers.is_empty() {
-        // Only `ringraft` connects to a server that is alone, and there may be several on a machine.
+        // Only `ringraft` connects to a server that is alone, and there may be several on a
+        // machine.
         let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
         let addr = listener.local_addr().map_err(|error| error.to_string())?;
         tracing::info!(

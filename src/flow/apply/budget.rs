@@ -1,15 +1,18 @@
-//! The apply budget: limits how much of the log one call of `StateMachine::apply` gets, so that a slow state machine
-//! delays only its own callers.
+//! The apply budget: limits how much of the log one call of `StateMachine::apply` gets, so that a
+//! slow state machine delays only its own callers.
 //!
-//! During a call the thread does nothing else: no read is answered, and where all stages share the thread (`Threads::Shared`, a
-//! driven node) no heartbeat is sent or received. How long a command takes is known only afterwards, so the first call gets
-//! little, and later ones more as long as they are fast. A single slow command still blocks the thread until it is done.
+//! During a call the thread does nothing else: no read is answered, and where all stages share the
+//! thread (`Threads::Shared`, a driven node) no heartbeat is sent or received. How long a command
+//! takes is known only afterwards, so the first call gets little, and later ones more as long as
+//! they are fast. A single slow command still blocks the thread until it is done.
 
-/// An entry counts for at least so many bytes, those of a short record, also if it takes fewer in a run.
+/// An entry counts for at least so many bytes, those of a short record, also if it takes fewer in a
+/// run.
 const ENTRY_BYTES: u64 = 64;
 
-/// Target time of a call: after one that took less than half of it the next gets more, after a longer one less. A turn ends when its
-/// calls together took this long. Well below the shortest election timeout.
+/// Target time of a call: after one that took less than half of it the next gets more, after a
+/// longer one less. A turn ends when its calls together took this long. Well below the shortest
+/// election timeout.
 const CALL_US: u64 = 2_000;
 /// Maximum bytes of the first call.
 const FIRST_BYTES: u64 = 4 << 10;
@@ -128,8 +131,8 @@ mod tests {
         assert_eq!(budget.bytes(), 2 * FIRST_BYTES);
     }
 
-    /// Calls of one command that each take half of the target time. Thousands of them once made up one turn, and the leader received
-    /// nothing for a second.
+    /// Calls of one command that each take half of the target time. Thousands of them once made up
+    /// one turn, and the leader received nothing for a second.
     #[test]
     fn a_turn_of_many_short_calls_ends_in_time() {
         let mut budget = ApplyBudget::default();

@@ -1,11 +1,13 @@
-//! Decides when the apply stage takes a digest: a hash of the state and one of the outputs, which the nodes compare. All nodes have to choose the same entries
-//! without asking each other:
+//! Decides when the apply stage takes a digest: a hash of the state and one of the outputs, which
+//! the nodes compare. All nodes have to choose the same entries without asking each other:
 //!
-//! - Under a light load: the last entry in each second of log time. A node that is many entries or seconds behind leaves these out, which
-//!   costs only a comparison.
-//! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second than that of the multiple before.
-//! - When nothing was applied for a while, the last entry. All nodes of an idle group end there, also one that has just started. This
-//!   comes before the group quiesces, and no timer is left afterwards.
+//! - Under a light load: the last entry in each second of log time. A node that is many entries or
+//!   seconds behind leaves these out, which costs only a comparison.
+//! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second
+//!   than that of the multiple before.
+//! - When nothing was applied for a while, the last entry. All nodes of an idle group end there,
+//!   also one that has just started. This comes before the group quiesces, and no timer is left
+//!   afterwards.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -73,7 +75,8 @@ impl DigestTrigger {
 }
 
 impl Apply {
-    /// Takes a digest if the next entry begins a new second of log time. Returns the last entry of that entry's second, or `target`.
+    /// Takes a digest if the next entry begins a new second of log time. Returns the last entry of
+    /// that entry's second, or `target`.
     #[inline]
     pub(super) fn digest_between_seconds(&mut self, target: Index) -> Result<Index, Fault> {
         let trigger = &self.digests;

@@ -1,9 +1,11 @@
-//! Handles a state on disk that is ahead of the log at the start (`runtime/group/restore.rs`). The apply stage passes over the entries in
-//! the gap, and needs two facts about them once the log has reached the state:
+//! Handles a state on disk that is ahead of the log at the start (`runtime/group/restore.rs`). The
+//! apply stage passes over the entries in the gap, and needs two facts about them once the log has
+//! reached the state:
 //!
 //! - The last entry of the state is compared with that of the group. No read is answered before.
-//! - The members may have changed in the gap, and each later snapshot has to name them. The consensus stage supplies them, because it
-//!   also knows the members of a snapshot that has replaced a part of the gap.
+//! - The members may have changed in the gap, and each later snapshot has to name them. The
+//!   consensus stage supplies them, because it also knows the members of a snapshot that has
+//!   replaced a part of the gap.
 
 use storage::Reader;
 

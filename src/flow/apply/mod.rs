@@ -1,9 +1,10 @@
-//! The apply stage: committed entries change the state, and the callers of this node get their replies. Reads ring 8, and the log up
-//! to the commit index.
+//! The apply stage: committed entries change the state, and the callers of this node get their
+//! replies. Reads ring 8, and the log up to the commit index.
 //!
-//! Nothing is copied on the way: the state machine sees the records in the mapped log. Reads wait here, in the order of their
-//! indexes, until those are applied (`waiting.rs`). Snapshots are captured here, between two batches, and written by the background
-//! worker. To replace the state, the machine itself goes to the background worker; nothing is applied or read until it is back
+//! Nothing is copied on the way: the state machine sees the records in the mapped log. Reads wait
+//! here, in the order of their indexes, until those are applied (`waiting.rs`). Snapshots are
+//! captured here, between two batches, and written by the background worker. To replace the state,
+//! the machine itself goes to the background worker; nothing is applied or read until it is back
 //! (`snapshots.rs`).
 //!
 //! Invariant: the state machine gets an entry at most once after a start, whatever it does with it.
@@ -66,7 +67,8 @@ const READS_A_TURN: usize = 2048;
 pub(crate) struct Apply {
     /// `None` while the background worker restores a snapshot into it.
     machine: Option<Box<dyn StateMachine>>,
-    /// Keeps the directory locked: the state machine may still read entries when the append stage has closed the log.
+    /// Keeps the directory locked: the state machine may still read entries when the append stage
+    /// has closed the log.
     _lock: Arc<dyn Send + Sync>,
     reader: Reader,
     events: Receiver<ApplyEvent>,
@@ -75,11 +77,13 @@ pub(crate) struct Apply {
     leadership: LazyDeque<ApplyEvent>,
     shared: Arc<Shared>,
     consensus: Waker,
-    /// The state contains everything up to this index. It may start ahead of the log, see `runtime/group/restore.rs`.
+    /// The state contains everything up to this index. It may start ahead of the log, see
+    /// `runtime/group/restore.rs`.
     applied: Index,
     /// Until the log has reached a state that started ahead of it (`history.rs`).
     gap: Option<Arc<Gap>>,
-    /// The machine's own files have the entries up to here, which are applied again. No snapshot or digest is taken before.
+    /// The machine's own files have the entries up to here, which are applied again. No snapshot or
+    /// digest is taken before.
     replays_to: Index,
     effects: Effects,
     /// Set while the stage waits for its notes (`notes.rs`).
@@ -124,7 +128,8 @@ impl Apply {
         } = context;
         let (state, reader) = (start.meta, log.reader());
         let newest = context.recovered.snapshot.as_ref();
-        // A state whose last entry has no known term cannot be captured, so it does not count as new.
+        // A state whose last entry has no known term cannot be captured, so it does not count as
+        // new.
         let last = match state.term {
             0 => state.index,
             _ => newest.map_or(0, |(id, _)| id.index),
@@ -222,7 +227,8 @@ impl Apply {
     }
 
     fn snapshot_due_us(&self) -> u64 {
-        // Without the machine, or before it knows term and members, no snapshot can be taken, however long one is due.
+        // Without the machine, or before it knows term and members, no snapshot can be taken,
+        // however long one is due.
         if self.shared.handoff.is_taking() || self.machine.is_none() || !self.can_capture() {
             u64::MAX
         } else {
@@ -246,7 +252,8 @@ impl Apply {
             // A node that stops begins no restore, and applies nothing before one.
             return is_asked || self.shared.stop() == Stop::No;
         }
-        // A read whose index is not applied yet needs no look: the commit that makes it due wakes this stage.
+        // A read whose index is not applied yet needs no look: the commit that makes it due wakes
+        // this stage.
         is_asked
             || self.shared.watermarks.applied.get() < self.target() && self.notes_wait.is_none()
             || !self.events.is_empty()
@@ -280,8 +287,9 @@ impl Apply {
             let digest_index = self.digests.next_digest_index(self.applied);
             let last = self.digest_between_seconds(target)?.min(digest_index);
             let last = last.min(self.applied + self.budget.entries());
-            // SAFETY: committed entries are never truncated, and a snapshot replaces the log by other files. Only entries up to the
-            // watermark `applied` are repaired, which rises after the last look at these. This stage keeps the directory locked.
+            // SAFETY: committed entries are never truncated, and a snapshot replaces the log by
+            // other files. Only entries up to the watermark `applied` are repaired, which rises
+            // after the last look at these. This stage keeps the directory locked.
             let slice = unsafe { self.reader.slice_in_place(first, last, self.budget.bytes()) };
             let Some(slice) = slice else {
                 assert!(
@@ -434,7 +442,8 @@ impl Apply {
         outcome.map_err(|failure| machine_fault("apply", header.index, failure))
     }
 
-    /// Notes the members for the next snapshot, and answers the request for a change that ends here, if it was made on this node.
+    /// Notes the members for the next snapshot, and answers the request for a change that ends
+    /// here, if it was made on this node.
     fn apply_membership(&mut self, header: &Header, payload: &[u8]) -> Result<(), Fault> {
         let Header {
             index,
@@ -467,8 +476,9 @@ impl Apply {
         }
     }
 
-    /// Lets the state machine answer a query, with the state as of `index`. A panic ends this request only: a query changes nothing
-    /// that is replicated, and a state machine that finds its own caches or locks broken panics in `apply`, which stops the group.
+    /// Lets the state machine answer a query, with the state as of `index`. A panic ends this
+    /// request only: a query changes nothing that is replicated, and a state machine that finds its
+    /// own caches or locks broken panics in `apply`, which stops the group.
     fn ask(&mut self, index: Index, token: Token, query: &[u8]) {
         let (machine, reply) = (here(&mut self.machine), &mut self.reply);
         reply.clear();
@@ -528,7 +538,8 @@ impl Apply {
         Ok(work)
     }
 
-    /// The next change of leadership, once it is due: a leader starts when it has applied everything of earlier terms.
+    /// The next change of leadership, once it is due: a leader starts when it has applied
+    /// everything of earlier terms.
     fn next_leadership(&self) -> Option<ApplyEvent> {
         let change = *self.leadership.front()?;
         let is_due = match change {
@@ -586,14 +597,16 @@ impl Apply {
                 self.timer_proposer.end_leadership();
                 guard("leader_stop", applied, || machine.leader_stop(term))
             }
-            // A leadership that ended before its first entry was applied never began for the state machine.
+            // A leadership that ended before its first entry was applied never began for the state
+            // machine.
             _ => Ok(()),
         }
     }
 
     /// Ends leadership for the state machine, and answers the reads that are left.
     pub(crate) fn close(&mut self) {
-        // A state on disk without checkpoints continues from here, so the next start needs the notes up to here.
+        // A state on disk without checkpoints continues from here, so the next start needs the
+        // notes up to here.
         if self.shared.fault().is_none()
             && self.shared.machine.kind == Kind::Plain as u16
             && let Err(error) = self.write_notes()
@@ -629,7 +642,8 @@ impl Apply {
         self.waiting.len()
     }
 
-    /// Whether everything committed is applied. A node that stops does not finish a restore, or wait for its notes.
+    /// Whether everything committed is applied. A node that stops does not finish a restore, or
+    /// wait for its notes.
     pub(crate) fn caught_up(&self) -> bool {
         if self.machine.is_none() || self.next_restore().is_some() || self.notes_wait.is_some() {
             self.shared.stop() != Stop::No
@@ -670,7 +684,8 @@ fn apply_batch(
     attempt(|| machine.apply(batch))
 }
 
-/// Calls the state machine. A panic in it is a fault of the state machine and does not unwind further.
+/// Calls the state machine. A panic in it is a fault of the state machine and does not unwind
+/// further.
 fn guard(call: &'static str, index: Index, run: impl FnOnce()) -> Result<(), Fault> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let failure = StateMachineFailure::Panic(text(&*panic).into());

@@ -1,8 +1,10 @@
-//! Writes notes for the subscribers: facts about applied entries that the log lacks, such as outputs (`storage/src/feed`).
+//! Writes notes for the subscribers: facts about applied entries that the log lacks, such as
+//! outputs (`storage/src/feed`).
 //!
-//! Invariants: an entry's notes are written before it is published as applied, and durable before a snapshot or checkpoint that contains it.
-//! So the stage *waits for its notes* while the disk refuses them: it applies nothing further, and captures no snapshot. If the process
-//! ends meanwhile, the next one applies these entries again.
+//! Invariants: an entry's notes are written before it is published as applied, and durable before a
+//! snapshot or checkpoint that contains it. So the stage *waits for its notes* while the disk
+//! refuses them: it applies nothing further, and captures no snapshot. If the process ends
+//! meanwhile, the next one applies these entries again.
 
 use storage::StorageError;
 
@@ -24,7 +26,8 @@ pub(super) struct NotesWait {
 }
 
 impl Apply {
-    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait for them.
+    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait for
+    /// them.
     #[inline(never)]
     pub(super) fn write_notes_or_wait(&mut self, now_us: u64) -> Result<bool, Fault> {
         self.effects.feed.check().map_err(Fault::Storage)?;
@@ -87,8 +90,8 @@ impl Apply {
         self.effects.feed.write(self.applied, stamp_of)
     }
 
-    /// Writes the notes for a snapshot. With `flushes` they become durable on this thread: a state machine may make a checkpoint durable
-    /// as soon as it gets one.
+    /// Writes the notes for a snapshot. With `flushes` they become durable on this thread: a state
+    /// machine may make a checkpoint durable as soon as it gets one.
     pub(super) fn save_notes(&mut self, flushes: bool) -> Result<(), StorageError> {
         self.write_notes()?;
         if flushes {

@@ -1,10 +1,12 @@
-//! Replicates the settings of a state machine: the configuration that decides the results of commands (`StateMachine::settings`). Settings
-//! get into the log in two ways:
+//! Replicates the settings of a state machine: the configuration that decides the results of
+//! commands (`StateMachine::settings`). Settings get into the log in two ways:
 //!
-//! - Entry 1, with which the first term begins, carries those of the first leader. No command can precede it.
-//! - A node that is started with other settings than before proposes them as ordinary commands. The file `settings` tells it which
-//!   they are: it has only those that need not be proposed, so a change that a stop has interrupted is made again. A node that
-//!   has run without settings has no file, and proposes all of them.
+//! - Entry 1, with which the first term begins, carries those of the first leader. No command can
+//!   precede it.
+//! - A node that is started with other settings than before proposes them as ordinary commands. The
+//!   file `settings` tells it which they are: it has only those that need not be proposed, so a
+//!   change that a stop has interrupted is made again. A node that has run without settings has no
+//!   file, and proposes all of them.
 //!
 //! A list of commands is encoded as `length: u32 │ command` for each.
 
@@ -63,8 +65,8 @@ fn commands(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     all.map(|(command, _)| command)
 }
 
-/// The settings that a node had although it has no file. `Sessions` has always had its limits, which come first in its list. Proposing
-/// them would undo a `SetLimits` in a log of 531ac4f.
+/// The settings that a node had although it has no file. `Sessions` has always had its limits,
+/// which come first in its list. Proposing them would undo a `SetLimits` in a log of 531ac4f.
 fn before_the_file(shared: &Shared) -> &[u8] {
     let has_sessions = shared.machine.kind == Kind::Sessions as u16;
     let first = split_first(&shared.settings).filter(|_| has_sessions);
@@ -74,13 +76,15 @@ fn before_the_file(shared: &Shared) -> &[u8] {
 /// This node's settings, as far as the apply stage has to act on them.
 #[derive(Default)]
 pub(crate) struct OwnSettings {
-    /// The settings of the first start, if they have changed since. A log whose first entry has none was applied with them.
+    /// The settings of the first start, if they have changed since. A log whose first entry has
+    /// none was applied with them.
     pub(super) first: Vec<u8>,
     pub(super) change: Option<Box<Change>>,
 }
 
 impl OwnSettings {
-    /// Compares the configured settings with those of the last start. The node starts even if the file fails: the log decides.
+    /// Compares the configured settings with those of the last start. The node starts even if the
+    /// file fails: the log decides.
     pub(crate) fn open<D: Dir>(
         shared: &Shared,
         file: SettingsFile<D>,
@@ -164,7 +168,8 @@ impl OwnSettings {
     }
 }
 
-/// Settings that are proposed one after the other, each until it is applied. One that is applied twice does no harm.
+/// Settings that are proposed one after the other, each until it is applied. One that is applied
+/// twice does no harm.
 pub(super) struct Change {
     /// The next one is the last.
     commands: Vec<Vec<u8>>,

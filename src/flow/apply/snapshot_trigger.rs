@@ -29,8 +29,8 @@ pub(crate) struct SnapshotTrigger {
 }
 
 impl SnapshotTrigger {
-    /// `last` is the index of the newest snapshot. `random` delays the first one that is due by time, so that the nodes of a cluster
-    /// do not take theirs together.
+    /// `last` is the index of the newest snapshot. `random` delays the first one that is due by
+    /// time, so that the nodes of a cluster do not take theirs together.
     pub(crate) fn new(config: &Config, last: Index, now_us: u64, random: u64) -> Self {
         let every_us = config.group.snapshot_every.map_or(0, micros);
         Self {
@@ -47,8 +47,8 @@ impl SnapshotTrigger {
         }
     }
 
-    /// Shortens the next interval by up to a half. All members count the same entries, so they would
-    /// take their snapshots together, and no majority would hide the disturbance. The later
+    /// Shortens the next interval by up to a half. All members count the same entries, so they
+    /// would take their snapshots together, and no majority would hide the disturbance. The later
     /// intervals are whole, and keep the distance.
     ///
     /// Founders go by their indexes among the members. After a snapshot the node's distance to the
@@ -81,12 +81,14 @@ impl SnapshotTrigger {
         self.due_us = now_us.saturating_add(self.every_us);
     }
 
-    /// The newest snapshot is a copy of a state on disk. Each start would verify all of it, so a checkpoint follows with the next entry.
+    /// The newest snapshot is a copy of a state on disk. Each start would verify all of it, so a
+    /// checkpoint follows with the next entry.
     pub(crate) fn supersede_soon(&mut self) {
         self.is_urgent = true;
     }
 
-    /// No snapshot is due any more; callers may still request one. Returns false if it was so before.
+    /// No snapshot is due any more; callers may still request one. Returns false if it was so
+    /// before.
     pub(crate) fn disable(&mut self) -> bool {
         !std::mem::replace(&mut self.is_disabled, true)
     }

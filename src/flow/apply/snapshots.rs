@@ -1,5 +1,5 @@
-//! Snapshots on the apply stage: captures the state for the background worker, which writes it, and lends it the state machine when
-//! a snapshot replaces the state.
+//! Snapshots on the apply stage: captures the state for the background worker, which writes it, and
+//! lends it the state machine when a snapshot replaces the state.
 
 use std::io;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl Apply {
         (restore > self.applied).then_some(restore)
     }
 
-    /// Whether a snapshot of the applied state can be given its term and its members. A node that joins learns the members from
-    /// the entry that adds it.
+    /// Whether a snapshot of the applied state can be given its term and its members. A node that
+    /// joins learns the members from the entry that adds it.
     pub(super) fn can_capture(&self) -> bool {
         let standing = self.shared.life_cycle.standing();
         let is_early = || self.applied > 0 && standing.is_tentative;
@@ -40,13 +40,15 @@ impl Apply {
             && self.notes_wait.is_none()
     }
 
-    /// Hands the machine to the background worker when a snapshot replaces its state, and takes it back.
+    /// Hands the machine to the background worker when a snapshot replaces its state, and takes it
+    /// back.
     pub(super) fn restore(&mut self, now_us: u64) -> Result<usize, Fault> {
         if let Some(index) = self.next_restore()
             && self.shared.stop() == Stop::No
             && self.machine.is_some()
         {
-            // A node that installs a snapshot no longer leads. The event that says so may still be in the ring.
+            // A node that installs a snapshot no longer leads. The event that says so may still be
+            // in the ring.
             if let Some(term) = self.leading {
                 self.notify_leadership(ApplyEvent::LeaderStop { term })?;
             }
@@ -61,7 +63,8 @@ impl Apply {
         let (state, timers) = match outcome {
             Ok(state) => state,
             Err(why) if self.shared.stop() != Stop::No => {
-                // Expected: a node that stops reads no snapshot to its end. The state is not used any more.
+                // Expected: a node that stops reads no snapshot to its end. The state is not used
+                // any more.
                 tracing::info!(
                     node,
                     group,
@@ -93,7 +96,8 @@ impl Apply {
         if self.is_durable() {
             self.trigger.supersede_soon();
         }
-        // Requests sent to leaders of these terms may be in the snapshot or not: their replies are lost.
+        // Requests sent to leaders of these terms may be in the snapshot or not: their replies are
+        // lost.
         self.shared.table.leave_to_snapshot(term);
         self.watermarks.set_applied(index);
         self.shared.report.snapshots().restored += 1;
@@ -160,7 +164,8 @@ impl Apply {
         here(&mut self.machine).durable().is_some()
     }
 
-    /// Captures the state, or only a checkpoint if that suffices, and hands it to the background worker.
+    /// Captures the state, or only a checkpoint if that suffices, and hands it to the background
+    /// worker.
     pub(super) fn capture(&mut self, now_us: u64, call: Option<Call>) -> Result<(), Fault> {
         let is_durable = self.is_durable();
         let is_needed =
@@ -223,7 +228,8 @@ impl Apply {
         checked.map_err(|why| io::Error::other(format!("snapshots with timers held back: {why}")))
     }
 
-    /// Lets a state on disk store a checkpoint. So it is durable at least up to each snapshot of this node.
+    /// Lets a state on disk store a checkpoint. So it is durable at least up to each snapshot of
+    /// this node.
     fn save_checkpoint(&mut self) -> Result<Option<CheckpointFlush>, Fault> {
         let Some(state) = here(&mut self.machine).durable() else {
             return Ok(None);

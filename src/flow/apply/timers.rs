@@ -1,7 +1,9 @@
-//! Timers on the apply stage: the leader's apply stage proposes an entry for each timer that is due (`state_machine/timers.rs`).
+//! Timers on the apply stage: the leader's apply stage proposes an entry for each timer that is due
+//! (`state_machine/timers.rs`).
 //!
-//! It proposes them in rounds, and begins the next one when all entries of the last are applied. A leader that loses its proposals has
-//! lost its leadership too, and the next one begins anew. An entry that comes too early fires nothing, and is proposed again.
+//! It proposes them in rounds, and begins the next one when all entries of the last are applied. A
+//! leader that loses its proposals has lost its leadership too, and the next one begins anew. An
+//! entry that comes too early fires nothing, and is proposed again.
 
 use std::io;
 use std::sync::Arc;
@@ -76,8 +78,9 @@ impl TimerProposer {
     }
 }
 
-/// A log time that the leader's next entry reaches. `steady_us`: log time if nothing steers it. The entry may get the time of a wall
-/// clock that is a little behind, as far as half the speed since `reference_us` allows (`consensus/log_clock.rs`).
+/// A log time that the leader's next entry reaches. `steady_us`: log time if nothing steers it. The
+/// entry may get the time of a wall clock that is a little behind, as far as half the speed since
+/// `reference_us` allows (`consensus/log_clock.rs`).
 fn reached_us(reference_us: u64, steady_us: u64, wall_us: u64) -> u64 {
     match steady_us.checked_sub(wall_us) {
         Some(..=TOLERANCE_US) => wall_us.max(reference_us.min(steady_us).midpoint(steady_us)),

@@ -1,8 +1,9 @@
 //! Reads that wait until their index is applied.
 //!
-//! They are ordered by index, not by arrival: a read whose index is not reached for long, for instance without a leader, delays no
-//! other one. `request/time_limits.rs` answers those that exceed their timeout. They are removed here afterwards, and whenever
-//! there would otherwise be more than `GroupConfig::max_pending`.
+//! They are ordered by index, not by arrival: a read whose index is not reached for long, for
+//! instance without a leader, delays no other one. `request/time_limits.rs` answers those that
+//! exceed their timeout. They are removed here afterwards, and whenever there would otherwise be
+//! more than `GroupConfig::max_pending`.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -56,7 +57,8 @@ impl WaitingReads {
         }
     }
 
-    /// Whether it holds as many requests as the node can have, so that some of them must be answered already.
+    /// Whether it holds as many requests as the node can have, so that some of them must be
+    /// answered already.
     pub(crate) fn is_full(&self) -> bool {
         self.len() >= self.most
     }

@@ -1,4 +1,5 @@
-//! Slow work, on a thread that no request waits for: snapshots are written, verified and restored, and the disk is scrubbed.
+//! Slow work, on a thread that no request waits for: snapshots are written, verified and restored,
+//! and the disk is scrubbed.
 
 pub(crate) mod restore;
 mod scrubber;

@@ -37,7 +37,8 @@ pub(crate) fn open<D: Dir>(
     Ok((id, reader))
 }
 
-/// Replaces the machine's state by a snapshot, which it reads through `wrap`. A state on disk is durable afterwards.
+/// Replaces the machine's state by a snapshot, which it reads through `wrap`. A state on disk is
+/// durable afterwards.
 pub(crate) fn restore<D: Dir, R: Read>(
     (id, reader): (SnapshotId, SnapshotReader<D>),
     machine: &mut dyn StateMachine,

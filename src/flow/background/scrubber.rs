@@ -1,12 +1,15 @@
-//! The scrubber: reads log, snapshots and notes from the disk again, slowly, to find damage before the data is needed.
+//! The scrubber: reads log, snapshots and notes from the disk again, slowly, to find damage before
+//! the data is needed.
 //!
-//! A damaged record of the log was mostly applied long ago, and applied records are the same on every node. So the scrubber
-//! fetches the record from a peer and rewrites it in place (`storage/src/scrub/record_repair.rs`), then continues with the same
-//! record. A damaged segment header is rewritten from memory. If no peer has the record, or if the disk does not keep it, a snapshot
-//! supersedes it: the background worker requests one and then compacts the log. Without snapshots the next pass asks the peers
-//! again, and a restarted node heals.
+//! A damaged record of the log was mostly applied long ago, and applied records are the same on
+//! every node. So the scrubber fetches the record from a peer and rewrites it in place
+//! (`storage/src/scrub/record_repair.rs`), then continues with the same record. A damaged segment
+//! header is rewritten from memory. If no peer has the record, or if the disk does not keep it, a
+//! snapshot supersedes it: the background worker requests one and then compacts the log. Without
+//! snapshots the next pass asks the peers again, and a restarted node heals.
 //!
-//! A damaged snapshot is set aside and replaced by a new one. Damaged notes of the feed are only reported: subscribers get them from another node.
+//! A damaged snapshot is set aside and replaced by a new one. Damaged notes of the feed are only
+//! reported: subscribers get them from another node.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -305,8 +308,8 @@ impl<D: Dir> Scrubber<D> {
     }
 }
 
-/// Verifies a snapshot on the disk, and calls `on_read` with the length of each piece. The end of the
-/// group waits for this, so it makes no pauses then.
+/// Verifies a snapshot on the disk, and calls `on_read` with the length of each piece. The end of
+/// the group waits for this, so it makes no pauses then.
 pub(super) fn verify<D: Dir>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,

@@ -4,12 +4,15 @@
 //! 2. The snapshot is written, flushed, named, and read back from the disk.
 //! 3. Only then does the consensus stage learn how far the log may be compacted.
 //!
-//! On a disk that is short of space, only the newest snapshot and the log after it are kept, and a snapshot is taken early.
+//! On a disk that is short of space, only the newest snapshot and the log after it are kept, and a
+//! snapshot is taken early.
 //!
-//! A failure here, such as a full disk or an error of the state machine, shows in the status and costs only this snapshot. To
-//! restore a snapshot, the worker gets the state machine itself, since that may take long.
+//! A failure here, such as a full disk or an error of the state machine, shows in the status and
+//! costs only this snapshot. To restore a snapshot, the worker gets the state machine itself, since
+//! that may take long.
 //!
-//! A state on disk is not copied: the worker waits until its checkpoint is durable, and writes a snapshot that only marks it.
+//! A state on disk is not copied: the worker waits until its checkpoint is durable, and writes a
+//! snapshot that only marks it.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -48,14 +51,16 @@ pub(crate) struct BackgroundWorker<D: Dir> {
     shared: Arc<Shared>,
     consensus: Waker,
     watermarks: BackgroundWatermarks,
-    /// Entries before the newest snapshot that stay in the log for slow followers, and about how many bytes they may have.
+    /// Entries before the newest snapshot that stay in the log for slow followers, and about how
+    /// many bytes they may have.
     trailing_entries: u64,
     trailing_bytes: u64,
     extent: Extent,
     segment_bytes: u64,
     /// See [`headroom`].
     headroom: u64,
-    /// The log has found no room for its next segment, and no snapshot was taken since. Also shows a quota, which free space does not.
+    /// The log has found no room for its next segment, and no snapshot was taken since. Also shows
+    /// a quota, which free space does not.
     is_disk_full: bool,
     scrubber: Scrubber<D>,
     /// Pruned snapshots whose space is not freed yet.
@@ -246,7 +251,8 @@ impl<D: Dir> BackgroundWorker<D> {
         1
     }
 
-    /// Stops the node if its directory was removed or unmounted: entries acknowledged from then on would be lost.
+    /// Stops the node if its directory was removed or unmounted: entries acknowledged from then on
+    /// would be lost.
     fn check_directory(&mut self, now_us: u64) {
         if now_us < self.check_due_us {
             return;
@@ -423,7 +429,8 @@ impl<D: Dir> BackgroundWorker<D> {
         self.make_room();
     }
 
-    /// Frees what can be freed at once, and asks for a snapshot that covers more, if there is room for one.
+    /// Frees what can be freed at once, and asks for a snapshot that covers more, if there is room
+    /// for one.
     fn on_full_disk(&mut self) {
         let (node, group) = self.shared.ids();
         tracing::warn!(
@@ -444,8 +451,9 @@ impl<D: Dir> BackgroundWorker<D> {
         }
     }
 
-    /// If the disk lacks room for another segment and another snapshot, gives up what is kept only for slow followers and for the case
-    /// that the newest snapshot goes bad: the log before it, and the older snapshot.
+    /// If the disk lacks room for another segment and another snapshot, gives up what is kept only
+    /// for slow followers and for the case that the newest snapshot goes bad: the log before it,
+    /// and the older snapshot.
     fn make_room(&mut self) {
         let watermarks = &self.shared.watermarks;
         // One that was received may not be installed yet.
@@ -492,7 +500,8 @@ impl<D: Dir> BackgroundWorker<D> {
         }
     }
 
-    /// Reports the snapshots on disk for the status. Returns the index of the newest; 0 without one.
+    /// Reports the snapshots on disk for the status. Returns the index of the newest; 0 without
+    /// one.
     fn report_snapshots(&self) -> Index {
         let newest = self.snapshots.newest();
         let disk_bytes = self.snapshots.disk_bytes().unwrap_or(0);

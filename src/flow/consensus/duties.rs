@@ -1,14 +1,15 @@
-//! The duties of the consensus stage. A duty is one of the stage's recurring tasks. It states in one place whether it has work, when it is
-//! due, and what it does in a turn.
+//! The duties of the consensus stage. A duty is one of the stage's recurring tasks. It states in
+//! one place whether it has work, when it is due, and what it does in a turn.
 //!
-//! The stage sleeps while no duty has work, until the earliest deadline. The one list below yields the turn and both answers, so a duty
-//! cannot be missing from one of them.
+//! The stage sleeps while no duty has work, until the earliest deadline. The one list below yields
+//! the turn and both answers, so a duty cannot be missing from one of them.
 
 use crate::flow::consensus::{Consensus, Engine, Inputs, TURN};
 use crate::flow::rings::{SnapshotRequest, bit};
 
 trait Duty {
-    /// Whether a poll would do something now. A duty without this method only follows the clock or other duties.
+    /// Whether a poll would do something now. A duty without this method only follows the clock or
+    /// other duties.
     fn has_work(_: &mut Engine, _: &Inputs) -> bool {
         false
     }
@@ -22,7 +23,8 @@ trait Duty {
     fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize;
 }
 
-/// Defines the stage by its duties, in the order of a turn. Those `with_room` run only while the output rings have room.
+/// Defines the stage by its duties, in the order of a turn. Those `with_room` run only while the
+/// output rings have room.
 macro_rules! duties {
     (always: $($always:ident),+; with_room: $($with_room:ident),+;) => {
         impl Consensus {
@@ -68,7 +70,8 @@ impl Duty for LeadershipNotice {
     }
 }
 
-/// Wakes a quiescent group when the metadata on acknowledgements has changed: a follower has to send it, and a leader to publish it.
+/// Wakes a quiescent group when the metadata on acknowledgements has changed: a follower has to
+/// send it, and a leader to publish it.
 struct AckMetadata;
 
 impl Duty for AckMetadata {
@@ -176,7 +179,8 @@ impl Duty for TrimTimer {
     }
 }
 
-/// Makes [`MemberReview`] due. Nothing is in progress in a quiescent group, and whatever wakes it leads to a review.
+/// Makes [`MemberReview`] due. Nothing is in progress in a quiescent group, and whatever wakes it
+/// leads to a review.
 struct ReviewTimer;
 
 impl Duty for ReviewTimer {
@@ -221,7 +225,8 @@ impl Duty for Pacing {
     }
 }
 
-/// Measures the node's fitness while the rings are full. Otherwise [`Status`] does, after the inputs.
+/// Measures the node's fitness while the rings are full. Otherwise [`Status`] does, after the
+/// inputs.
 struct Fitness;
 
 impl Duty for Fitness {
@@ -490,7 +495,8 @@ impl Duty for MemberReview {
     }
 }
 
-/// Transfers the leadership at a shutdown, after the last proposal, and answers a requested transfer.
+/// Transfers the leadership at a shutdown, after the last proposal, and answers a requested
+/// transfer.
 struct LeadershipTransfer;
 
 impl Duty for LeadershipTransfer {

@@ -1,7 +1,9 @@
-//! The event recorder: compares the core's state with the last reported one, and records the differences for the subscribers.
+//! The event recorder: compares the core's state with the last reported one, and records the
+//! differences for the subscribers.
 //!
-//! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every `Follows` by `StoppedFollowing`, also
-//! when the stage has panicked: dropping the recorder ends the pair.
+//! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every
+//! `Follows` by `StoppedFollowing`, also when the stage has panicked: dropping the recorder ends
+//! the pair.
 
 use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
@@ -43,7 +45,8 @@ impl EventRecorder {
         self.members
     }
 
-    /// `commit`: members up to there are known already. `is_member`: whether the last of them include this node.
+    /// `commit`: members up to there are known already. `is_member`: whether the last of them
+    /// include this node.
     pub(super) fn new(writer: EventWriter, commit: u64, is_member: bool) -> Self {
         Self {
             writer,
@@ -151,8 +154,9 @@ impl Engine {
         }
     }
 
-    /// Records the members if others were committed since the last call, unless these are joint: then the change goes on. Of many that
-    /// were committed in one turn, on a node that lagged, only the last: otherwise they would push out the other events.
+    /// Records the members if others were committed since the last call, unless these are joint:
+    /// then the change goes on. Of many that were committed in one turn, on a node that lagged,
+    /// only the last: otherwise they would push out the other events.
     pub(super) fn record_members(&mut self) {
         let (commit, reported) = (self.core.commit(), self.events.members);
         if self.core.membership().0 <= reported || commit <= reported {
@@ -195,8 +199,9 @@ impl Engine {
         }
     }
 
-    /// Records which peers have come and gone in this turn and, as a leader, which members have the log now. A peer whose connection
-    /// was lost many times in one turn is reported once: otherwise it would push out the other events.
+    /// Records which peers have come and gone in this turn and, as a leader, which members have the
+    /// log now. A peer whose connection was lost many times in one turn is reported once: otherwise
+    /// it would push out the other events.
     pub(super) fn record_peers(&mut self) {
         let Self { core, events, .. } = self;
         let (writer, members) = (&mut events.writer, core.membership().1);

@@ -29,8 +29,8 @@ impl Sampler {
         self.due_us = 0;
     }
 
-    /// The apply stage does not tell when it has caught up, and the election timer of a node without
-    /// a leader may be long or stopped.
+    /// The apply stage does not tell when it has caught up, and the election timer of a node
+    /// without a leader may be long or stopped.
     pub(super) fn deadline_us(&self, election_timeout_us: u64) -> u64 {
         match self.verdict {
             Some(Unfit::CatchingUp) => self.due_us,

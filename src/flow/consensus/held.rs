@@ -1,4 +1,5 @@
-//! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all later ones, in their order.
+//! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all
+//! later ones, in their order.
 
 use crate::flow::rings::LogOperation;
 use crate::util::lazy_deque::LazyDeque;

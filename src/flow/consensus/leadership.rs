@@ -1,6 +1,8 @@
-//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The core does it (`raft/leader_transfer.rs`).
+//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The
+//! core does it (`raft/leader_transfer.rs`).
 //!
-//! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in order.
+//! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in
+//! order.
 
 use ringbuf::Take;
 
@@ -25,7 +27,8 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Engine {
-    /// Takes the request to transfer the leadership, unless other proposals were gathered before it: then it waits for the next turn.
+    /// Takes the request to transfer the leadership, unless other proposals were gathered before
+    /// it: then it waits for the next turn.
     pub(super) fn transfer_leadership(
         &mut self,
         now_us: u64,
@@ -105,7 +108,8 @@ impl Engine {
         }
     }
 
-    /// As the leader of a group that shuts down: lets another node lead. The proposals of this node have been appended.
+    /// As the leader of a group that shuts down: lets another node lead. The proposals of this node
+    /// have been appended.
     pub(super) fn leave(&mut self, now_us: u64) -> usize {
         let leads = self.core.is_leader() && !self.core.is_transferring();
         if self.shared.stop() != Stop::Drain || !leads || self.leadership.attempts == ATTEMPTS {
@@ -116,7 +120,8 @@ impl Engine {
         }
         match self.core.transfer(now_us, None) {
             Ok(()) => self.leadership.attempts += 1,
-            Err(TransferRefused::InProgress) => return 0, // A change of the members ends, or the leadership does.
+            // A change of the members ends, or the leadership does.
+            Err(TransferRefused::InProgress) => return 0,
             Err(_) => {
                 self.leadership.attempts = ATTEMPTS; // There is no other node.
                 return 0;
@@ -126,8 +131,8 @@ impl Engine {
         1
     }
 
-    /// Whether the node is shutting down and another one is to lead first. It stays until it knows the new leader, which may need its
-    /// vote.
+    /// Whether the node is shutting down and another one is to lead first. It stays until it knows
+    /// the new leader, which may need its vote.
     pub(super) fn is_leaving(&self) -> bool {
         let attempts = self.leadership.attempts;
         if self.core.is_leader() {

@@ -1,17 +1,23 @@
-//! Log time: the timestamp that a leader gives to each entry. Timers and sessions are measured by it.
+//! Log time: the timestamp that a leader gives to each entry. Timers and sessions are measured by
+//! it.
 //!
-//! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and when it was the present one.
+//! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and
+//! when it was the present one.
 //!
-//! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a snapshot gives none: its timestamp
-//!   may have any age, and nothing in it tells an old one from a wall clock that is ahead. It asks again on each new connection:
-//!   the monotonic clock of a virtual machine may miss a pause.
-//! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its monotonic clock. It ignores a difference
-//!   of more than [`TOLERANCE_US`] until that has lasted for [`PATIENCE_US`].
-//! - A leader without a reference begins with the median of the voters' wall clocks. That is the case after all nodes were down: a node
-//!   without a reference answers with its wall clock. The answers arrive during the election, which never waits for them. Of an even
-//!   number the earlier middle one counts, because log time can catch up, and never goes back.
+//! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a
+//!   snapshot gives none: its timestamp may have any age, and nothing in it tells an old one from a
+//!   wall clock that is ahead. It asks again on each new connection: the monotonic clock of a
+//!   virtual machine may miss a pause.
+//! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its
+//!   monotonic clock. It ignores a difference of more than [`TOLERANCE_US`] until that has lasted
+//!   for [`PATIENCE_US`].
+//! - A leader without a reference begins with the median of the voters' wall clocks. That is the
+//!   case after all nodes were down: a node without a reference answers with its wall clock. The
+//!   answers arrive during the election, which never waits for them. Of an even number the earlier
+//!   middle one counts, because log time can catch up, and never goes back.
 //!
-//! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the whole log.
+//! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the
+//! whole log.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,7 +45,8 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
-    /// This node leads, or its leader has answered since the last new connection. Until then it repeats the question.
+    /// This node leads, or its leader has answered since the last new connection. Until then it
+    /// repeats the question.
     is_confirmed: bool,
     /// The latest answer of each voter, while this node has no reference.
     wall_clocks: Vec<WallClock>,
@@ -143,7 +150,8 @@ impl Engine {
             return;
         }
         if let Message::VoteReply { pre: true, .. } = message {
-            // This node may be about to lead. The answer takes one round trip, and the votes take flushes too.
+            // This node may be about to lead. The answer takes one round trip, and the votes take
+            // flushes too.
             self.ask_for_time(now_us, peer);
         } else if self.log_clock.reference.is_none() || self.core.leader() == Some(peer) {
             self.ask_for_time_again(now_us, peer);
@@ -164,7 +172,8 @@ impl Engine {
         self.try_send_bulk(peer, question, |_| {});
     }
 
-    /// A monotonic time, shifted by a random number of this process, so that an answer to an earlier one does not fit.
+    /// A monotonic time, shifted by a random number of this process, so that an answer to an
+    /// earlier one does not fit.
     fn time_token(&self, now_us: u64) -> u64 {
         now_us.wrapping_add(self.shared.origin << 32)
     }
@@ -192,7 +201,8 @@ impl Engine {
                 let counts = match (reference, self.core.leader()) {
                     (None, _) => true,
                     (Some(_), Some(leader)) => leader == peer,
-                    // A clock that has missed a pause is behind, so the later of two references is the better one.
+                    // A clock that has missed a pause is behind, so the later of two references is
+                    // the better one.
                     (Some(own), None) => own.at(now_us).saturating_add(TOLERANCE_US) < log_us,
                 };
                 if counts && round_trip_us <= now_us {
@@ -237,15 +247,16 @@ impl LogClock {
         }
     }
 
-    /// A timestamp of another leader arrived at `now_us`. Returns whether it agrees with this node's log time. If not, one of the two
-    /// is wrong, or the timestamp is old.
+    /// A timestamp of another leader arrived at `now_us`. Returns whether it agrees with this
+    /// node's log time. If not, one of the two is wrong, or the timestamp is old.
     fn observe(&mut self, now_us: u64, stamp_us: u64) -> bool {
         self.last_us = self.last_us.max(stamp_us);
         let agrees = |own: Reference| own.at(now_us).abs_diff(stamp_us) <= TOLERANCE_US;
         self.reference.is_some_and(agrees)
     }
 
-    /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time stays as far as that allows.
+    /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time stays as far as
+    /// that allows.
     fn set(&mut self, now_us: u64, wall_us: u64, log_us: u64, age_us: u64) {
         let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
         self.reference = Some(Reference {
@@ -269,7 +280,8 @@ impl LogClock {
         });
     }
 
-    /// This node begins to lead. Without a reference it takes the median of the voters' wall clocks, unless its own is near that.
+    /// This node begins to lead. Without a reference it takes the median of the voters' wall
+    /// clocks, unless its own is near that.
     fn lead(&mut self, now_us: u64, wall_us: u64, is_voter: impl Fn(u64) -> bool) {
         self.doubt = None;
         self.is_confirmed = true;
@@ -290,7 +302,8 @@ impl LogClock {
         }
     }
 
-    /// The wall clock as the next timestamp, if nothing needs [steering](Self::steer). `now_us` may be a little old.
+    /// The wall clock as the next timestamp, if nothing needs [steering](Self::steer). `now_us` may
+    /// be a little old.
     fn follow(&mut self, now_us: u64, wall_us: u64) -> Option<u64> {
         let reference = self.reference.filter(|_| self.doubt.is_none())?;
         let elapsed_us = reference.elapsed_us(now_us);
@@ -301,7 +314,8 @@ impl LogClock {
         })
     }
 
-    /// The next timestamp, which becomes the reference: `now_us` on the monotonic clock, `wall_us` on the wall clock.
+    /// The next timestamp, which becomes the reference: `now_us` on the monotonic clock, `wall_us`
+    /// on the wall clock.
     fn steer(&mut self, now_us: u64, wall_us: u64) -> u64 {
         let log_us = match self.reference {
             None => wall_us,

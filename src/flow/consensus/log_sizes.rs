@@ -1,5 +1,6 @@
-//! Sizes of the records in the log, so that the core can fill a message to its limit without reading them. Those of records that are
-//! not committed and written yet are kept here as running sums; the log's reader knows the others.
+//! Sizes of the records in the log, so that the core can fill a message to its limit without
+//! reading them. Those of records that are not committed and written yet are kept here as running
+//! sums; the log's reader knows the others.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -11,12 +12,14 @@ use crate::flow::consensus::cold_reads::ColdReads;
 use crate::flow::shared::watermarks::Watermarks;
 use crate::raft;
 
-/// The most records whose sizes are kept: far more than the rings hold, so older ones are certainly written.
+/// The most records whose sizes are kept: far more than the rings hold, so older ones are certainly
+/// written.
 const MOST_KEPT: usize = 64 << 10;
 
 pub(crate) struct LogSizes {
     reader: Reader,
-    /// Entries up to `committed` are committed, and no truncation of them is in progress: what the log holds there is final.
+    /// Entries up to `committed` are committed, and no truncation of them is in progress: what the
+    /// log holds there is final.
     watermarks: Watermarks,
     /// The end of the records that only the reader knows.
     low: End,
@@ -136,7 +139,8 @@ impl raft::EntrySizes for LogSizes {
             .partition_point(|end| end.index <= last && end.sum <= base.saturating_add(max_bytes));
         match self.ends.get(count.max(before + 1) - 1) {
             Some(end) => (end.index, end.sum - base),
-            // An entry that the core has decided on and that is not encoded yet is the first of a term, which is empty.
+            // An entry that the core has decided on and that is not encoded yet is the first of a
+            // term, which is empty.
             None => (first, encoded_len(0) as u64),
         }
     }

@@ -1,10 +1,12 @@
-//! Proposals that this node has forwarded over a connection that ended. The leader may have appended them, or never got them. Mostly their
-//! entries come, or the first one of the next term tells that they are lost. If the leader goes on, neither happens: so after an election
-//! timeout their callers learn that the outcome is unknown, long before their own timeout.
+//! Proposals that this node has forwarded over a connection that ended. The leader may have
+//! appended them, or never got them. Mostly their entries come, or the first one of the next term
+//! tells that they are lost. If the leader goes on, neither happens: so after an election timeout
+//! their callers learn that the outcome is unknown, long before their own timeout.
 
 use crate::flow::consensus::Engine;
 
-/// The proposals that were forwarded in `term` before `before_us`. They are given up unless answered by `due_us`.
+/// The proposals that were forwarded in `term` before `before_us`. They are given up unless
+/// answered by `due_us`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LostForwards {
     term: u64,
@@ -29,7 +31,8 @@ impl Engine {
         }));
     }
 
-    /// When to give up what has no answer by then; `u64::MAX`: there is nothing, or the next term tells.
+    /// When to give up what has no answer by then; `u64::MAX`: there is nothing, or the next term
+    /// tells.
     pub(super) fn lost_forwards_due_us(&self) -> u64 {
         let lost = self.lost_forwards.as_ref();
         let lost = lost.filter(|lost| lost.term == self.core.term());

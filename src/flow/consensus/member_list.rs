@@ -1,7 +1,9 @@
-//! The consensus stage's part in the life cycle of a group: it tracks this node's desired members (`life_cycle/desired.rs`), makes
-//! the changes that are due while it leads (`life_cycle/reconcile.rs`), and tells the operator what keeps them from being made.
+//! The consensus stage's part in the life cycle of a group: it tracks this node's desired members
+//! (`life_cycle/desired.rs`), makes the changes that are due while it leads
+//! (`life_cycle/reconcile.rs`), and tells the operator what keeps them from being made.
 //!
-//! It runs when a peer, the leader or the members have changed, and by the clock only while something is in progress.
+//! It runs when a peer, the leader or the members have changed, and by the clock only while
+//! something is in progress.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,12 +25,14 @@ use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::member_status::MemberStatus;
 
-/// For so many election timeouts a node is without a leader before it says that the majority may be lost.
+/// For so many election timeouts a node is without a leader before it says that the majority may be
+/// lost.
 const LEADERLESS_TIMEOUTS: u64 = 3;
 /// Election timeouts between two attempts to let a listed voter lead. Commands wait during each.
 const TRANSFER_TIMEOUTS: u64 = 10;
 
-/// The state of a node that asks for changes: its members follow its list, or it asks for the seat of its lost directory.
+/// The state of a node that asks for changes: its members follow its list, or it asks for the seat
+/// of its lost directory.
 struct Requester {
     /// `None`: it was started without a list.
     desired: Option<DesiredMembers>,
@@ -340,8 +344,8 @@ impl Engine {
         deployment.absent(line.id, &line.address, why)
     }
 
-    /// The voters that are left cannot be a majority: the others are not on the changed list, are back without their directories, or
-    /// have open seats.
+    /// The voters that are left cannot be a majority: the others are not on the changed list, are
+    /// back without their directories, or have open seats.
     fn lost_majority(&self, requester: &Requester, group: &Group<'_>) -> Option<String> {
         let desired = requester
             .desired

@@ -1,5 +1,5 @@
-//! Membership changes in the consensus stage: the core decides which members are due, and the stage writes them, with their addresses,
-//! into the log.
+//! Membership changes in the consensus stage: the core decides which members are due, and the stage
+//! writes them, with their addresses, into the log.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub(super) struct KnownMembers {
     list: Vec<Arc<Membership>>,
     /// Another one may be in force since the last publication.
     has_changed: bool,
-    /// The change of the voters that this leader has begun: its term, and the request that waits for the end.
+    /// The change of the voters that this leader has begun: its term, and the request that waits
+    /// for the end.
     request: Option<(u64, Token)>,
 }
 
@@ -115,7 +116,8 @@ impl Engine {
         self.network.wake(); // It tells the connections whom to dial.
     }
 
-    /// Takes the request to change the members, unless other proposals were gathered before it: then it waits for the next turn.
+    /// Takes the request to change the members, unless other proposals were gathered before it:
+    /// then it waits for the next turn.
     pub(super) fn change(&mut self, now_us: u64, slot: &Proposal) -> Take {
         if !self.batch.is_empty() || !self.forwards.is_empty() {
             return Take::Stop;
@@ -130,7 +132,8 @@ impl Engine {
         Take::Taken
     }
 
-    /// `target` has the public index of the members that the caller has changed. `token`: 0 if nobody waits for the change.
+    /// `target` has the public index of the members that the caller has changed. `token`: 0 if
+    /// nobody waits for the change.
     pub(super) fn begin_change(
         &mut self,
         now_us: u64,
@@ -159,7 +162,8 @@ impl Engine {
         let author = before.author().and(Some(author));
         let membership = with_roles(&next, index, (target, &before), &self.met, author)
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
-        // If this leader failed in the joint step, such voters could elect no other, and so never fill their open seats.
+        // If this leader failed in the joint step, such voters could elect no other, and so never
+        // fill their open seats.
         let open = Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(id)));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
             let node = NodeId(open[0] as u32);
@@ -205,8 +209,9 @@ impl Engine {
         1
     }
 
-    /// Takes the request to take back the change in progress, unless other proposals were gathered before it: then it waits for the
-    /// next turn. It is answered when that is applied. The request that began the change is told by the entry.
+    /// Takes the request to take back the change in progress, unless other proposals were gathered
+    /// before it: then it waits for the next turn. It is answered when that is applied. The request
+    /// that began the change is told by the entry.
     pub(super) fn take_back_change(&mut self, now_us: u64, token: Token) -> Take {
         if !self.batch.is_empty() || !self.forwards.is_empty() {
             return Take::Stop;
@@ -239,7 +244,8 @@ impl Engine {
         self.append_membership(now_us, membership, answered);
     }
 
-    /// Appends a membership; the request `answered`, if it is not 0, gets its answer when that is applied.
+    /// Appends a membership; the request `answered`, if it is not 0, gets its answer when that is
+    /// applied.
     pub(super) fn append_membership(
         &mut self,
         now_us: u64,
@@ -255,7 +261,8 @@ impl Engine {
         self.act(now_us, None);
     }
 
-    /// Encodes the entry with a membership into `self.batch`, which is empty, and returns its length.
+    /// Encodes the entry with a membership into `self.batch`, which is empty, and returns its
+    /// length.
     pub(super) fn encode_membership(
         &mut self,
         now_us: u64,

@@ -1,18 +1,21 @@
-//! The consensus stage: feeds the pure core (`src/raft`) and carries out what it decides. Reads rings 1, 2, 6, 7 and 13; writes
-//! 3, 4, 5, 8 and 10.
+//! The consensus stage: feeds the pure core (`src/raft`) and carries out what it decides. Reads
+//! rings 1, 2, 6, 7 and 13; writes 3, 4, 5, 8 and 10.
 //!
-//! An input is taken only while every ring that its outcome may need has room, so nothing decided is lost between two stages.
-//! Only the clock always runs; a write that it causes is held here while ring 3 is full. That keeps heartbeats alive
-//! under load.
+//! An input is taken only while every ring that its outcome may need has room, so nothing decided
+//! is lost between two stages. Only the clock always runs; a write that it causes is held here
+//! while ring 3 is full. That keeps heartbeats alive under load.
 //!
-//! Small messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
+//! Small messages and reads still find room on ring 3 when entries and proposals do not: a slow
+//! disk holds up no read.
 //!
-//! `duties.rs` lists the work of a turn, this file handles the inputs, and `outputs.rs` carries out the decisions.
-//! `proposals.rs` makes batches, `pacing.rs` times them, `overload.rs` limits them, `reads.rs` finds the index of each read,
-//! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
-//! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
-//! outcome to other stages and to the node's handles, `events.rs` records what has happened,
-//! `fitness.rs` finds out whether the node does its work, `version.rs` raises the version of the commands.
+//! `duties.rs` lists the work of a turn, this file handles the inputs, and `outputs.rs` carries out
+//! the decisions. `proposals.rs` makes batches, `pacing.rs` times them, `overload.rs` limits them,
+//! `reads.rs` finds the index of each read, `members.rs` changes the members, `seats.rs` and
+//! `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
+//! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts
+//! the log, `publish.rs` shows the outcome to other stages and to the node's handles, `events.rs`
+//! records what has happened, `fitness.rs` finds out whether the node does its work, `version.rs`
+//! raises the version of the commands.
 
 mod cold_reads;
 mod duties;
@@ -83,7 +86,8 @@ use crate::util::clock::micros;
 
 /// Maximum inputs of one kind taken in one turn.
 const TURN: usize = 256;
-/// Free slots of the send rings without which no input is taken: one input makes at most a few messages per peer.
+/// Free slots of the send rings without which no input is taken: one input makes at most a few
+/// messages per peer.
 const ROOM: usize = 64;
 /// Free slots of the entry ring without which no input is taken.
 const ENTRY_ROOM: usize = 4;
@@ -121,7 +125,8 @@ pub(crate) struct Consensus {
     engine: Engine,
 }
 
-/// The core with everything it needs to act. Separate from the inputs, so that a slot can be read while it acts.
+/// The core with everything it needs to act. Separate from the inputs, so that a slot can be read
+/// while it acts.
 struct Engine {
     core: Core,
     members: KnownMembers,
@@ -159,9 +164,11 @@ struct Engine {
     refused: Vec<u8>,
     trim_entry: Trim,
     trim_bulk: Trim,
-    /// Reads that wait for a round, in the order of their request ids; the reads of one turn share one.
+    /// Reads that wait for a round, in the order of their request ids; the reads of one turn share
+    /// one.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The leader of the unconfirmed reads has gone on purpose: they wait until the next leader is known.
+    /// The leader of the unconfirmed reads has gone on purpose: they wait until the next leader is
+    /// known.
     reads_wait: bool,
     /// Reads whose answer depends on the time; empty between two turns.
     timed: Vec<ReadRequest>,
@@ -172,7 +179,8 @@ struct Engine {
     durable_write: u64,
     retention: Retention,
     state_ahead: Option<Box<reads::StateAhead>>,
-    /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by appends.
+    /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by
+    /// appends.
     received_snapshot: Option<u64>,
     leadership: LeadershipTransfer,
     sampler: Sampler,
@@ -435,7 +443,8 @@ impl Engine {
             }
             PeerEvent::Message(mut message) => {
                 self.ask_for_unconfirmed_time(now_us, slot.from, &message);
-                // The entries that name the founders' directories change no voter, so the peer asks the right ones.
+                // The entries that name the founders' directories change no voter, so the peer asks
+                // the right ones.
                 if let Message::HealRequest { membership, .. } = &mut message
                     && public_index(&self.membership()) == 0
                 {
@@ -480,7 +489,8 @@ impl Engine {
                 self.events.peer_down(slot.from);
                 self.note_lost_forwards(now_us, slot.from);
                 self.core.peer_down(now_us, slot.from);
-                self.sample(now_us); // Before the requests fail, whose callers may ask for the reason.
+                // Before the requests fail, whose callers may ask for the reason.
+                self.sample(now_us);
             }
             PeerEvent::Silent { silent_us } => {
                 self.core.peer_silent(now_us, slot.from, silent_us);
@@ -494,7 +504,8 @@ impl Engine {
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Delays(delays) => self.core.peer_delays(now_us, slot.from, delays),
             PeerEvent::Excluded => self.core.exclude(now_us),
-            // The answer would be that the log may not stay empty, which excludes the node permanently.
+            // The answer would be that the log may not stay empty, which excludes the node
+            // permanently.
             PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
@@ -531,8 +542,8 @@ impl Engine {
                 self.act(now_us, Some(slot));
             }
             InBulkMessage::Forward { term, origin } => {
-                // At the limit of uncommitted entries they are refused: if they waited here, their callers would get no answer, and
-                // later messages no room.
+                // At the limit of uncommitted entries they are refused: if they waited here, their
+                // callers would get no answer, and later messages no room.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
                 if leads && self.admits_forwarded(slot.from, &slot.body) {
                     self.append_forwarded(now_us, origin, &slot.body);

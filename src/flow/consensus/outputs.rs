@@ -1,4 +1,5 @@
-//! Carries out the decisions of the core: writes to the log and messages, each on its ring. Also shrinks the buffers of these rings.
+//! Carries out the decisions of the core: writes to the log and messages, each on its ring. Also
+//! shrinks the buffers of these rings.
 
 use ringbuf::Sender;
 use storage::entries;
@@ -108,14 +109,16 @@ impl Engine {
         }
     }
 
-    /// Publishes that this node has no lost data to refetch, and so no longer asks for the place of a lost directory.
+    /// Publishes that this node has no lost data to refetch, and so no longer asks for the place of
+    /// a lost directory.
     pub(super) fn end_healing(&mut self) {
         self.publisher.end_healing();
         self.standing.replaces = false;
         self.publish_standing();
     }
 
-    /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or in its snapshot.
+    /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or
+    /// in its snapshot.
     fn append_received(
         &mut self,
         now_us: u64,
@@ -167,7 +170,8 @@ impl Engine {
         self.batch = batch;
     }
 
-    /// Sends a write without a payload. It is held back while the ring is full, since the clock causes writes at any time.
+    /// Sends a write without a payload. It is held back while the ring is full, since the clock
+    /// causes writes at any time.
     pub(super) fn write(&mut self, seq: u64, operation: LogOperation) {
         if !self.held.is_empty() || !self.try_send_write(seq, operation, |_| {}) {
             self.held.push(seq, operation);
@@ -230,7 +234,8 @@ impl Engine {
         sent.is_ok()
     }
 
-    /// Sends a message of the core. Without room, which the clock does not check, it is lost as any message may be.
+    /// Sends a message of the core. Without room, which the clock does not check, it is lost as any
+    /// message may be.
     pub(super) fn send(&mut self, to: u64, message: raft::Message) {
         if let Message::Append(_) = message {
             self.try_send_bulk(to, BulkMessage::Append(message), |_| {});
@@ -256,7 +261,8 @@ impl Engine {
             || self.trim_bulk.is_trimming() && is_spare(send_bulk, ROOM)
     }
 
-    /// Decides whether the buffers of the rings are to shrink: when no large batch was sent for a while.
+    /// Decides whether the buffers of the rings are to shrink: when no large batch was sent for a
+    /// while.
     pub(super) fn begin_trim(&mut self, now_us: u64) {
         if self.is_trimmed() {
             return;
@@ -299,7 +305,8 @@ impl Engine {
     }
 }
 
-/// Whether a ring can take a slot without contents: it needs no more slots for it, and keeps this much room.
+/// Whether a ring can take a slot without contents: it needs no more slots for it, and keeps this
+/// much room.
 fn is_spare<T: Send + Sync + 'static>(ring: &mut Sender<T>, room: usize) -> bool {
     ring.has_free_slot() && ring.has_room(room + 1)
 }

@@ -9,11 +9,12 @@
 //! Beyond this limit the leader's own commands wait in their ring, which slows down a caller with a
 //! window of its own. A command gets `Busy` only when it has waited for another three tenths of the
 //! timeout. Forwarded commands cannot wait here. They get `Busy` if the backlog is also old, and if
-//! their node has had as many bytes as the others have got within the limit. Otherwise the leader, or
-//! the follower whose commands happen to arrive after each commit, would take all the room.
+//! their node has had as many bytes as the others have got within the limit. Otherwise the leader,
+//! or the follower whose commands happen to arrive after each commit, would take all the room.
 //!
-//! Many callers repeat a refused command at once, which must not add load. So a follower whose leader
-//! has refused commands forwards none for a short pause, and answers `Busy` at the end of it.
+//! Many callers repeat a refused command at once, which must not add load. So a follower whose
+//! leader has refused commands forwards none for a short pause, and answers `Busy` at the end of
+//! it.
 
 use crate::config::group::GroupConfig;
 use crate::request::token::Token;
@@ -46,7 +47,8 @@ pub(super) struct Overload {
     /// The limit of the backlog, and whether that was old, as of the last review.
     max_bytes: u64,
     is_old: bool,
-    /// For each node that was refused: the bytes that it may forward beyond the limit; negative if it was ahead.
+    /// For each node that was refused: the bytes that it may forward beyond the limit; negative if
+    /// it was ahead.
     credits: Vec<(u64, i64)>,
     /// A *sweep* is due: it refuses the commands in the ring that have waited too long.
     is_sweep_due: bool,

@@ -1,6 +1,6 @@
-//! Pacing: under load, commits clock a leader's batches. A batch costs every node a flush and several
-//! wake-ups, however short it is. Without pacing the batches shrink until processor or disk are
-//! saturated, at any rate of commands.
+//! Pacing: under load, commits clock a leader's batches. A batch costs every node a flush and
+//! several wake-ups, however short it is. Without pacing the batches shrink until processor or disk
+//! are saturated, at any rate of commands.
 //!
 //! ```text
 //!   batch of n ──────── committed ──┬─────────────────────────────────────────▶ next batch
@@ -14,8 +14,8 @@
 //!   batches in flight to distant peers.
 //! - The leader *lingers* for callers that wait for their replies. Otherwise they would split into
 //!   two halves that take turns, and each command would wait for two commits.
-//! - It also lingers for a short *pause* while a CPU quota throttles it: fewer batches then cost less
-//!   time than the stalls would.
+//! - It also lingers for a short *pause* while a CPU quota throttles it: fewer batches then cost
+//!   less time than the stalls would.
 //!
 //! The senders end an interval (`shared/intake.rs`). The stage's own timer, which may be a
 //! millisecond late, is for the last one.
@@ -75,8 +75,8 @@ pub(super) struct Pacer {
 }
 
 /// Decides whether the leader lingers. Only an attempt tells callers that wait for their replies
-/// from a steady stream: once all callers are in one batch, nothing arrives while that is in flight.
-/// After failed attempts the leader backs off exponentially.
+/// from a steady stream: once all callers are in one batch, nothing arrives while that is in
+/// flight. After failed attempts the leader backs off exponentially.
 #[derive(Debug, Default)]
 struct Linger {
     /// The embedder has asked for few flushes, so no attempt fails.
@@ -218,7 +218,8 @@ impl Pacer {
         intake.end_at(*until_us);
     }
 
-    /// Ends the wait if it is over, or if the node `must_go_on`. Returns whether it did: the rings may have proposals then.
+    /// Ends the wait if it is over, or if the node `must_go_on`. Returns whether it did: the rings
+    /// may have proposals then.
     pub(super) fn end_wait(&mut self, now_us: u64, must_go_on: bool, intake: &Intake) -> bool {
         let is_late = now_us >= self.deadline_us();
         if !(self.is_waiting() && (is_late || must_go_on || intake.is_open())) {
@@ -345,7 +346,8 @@ mod tests {
             *waits.select_nth_unstable(batches / 2).1
         }
 
-        /// Whether the leader still waits when these commands have arrived. Exactly then their sender does not wake it.
+        /// Whether the leader still waits when these commands have arrived. Exactly then their
+        /// sender does not wake it.
         fn waits_after(&mut self, commands: usize) -> bool {
             let wakes = self.intake.arrive(commands, || self.now_us);
             self.pacer.end_wait(self.now_us, false, &self.intake);

@@ -1,4 +1,5 @@
-//! Batches of proposals: a leader appends them, a follower forwards them to the leader, and either may refuse them.
+//! Batches of proposals: a leader appends them, a follower forwards them to the leader, and either
+//! may refuse them.
 
 use ringbuf::{Receiver, Take};
 use storage::entries::{self, EntryWriter};
@@ -32,8 +33,9 @@ struct Batch {
 }
 
 impl Engine {
-    /// Whether a proposal of this node may be taken now: none while another node is about to lead, or the seats are being written. A leader that has removed itself
-    /// takes none either: it would not learn what becomes of them. Those of the others are answered there.
+    /// Whether a proposal of this node may be taken now: none while another node is about to lead,
+    /// or the seats are being written. A leader that has removed itself takes none either: it would
+    /// not learn what becomes of them. Those of the others are answered there.
     pub(super) fn takes_proposals(&self) -> bool {
         let is_leader = self.core.is_leader();
         let may_append =
@@ -54,7 +56,8 @@ impl Engine {
         self.core.is_leader() && !self.core.is_paused() && self.shared.stop() == Stop::No
     }
 
-    /// Decides whether to write runs, to expect reports and to raise the version, after the members or their connections have changed.
+    /// Decides whether to write runs, to expect reports and to raise the version, after the members
+    /// or their connections have changed.
     pub(super) fn follow_levels(&mut self) {
         self.writes_runs = self.shared.check_level(Level::RUNS).is_ok();
         self.core
@@ -103,7 +106,8 @@ impl Engine {
         self.overload.review(now_us, load);
     }
 
-    /// Whether this node was removed from the group, and hears no more of what becomes of a request.
+    /// Whether this node was removed from the group, and hears no more of what becomes of a
+    /// request.
     pub(super) fn is_out(&self) -> bool {
         self.shared.is_removed() && !self.core.is_leader()
     }
@@ -293,7 +297,8 @@ impl Engine {
         Take::Taken
     }
 
-    /// Decides on the batch that `writer` has encoded into `self.batch`, from entry `first` on, and hands it to the append stage.
+    /// Decides on the batch that `writer` has encoded into `self.batch`, from entry `first` on, and
+    /// hands it to the append stage.
     pub(super) fn append(&mut self, now_us: u64, first: u64, mut writer: EntryWriter) {
         let count = writer.next_index() - first;
         if count == 0 {
@@ -335,7 +340,8 @@ impl Engine {
         self.append(now_us, first, writer);
     }
 
-    /// Returns the tokens of forwarded proposals to their node: this one does not lead in `term`, or takes no proposals now.
+    /// Returns the tokens of forwarded proposals to their node: this one does not lead in `term`,
+    /// or takes no proposals now.
     pub(super) fn refuse_forwarded(&mut self, to: u64, term: u64, body: &[u8]) {
         if self.core.is_leader() && self.core.term() == term {
             // Messages carry the liveness of clients, which overload must not stop.
@@ -350,8 +356,8 @@ impl Engine {
         self.refused = refused;
     }
 
-    /// Answers forwarded proposals that a peer did not take. One that still leads takes none for now, unless it lets another node lead.
-    /// `limit`: they are longer than that, unless it is 0.
+    /// Answers forwarded proposals that a peer did not take. One that still leads takes none for
+    /// now, unless it lets another node lead. `limit`: they are longer than that, unless it is 0.
     pub(super) fn refused(&mut self, now_us: u64, by: u64, limit: u64, tokens: &[u8]) {
         let leads = self.core.leader() == Some(by) && !self.core.is_paused();
         let failure = match leads {
@@ -385,7 +391,8 @@ impl Engine {
     }
 }
 
-/// Whether overload refuses the proposal. Short decisions of a leader, such as the expiry of a session, have to go on.
+/// Whether overload refuses the proposal. Short decisions of a leader, such as the expiry of a
+/// session, have to go on.
 fn is_load(slot: &Proposal) -> bool {
     match slot.kind {
         ProposalKind::Command | ProposalKind::Query | ProposalKind::Run { .. } => true,

@@ -1,4 +1,5 @@
-//! Publishes the state of the consensus stage to the other stages and the node's handles: commit index, role, leadership, peers.
+//! Publishes the state of the consensus stage to the other stages and the node's handles: commit
+//! index, role, leadership, peers.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ pub(super) struct Publisher {
     apply: Waker,
     /// Until the commit index has reached its end.
     gap: Option<Arc<Gap>>,
-    /// The core's commit index. `Watermarks::committed` follows it as far as the log holds those entries for certain.
+    /// The core's commit index. `Watermarks::committed` follows it as far as the log holds those
+    /// entries for certain.
     pub(super) committed: u64,
     pending_truncation: Option<PendingTruncation>,
     /// The term for which the state machine was notified of leadership.
@@ -31,12 +33,14 @@ pub(super) struct Publisher {
     /// Role, term and leader as last logged.
     logged: (Role, u64, Option<u64>),
     peers_due_us: u64,
-    /// The bytes that each peer last attached to its acknowledgements, until they are copied for the status.
+    /// The bytes that each peer last attached to its acknowledgements, until they are copied for
+    /// the status.
     ack_metadata: Vec<(u64, Vec<u8>)>,
     pub(super) has_new_metadata: bool,
 }
 
-/// A truncation or replacement of the log that is not durable yet: until then the log may hold entries that it removes.
+/// A truncation or replacement of the log that is not durable yet: until then the log may hold
+/// entries that it removes.
 #[derive(Clone, Copy)]
 struct PendingTruncation {
     write: u64,
@@ -66,7 +70,8 @@ impl Publisher {
         }
     }
 
-    /// The log is about to be truncated after `after`. If another truncation is pending, the lower index counts.
+    /// The log is about to be truncated after `after`. If another truncation is pending, the lower
+    /// index counts.
     pub(super) fn truncates(&mut self, write: u64, after: u64) {
         let pending = self.pending_truncation;
         let after = pending.map_or(after, |pending| pending.after.min(after));
@@ -93,7 +98,8 @@ impl Publisher {
         self.role.set_removed(is_removed);
     }
 
-    /// Keeps what a follower attached to its acknowledgement. The status gets it later: an acknowledgement waits for no lock.
+    /// Keeps what a follower attached to its acknowledgement. The status gets it later: an
+    /// acknowledgement waits for no lock.
     pub(super) fn note_ack_metadata(&mut self, from: u64, bytes: &[u8]) {
         let at = self.ack_metadata.iter().position(|(peer, _)| *peer == from);
         let at = at.unwrap_or_else(|| {
@@ -114,15 +120,16 @@ impl Engine {
         let last = self.core.last_index();
         self.publisher.watermarks.set_last(last);
         if self.received_snapshot.is_some_and(|index| index <= last) {
-            // The transfer stage keeps the snapshot until the log reaches it, also if appends were faster.
+            // The transfer stage keeps the snapshot until the log reaches it, also if appends were
+            // faster.
             self.received_snapshot = None;
             self.transfer.wake();
         }
     }
 
-    /// Publishes the commit index to the apply stage, which reads the entries from the log. Until the append stage has carried a
-    /// truncation out, the log holds the old entries. So no index after a truncation is published until the truncation is
-    /// durable.
+    /// Publishes the commit index to the apply stage, which reads the entries from the log. Until
+    /// the append stage has carried a truncation out, the log holds the old entries. So no index
+    /// after a truncation is published until the truncation is durable.
     pub(super) fn publish_commit(&mut self) {
         if self.seats.holds_commit {
             return;
@@ -146,9 +153,9 @@ impl Engine {
         }
     }
 
-    /// A snapshot of everything up to `index` replaces log and state. Entries committed before are no longer in the log, or it
-    /// holds another leader's in their place. So the apply stage learns of the snapshot first, and of later commits only when the
-    /// log has certainly been replaced.
+    /// A snapshot of everything up to `index` replaces log and state. Entries committed before are
+    /// no longer in the log, or it holds another leader's in their place. So the apply stage learns
+    /// of the snapshot first, and of later commits only when the log has certainly been replaced.
     pub(super) fn publish_install(&mut self, write: u64, index: u64) {
         self.publisher.pending_truncation = Some(PendingTruncation {
             write,
@@ -190,8 +197,8 @@ impl Engine {
         self.notify_leadership();
     }
 
-    /// Notifies the state machine that leadership began or ended. While reads fill the ring this waits for a later turn; a
-    /// leadership that has ended by then is not reported.
+    /// Notifies the state machine that leadership began or ended. While reads fill the ring this
+    /// waits for a later turn; a leadership that has ended by then is not reported.
     pub(super) fn notify_leadership(&mut self) {
         let term = self.core.is_leader().then(|| self.core.term());
         let leading = &mut self.publisher.leading;
@@ -222,7 +229,8 @@ impl Engine {
         self.publisher.role.set_quiescent(is_quiescent);
     }
 
-    /// Copies the leader's view of its peers for the status, now and then; skipped while a handle reads the last copy.
+    /// Copies the leader's view of its peers for the status, now and then; skipped while a handle
+    /// reads the last copy.
     pub(super) fn publish_peers(&mut self, now_us: u64) {
         let publisher = &mut self.publisher;
         let is_due = now_us >= publisher.peers_due_us || publisher.has_new_metadata;

@@ -1,6 +1,7 @@
 //! Reads: finds the index that each must see, and sends it with that index to the apply stage.
 //!
-//! Invariant: the read's index is determined, and the clock read, after the read was taken from its ring.
+//! Invariant: the read's index is determined, and the clock read, after the read was taken from its
+//! ring.
 
 use ringbuf::{Receiver, Take};
 
@@ -27,7 +28,8 @@ pub(super) struct Unconfirmed {
     max_wait: u64,
 }
 
-/// The state machine's own files end with an entry that the log lacks. If they come from this group, it was committed before the start.
+/// The state machine's own files end with an entry that the log lacks. If they come from this
+/// group, it was committed before the start.
 pub(super) struct StateAhead {
     applied: u64,
     /// The term whose leader was asked for its commit index.
@@ -50,7 +52,8 @@ impl Engine {
         self.state_ahead.as_deref().is_some_and(is_due)
     }
 
-    /// Begins a round without a read, so that a state that is ahead of the whole group is noticed even if nobody reads.
+    /// Begins a round without a read, so that a state that is ahead of the whole group is noticed
+    /// even if nobody reads.
     #[cold]
     pub(super) fn ask_for_commit_index(&mut self, now_us: u64) {
         if let Some(state) = &mut self.state_ahead {
@@ -94,8 +97,8 @@ impl Engine {
             Take::Taken
         });
         if !self.timed.is_empty() {
-            // The turn's time is too old: this thread may have been paused since, and the reads have arrived after it. See
-            // `raft/lease.rs`.
+            // The turn's time is too old: this thread may have been paused since, and the reads
+            // have arrived after it. See `raft/lease.rs`.
             let now_us = self.shared.clock.now_us();
             let mut timed = std::mem::take(&mut self.timed);
             for read in timed.drain(..) {
@@ -127,7 +130,8 @@ impl Engine {
         taken
     }
 
-    /// Fails a read if this node is more than `max_wait` entries behind `index`, or waits for a snapshot. Returns whether it has.
+    /// Fails a read if this node is more than `max_wait` entries behind `index`, or waits for a
+    /// snapshot. Returns whether it has.
     fn refuses_to_wait(&self, token: u64, index: u64, max_wait: u64) -> bool {
         if max_wait == u64::MAX {
             return false;
@@ -185,7 +189,8 @@ impl Engine {
         }
     }
 
-    /// Whether reads that were asked of an earlier leader can be asked of the next one. A later round confirms them, too.
+    /// Whether reads that were asked of an earlier leader can be asked of the next one. A later
+    /// round confirms them, too.
     pub(super) fn can_repeat_reads(&self) -> bool {
         self.reads_wait && !self.core.is_paused()
     }

@@ -1,8 +1,9 @@
-//! The reset of the members, by which this node leaves its group. Either it continues alone, by order of its operator, because most members
-//! are permanently lost (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/verdicts.rs` has these steps).
+//! The reset of the members, by which this node leaves its group. Either it continues alone, by
+//! order of its operator, because most members are permanently lost (`raft/lost_majority.rs`); or
+//! it gives up founding, and waits to join (`network/admission/verdicts.rs` has these steps).
 //!
-//! The danger: a message of a former member, received before, reaches the core after the reset, and the node follows the old group
-//! again. So the network stage goes first:
+//! The danger: a message of a former member, received before, reaches the core after the reset, and
+//! the node follows the old group again. So the network stage goes first:
 //!
 //! ```text
 //!  consensus                               network                            transfer
@@ -15,8 +16,8 @@
 //!    │  appends the membership, campaigns    │                                    │
 //! ```
 //!
-//! If the node stops in between, it belongs to the new group, but its log says nothing of it: it can reach nobody, and the reset has
-//! to be repeated.
+//! If the node stops in between, it belongs to the new group, but its log says nothing of it: it
+//! can reach nobody, and the reset has to be repeated.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,7 +88,8 @@ impl Engine {
         self.send_bulk(0, BulkMessage::Order(Order::Yield { is_empty }), |_| {});
     }
 
-    /// Whether this node has given up founding, and something of its former peers may still be on a ring.
+    /// Whether this node has given up founding, and something of its former peers may still be on a
+    /// ring.
     pub(super) fn is_giving_up(&self) -> bool {
         let reset = self.reset.as_ref();
         reset.is_some_and(|reset| reset.alone.is_none())

@@ -1,9 +1,12 @@
-//! Compacts the log as far as the snapshots allow, except for what a follower or a subscriber still needs.
+//! Compacts the log as far as the snapshots allow, except for what a follower or a subscriber still
+//! needs.
 //!
-//! A follower that gets a snapshot needs the entries after it. Without them it would need the next snapshot, and might never catch up. So
-//! the leader keeps the log from the moment when the follower needs a snapshot until it has reached the part that is kept anyway.
+//! A follower that gets a snapshot needs the entries after it. Without them it would need the next
+//! snapshot, and might never catch up. So the leader keeps the log from the moment when the
+//! follower needs a snapshot until it has reached the part that is kept anyway.
 //!
-//! Invariant: beyond that part, the log has at most `catch_up_bytes`, or the limit of a subscriber, and one segment.
+//! Invariant: beyond that part, the log has at most `catch_up_bytes`, or the limit of a subscriber,
+//! and one segment.
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::LogOperation;
@@ -133,7 +136,8 @@ impl Engine {
         needs.fold(allowed, Index::min)
     }
 
-    /// Lowers the compaction index `allowed`, so that the log keeps the entries that subscribers hold.
+    /// Lowers the compaction index `allowed`, so that the log keeps the entries that subscribers
+    /// hold.
     fn needed_by_subscribers(&self, allowed: Index) -> Index {
         let earliest = |max_bytes| self.sizes.extent().back_from(allowed, max_bytes);
         let first = self.shared.subscribers.first_held(earliest);

@@ -1,18 +1,22 @@
-//! Seats in the consensus stage. A seat is a voter's place in the log: its id, its address and its directory. A leader names the
-//! directories of the voters in the log, and only those count (`src/life_cycle.rs`).
+//! Seats in the consensus stage. A seat is a voter's place in the log: its id, its address and its
+//! directory. A leader names the directories of the voters in the log, and only those count
+//! (`src/life_cycle.rs`).
 //!
 //! A new group begins in these steps:
 //!
 //! 1. The first leader commits the entry with which its term begins. Proposals wait.
-//! 2. It appends the members again, with a drawn number and the directory of each voter that it has met. The others have open seats.
-//! 3. When a node knows that this entry is committed, its history is no longer tentative. Its state machine gets the first entries,
-//!    and the leader takes proposals. So a node with a command or a snapshot is never tentative.
+//! 2. It appends the members again, with a drawn number and the directory of each voter that it has
+//!    met. The others have open seats.
+//! 3. When a node knows that this entry is committed, its history is no longer tentative. Its state
+//!    machine gets the first entries, and the leader takes proposals. So a node with a command or a
+//!    snapshot is never tentative.
 //!
-//! The directory of an open seat is named by a further entry when it connects. A restored group has its number already. A group of
-//! an earlier release keeps its number too, and gets its seats when all members have announced their level.
+//! The directory of an open seat is named by a further entry when it connects. A restored group has
+//! its number already. A group of an earlier release keeps its number too, and gets its seats when
+//! all members have announced their level.
 //!
-//! A seat's address counts once it is *confirmed*: the leader has seen the member announce that very one. So a node that has always been
-//! known by other addresses than its own keeps its vote.
+//! A seat's address counts once it is *confirmed*: the leader has seen the member announce that
+//! very one. So a node that has always been known by other addresses than its own keeps its vote.
 
 use storage::{Author, Dir, Member, Membership};
 
@@ -33,7 +37,8 @@ pub(super) struct Seats {
     housekeeping: Box<[Vec<u8>]>,
     /// The checksum of this node's address.
     own_address: u32,
-    /// A known peer keeps the founders' number permanently, as one of an earlier release does. So none is drawn.
+    /// A known peer keeps the founders' number permanently, as one of an earlier release does. So
+    /// none is drawn.
     pub(super) keeps_number: bool,
     /// Before this start the node had entries, and a peer that may be of a release without seats.
     has_met_earlier_release: bool,
@@ -108,7 +113,8 @@ impl Engine {
         });
     }
 
-    /// Whether an entry would confirm the address of a voter. It waits for the end of an upgrade, so that one is enough.
+    /// Whether an entry would confirm the address of a voter. It waits for the end of an upgrade,
+    /// so that one is enough.
     fn has_unconfirmed_address(&self, members: &Membership) -> bool {
         let is_due = |it: &Member| it.voter && !it.has_confirmed_address() && self.is_announced(it);
         members.members().iter().any(is_due)
@@ -149,7 +155,8 @@ impl Engine {
         self.standing.is_tentative || is_restored(members)
     }
 
-    /// Whether the members' releases allow seats. A founder of a new group that has never connected is taken to have this one.
+    /// Whether the members' releases allow seats. A founder of a new group that has never connected
+    /// is taken to have this one.
     fn may_seat(&self, members: &Membership) -> bool {
         let levels = &self.shared.levels;
         let is_unheard = |one: &Member| {
@@ -199,7 +206,8 @@ impl Engine {
         is_due.then(|| self.seated(members))?
     }
 
-    /// Appends the seats if they are due. Returns whether they were, so that no other change begins.
+    /// Appends the seats if they are due. Returns whether they were, so that no other change
+    /// begins.
     pub(super) fn write_seats(&mut self, now_us: u64) -> bool {
         let members = self.membership();
         let Some(mut seated) = self.due_seats(&members) else {

@@ -11,7 +11,8 @@ use crate::flow::members::Own;
 use crate::raft::{self, Core};
 use crate::util::clock::micros;
 
-/// The minimum time for which a new cluster waits for all of its members before a majority elects a leader.
+/// The minimum time for which a new cluster waits for all of its members before a majority elects a
+/// leader.
 const FOUNDING_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn start_core<D: Dir>(
@@ -45,7 +46,8 @@ pub(super) fn start_core<D: Dir>(
     )
 }
 
-/// How long a new cluster waits for all of its members before a majority elects a leader. A listed node with history has to get a word in.
+/// How long a new cluster waits for all of its members before a majority elects a leader. A listed
+/// node with history has to get a word in.
 fn founding_wait(config: &Config) -> Duration {
     FOUNDING_WAIT
         .max(config.group.election_timeout * 3)
@@ -120,7 +122,8 @@ mod tests {
     use crate::raft::{Append, Message};
     use crate::types::NodeId;
 
-    /// The node's leader had not committed the entry that added it, and the next one has another entry there.
+    /// The node's leader had not committed the entry that added it, and the next one has another
+    /// entry there.
     #[test]
     fn a_node_that_joined_can_lose_its_first_members_again() {
         let config = Config::joining(NodeId(4), "unused", "n4:1", "test");

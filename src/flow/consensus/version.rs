@@ -2,7 +2,8 @@
 //! version that the members have announced, if that is not in force yet.
 //!
 //! An announcement counts only while its connection lasts: a member that is away may return with an
-//! earlier program. A node that announces a version also reads its entry, so no format level is checked.
+//! earlier program. A node that announces a version also reads its entry, so no format level is
+//! checked.
 //!
 //! These rules only keep members from being stopped. The states stay equal without them, because
 //! each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is ignored,

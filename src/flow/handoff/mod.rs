@@ -1,5 +1,5 @@
-//! The handoff between the apply stage and the background worker: snapshots to write, and the state machine while a snapshot is
-//! restored into it.
+//! The handoff between the apply stage and the background worker: snapshots to write, and the state
+//! machine while a snapshot is restored into it.
 //!
 //! Both are rare, and there is one of each at a time, so these are small queues instead of a ring.
 

@@ -1,6 +1,7 @@
-//! The files `peers`, `identity` and `excluded`, which the transfer stage writes for the network stage, and `list`, which it writes for
-//! the consensus stage: a flush takes milliseconds, and the connections of all groups would wait for it. There is one update at a time,
-//! and no thread blocks on it.
+//! The files `peers`, `identity` and `excluded`, which the transfer stage writes for the network
+//! stage, and `list`, which it writes for the consensus stage: a flush takes milliseconds, and the
+//! connections of all groups would wait for it. There is one update at a time, and no thread blocks
+//! on it.
 //!
 //! ```text
 //!  network                              transfer
@@ -29,8 +30,9 @@ pub(crate) enum NewGroup {
     Joined(u64),
     /// The node goes on alone, and forgets its peers. `parent`: the history that it continues.
     Reset { number: u64, parent: u64 },
-    /// The node founds none, forgets its peers, and waits to join a group of this cluster. `list` stands for its list of members.
-    /// `generation`: that of the group, if it is a later one than the host's.
+    /// The node founds none, forgets its peers, and waits to join a group of this cluster. `list`
+    /// stands for its list of members. `generation`: that of the group, if it is a later one than
+    /// the host's.
     GivenUp {
         cluster: u64,
         list: u32,
@@ -91,7 +93,8 @@ impl UpdateRequest {
 
 /// For the consensus stage.
 impl UpdateRequest {
-    /// Saves the state of the node's list, in place of one that still waits. Nothing depends on when that is done.
+    /// Saves the state of the node's list, in place of one that still waits. Nothing depends on
+    /// when that is done.
     pub(crate) fn save_list(&self, list: StartList) {
         self.list.put(list);
         self.transfer.wake();
@@ -158,7 +161,8 @@ impl<D: Dir> PeerFiles<D> {
         1
     }
 
-    /// Whether the node has begun to go on alone, or given up founding, since the last call: what has arrived from its former peers does not count.
+    /// Whether the node has begun to go on alone, or given up founding, since the last call: what
+    /// has arrived from its former peers does not count.
     pub(crate) fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }

@@ -1,5 +1,5 @@
-//! Requests of the background worker for records that its scrub has found damaged; the transfer stage fetches them from a peer.
-//! There is one request at a time, and no thread blocks on it.
+//! Requests of the background worker for records that its scrub has found damaged; the transfer
+//! stage fetches them from a peer. There is one request at a time, and no thread blocks on it.
 //!
 //! ```text
 //!  background                       transfer                         a peer

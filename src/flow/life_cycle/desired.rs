@@ -1,6 +1,6 @@
-//! The desired members: a list that has changed since the last start, and still asks for a change. The log decides who the members are.
-//! An unchanged list asks for nothing, so a stale file never undoes
-//! the change of an administrator.
+//! The desired members: a list that has changed since the last start, and still asks for a change.
+//! The log decides who the members are. An unchanged list asks for nothing, so a stale file never
+//! undoes the change of an administrator.
 //!
 //! | event | the list asks for a change |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | the members are changed away from the list | no longer |
 //! | the members are reset | from now on: the listed nodes are added again |
 //!
-//! A change of the members reaches a majority of the voters before it is committed. So the nodes that only find it in the log later,
-//! and for which it may be older than their list, are too few to undo it.
+//! A change of the members reaches a majority of the voters before it is committed. So the nodes
+//! that only find it in the log later, and for which it may be older than their list, are too few
+//! to undo it.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ pub(crate) struct DesiredMembers {
 }
 
 impl DesiredMembers {
-    /// `last`: what the directory has saved. `members`: the latest ones in the log that are not joint.
+    /// `last`: what the directory has saved. `members`: the latest ones in the log that are not
+    /// joint.
     pub(crate) fn at_start(
         list: Arc<Membership>,
         last: Option<StartList>,

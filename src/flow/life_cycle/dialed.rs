@@ -1,8 +1,10 @@
-//! The addresses that a node dials: those of its members, and those of its start list. A listed address takes precedence over the log's,
-//! since the node may have moved. A listed node that is no member may be about to found a group, and has to hear of this one.
+//! The addresses that a node dials: those of its members, and those of its start list. A listed
+//! address takes precedence over the log's, since the node may have moved. A listed node that is no
+//! member may be about to found a group, and has to hear of this one.
 //!
-//! A line of the list stops counting when the log says something new about its node. A node that replays the history from before it joined
-//! sees old addresses being added, so only a member takes an addition for news.
+//! A line of the list stops counting when the log says something new about its node. A node that
+//! replays the history from before it joined sees old addresses being added, so only a member takes
+//! an addition for news.
 
 use std::sync::Arc;
 

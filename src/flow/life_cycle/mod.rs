@@ -1,4 +1,5 @@
-//! The life cycle of a group: which nodes found it, which wait to join, and how its members follow the operators' lists.
+//! The life cycle of a group: which nodes found it, which wait to join, and how its members follow
+//! the operators' lists.
 //!
 //! The rules are functions of what the nodes say about themselves (`wire/member_status.rs`):
 //!

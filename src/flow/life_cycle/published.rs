@@ -1,6 +1,8 @@
-//! The life-cycle state that the stages publish for each other and for the status. None of it changes with an entry.
+//! The life-cycle state that the stages publish for each other and for the status. None of it
+//! changes with an entry.
 //!
-//! The consensus stage publishes the node's [`Standing`], and the network stage the number of its history.
+//! The consensus stage publishes the node's [`Standing`], and the network stage the number of its
+//! history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -14,7 +16,8 @@ use crate::wire::member_status::MemberStatus;
 /// Maximum peers whose member status is kept: any node of the cluster can connect.
 const MAX_MEMBER_STATUSES: usize = 128;
 
-/// A node's place in its group, as its consensus stage knows it. Readers see all of it as of one moment.
+/// A node's place in its group, as its consensus stage knows it. Readers see all of it as of one
+/// moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
     /// The log has entries of a leader of this group.
@@ -32,7 +35,8 @@ pub(crate) struct Standing {
     /// The node leads, or is connected to its leader.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
-    /// The members with which the node started are not the group's. It has given up founding, or a number was drawn.
+    /// The members with which the node started are not the group's. It has given up founding, or a
+    /// number was drawn.
     pub(crate) has_later_members: bool,
     /// The members in force include the node, and it is neither removed nor excluded.
     pub(crate) is_member: bool,

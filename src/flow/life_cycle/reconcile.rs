@@ -1,6 +1,7 @@
-//! Reconciliation: the changes of the members that a leader makes by itself, one step at a time. Each step follows from the members in
-//! force and from what the connected nodes say, so the next leader continues where the last one stopped. Each is an ordinary change
-//! (`raft/change.rs`), which a majority has to commit.
+//! Reconciliation: the changes of the members that a leader makes by itself, one step at a time.
+//! Each step follows from the members in force and from what the connected nodes say, so the next
+//! leader continues where the last one stopped. Each is an ordinary change (`raft/change.rs`),
+//! which a majority has to commit.
 //!
 //! | the first of these that holds | step |
 //! |---|---|
@@ -13,8 +14,9 @@
 //! | the list has new nodes | they become learners |
 //! | the new voters, and a majority of the listed ones, have caught up | the members become the listed ones |
 //!
-//! Unless an administrator has made the last change, a voter counts for its list also if that is unchanged, once it is pending on
-//! any voter. So a rollout that is taken back half way takes its change back.
+//! Unless an administrator has made the last change, a voter counts for its list also if that is
+//! unchanged, once it is pending on any voter. So a rollout that is taken back half way takes its
+//! change back.
 
 use std::sync::Arc;
 
@@ -38,7 +40,8 @@ pub(crate) struct Group<'a> {
     /// Whether a node is connected, and counts.
     pub(crate) is_up: &'a dyn Fn(u64) -> bool,
     pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
-    /// Whether a node has been connected for so long that an earlier process with its id, which it has displaced, would be back.
+    /// Whether a node has been connected for so long that an earlier process with its id, which it
+    /// has displaced, would be back.
     pub(crate) has_waited: &'a dyn Fn(&MemberStatus) -> bool,
 }
 
@@ -81,7 +84,8 @@ impl Group<'_> {
         found.map(|known| &*known.1)
     }
 
-    /// Whether the member runs with another directory than that of its seat: a new one, or one that was replaced.
+    /// Whether the member runs with another directory than that of its seat: a new one, or one that
+    /// was replaced.
     pub(crate) fn has_other_directory(&self, member: &Member) -> bool {
         let is_other = |theirs: &MemberStatus| {
             // One with a leader is of a group that has begun with the same backup.
@@ -106,8 +110,8 @@ impl Group<'_> {
         is_lost && [0, self.number].contains(&number)
     }
 
-    /// The node that takes the member's place. One at another address may be a second machine with the same id, by mistake: so that
-    /// address has to be on the list of another member.
+    /// The node that takes the member's place. One at another address may be a second machine with
+    /// the same id, by mistake: so that address has to be on the list of another member.
     fn successor(&self, member: &Member) -> Option<&MemberStatus> {
         let theirs = self.member_status(member.id)?;
         let others = self.statuses.iter();
@@ -139,7 +143,8 @@ impl Group<'_> {
                 continue;
             };
             if member.voter {
-                // The old directory is a voter of the joint members, so the new one is named only afterwards.
+                // The old directory is a voter of the joint members, so the new one is named only
+                // afterwards.
                 (member.voter, member.learner) = (false, true);
                 member.set_returning_voter(true);
             } else {
@@ -175,7 +180,8 @@ impl Group<'_> {
         asking.map(|(_, theirs)| &**theirs)
     }
 
-    /// The voter that has to lead instead of `leader` before the `absent` node of the agreed list can be added.
+    /// The voter that has to lead instead of `leader` before the `absent` node of the agreed list
+    /// can be added.
     pub(crate) fn next_leader(&self, leader: u64, absent: &Member) -> Option<u64> {
         let list = self.agreed_list()?;
         let is_unreached = list.member(leader).is_none() && !(self.is_up)(absent.id);
@@ -265,7 +271,8 @@ pub(crate) fn lost_quorum(
     is_gone: impl Fn(&Member) -> bool,
 ) -> Option<(Vec<String>, Vec<String>)> {
     let ids = |one: &Member| one.id.to_string();
-    // A leader may have begun a change before it noticed. That needs a majority of the outgoing voters too.
+    // A leader may have begun a change before it noticed. That needs a majority of the outgoing
+    // voters too.
     let roles: [fn(&&Member) -> bool; 2] = [|one| one.outgoing, |one| one.voter];
     roles.into_iter().find_map(|votes| {
         let voters = members.iter().filter(votes);

@@ -1,11 +1,14 @@
 //! The backlog: received messages that wait for room in rings 6 and 7.
 //!
-//! All groups share the connections of their host, so a group that takes no input must not keep a connection from being read. Its
-//! messages wait here, in order, up to a limit. What a correct leader has in flight to this node is below the limit. Beyond it:
+//! All groups share the connections of their host, so a group that takes no input must not keep a
+//! connection from being read. Its messages wait here, in order, up to a limit. What a correct
+//! leader has in flight to this node is below the limit. Beyond it:
 //!
-//! - An append is lost. The next one does not follow on the log, and the reply tells the leader where to continue.
+//! - An append is lost. The next one does not follow on the log, and the reply tells the leader
+//!   where to continue.
 //! - Forwarded proposals are refused, and their callers get `Busy`.
-//! - A small message takes the place of the oldest: a newer acknowledgement or heartbeat covers the earlier ones.
+//! - A small message takes the place of the oldest: a newer acknowledgement or heartbeat covers the
+//!   earlier ones.
 
 use ringbuf::Sender;
 
@@ -20,7 +23,8 @@ const MAX_SMALL: usize = 4096;
 /// The memory that a waiting message needs besides its payload.
 const MESSAGE_BYTES: usize = 256;
 
-/// The most bytes of bulk messages that wait: what a leader sends before it needs an acknowledgement, and one probe.
+/// The most bytes of bulk messages that wait: what a leader sends before it needs an
+/// acknowledgement, and one probe.
 pub(crate) fn max_waiting_bytes(config: &GroupConfig) -> usize {
     let payload = config.max_inflight_bytes.max(config.max_entry_bytes);
     let messages = config.max_inflight_messages.saturating_mul(MESSAGE_BYTES);
@@ -97,7 +101,8 @@ impl Backlog {
         self.waiting_bulk.is_empty() && self.bulk.has_room(count)
     }
 
-    /// Passes a bulk message on, now or later; there is room for it. `records` describes the entries of an append.
+    /// Passes a bulk message on, now or later; there is room for it. `records` describes the
+    /// entries of an append.
     pub(super) fn bulk(
         &mut self,
         from: u64,
@@ -173,7 +178,8 @@ impl Backlog {
         self.trim.is_idle()
     }
 
-    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. True when that begins.
+    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. True when
+    /// that begins.
     pub(super) fn trim(&mut self, now_us: u64, records: &mut RecordSummary) -> bool {
         let was_trimming = self.trim.is_trimming();
         let count = self.trim.tick(now_us, self.bulk.slots());

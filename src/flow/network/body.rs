@@ -1,4 +1,5 @@
-//! The body of a frame: the part that is not copied into its head, and the buffers that it is made of.
+//! The body of a frame: the part that is not copied into its head, and the buffers that it is made
+//! of.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +20,8 @@ pub(crate) enum Body {
     Log(Slice),
     /// Forwarded proposals, or the tokens of refused ones.
     Pooled(Pooled),
-    /// A chunk of a snapshot, or records for a repair. The transfer stage reuses the buffer once it is sent.
+    /// A chunk of a snapshot, or records for a repair. The transfer stage reuses the buffer once it
+    /// is sent.
     Transfer(Arc<Vec<u8>>),
 }
 

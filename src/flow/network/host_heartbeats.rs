@@ -1,10 +1,12 @@
-//! Heartbeats between hosts. They replace the heartbeats of all quiescent groups (`raft/quiesce.rs`).
+//! Heartbeats between hosts. They replace the heartbeats of all quiescent groups
+//! (`raft/quiesce.rs`).
 //!
-//! While two hosts are connected, each sends the other one several times per election timeout. It does so only if the thread of its
-//! consensus stages has had a turn since the last one: a connection that works proves nothing about the groups.
+//! While two hosts are connected, each sends the other one several times per election timeout. It
+//! does so only if the thread of its consensus stages has had a turn since the last one: a
+//! connection that works proves nothing about the groups.
 //!
-//! Silence is counted in intervals of this host, and not by the clock: after this host has been suspended, it looks at what has arrived
-//! meanwhile before it takes a peer for silent.
+//! Silence is counted in intervals of this host, and not by the clock: after this host has been
+//! suspended, it looks at what has arrived meanwhile before it takes a peer for silent.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
@@ -12,13 +14,15 @@ use std::collections::BTreeMap;
 
 /// Heartbeats per election timeout.
 const PER_TIMEOUT: u64 = 5;
-/// After this many intervals without a heartbeat a host is silent. That is before the election timeout is over.
+/// After this many intervals without a heartbeat a host is silent. That is before the election
+/// timeout is over.
 const SILENT_INTERVALS: u64 = 4;
 
 /// A connected host.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The time between two of the host's heartbeats. It follows from the groups that are open there.
+    /// The time between two of the host's heartbeats. It follows from the groups that are open
+    /// there.
     interval_us: u64,
     silent_us: u64,
     /// The host's silence is reported when it is this long.
@@ -83,7 +87,8 @@ impl HostHeartbeats {
         }
     }
 
-    /// Begins the next interval, if it is time. Returns its length: each peer is to get a heartbeat.
+    /// Begins the next interval, if it is time. Returns its length: each peer is to get a
+    /// heartbeat.
     pub(crate) fn next(&mut self, now_us: u64) -> Option<u64> {
         if now_us < self.deadline_us() {
             return None;
@@ -99,7 +104,8 @@ impl HostHeartbeats {
         self.peers.keys().copied()
     }
 
-    /// The peers of which one frame has been arriving for the whole last interval. Their heartbeats wait behind it, so they are not silent.
+    /// The peers of which one frame has been arriving for the whole last interval. Their heartbeats
+    /// wait behind it, so they are not silent.
     pub(crate) fn sending(&mut self, received: impl Fn(u64) -> (u64, usize)) -> Vec<u64> {
         let mut sending = Vec::new();
         for (&id, peer) in &mut self.peers {
@@ -113,7 +119,8 @@ impl HostHeartbeats {
         sending
     }
 
-    /// A peer that is silent, and for how long. It is reported again after the same time: a group may have quiesced meanwhile.
+    /// A peer that is silent, and for how long. It is reported again after the same time: a group
+    /// may have quiesced meanwhile.
     pub(crate) fn take_silent(&mut self) -> Option<(u64, u64)> {
         let own_us = self.interval_us;
         self.peers.iter_mut().find_map(|(&id, peer)| {

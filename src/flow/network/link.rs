@@ -1,4 +1,5 @@
-//! The frames and events that pass between a group and the connections of its host (`runtime/connections.rs`), or the simulator's.
+//! The frames and events that pass between a group and the connections of its host
+//! (`runtime/connections.rs`), or the simulator's.
 
 use std::sync::Arc;
 
@@ -84,9 +85,11 @@ pub(crate) trait Lanes {
 
 /// Takes the frames of a group.
 pub(crate) trait Link {
-    /// Queues a frame. Records of the log carry their own checksums; any other body is covered by the frame's.
+    /// Queues a frame. Records of the log carry their own checksums; any other body is covered by
+    /// the frame's.
     fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError>;
-    /// Queues a small frame of `Level::LIFE_CYCLE` that may get lost, unless the peer cannot read it.
+    /// Queues a small frame of `Level::LIFE_CYCLE` that may get lost, unless the peer cannot read
+    /// it.
     fn offer(&mut self, shared: &Shared, to: u64, kind: u8, head: &[u8]) {
         if shared.levels.of(to) >= Level::LIFE_CYCLE {
             let _ = self.send(Outgoing {
@@ -99,21 +102,25 @@ pub(crate) trait Link {
             });
         }
     }
-    /// Sends the group's member status. Nothing repeats it on a connection, so it waits if the lane is full.
+    /// Sends the group's member status. Nothing repeats it on a connection, so it waits if the lane
+    /// is full.
     fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]);
-    /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of others this note. Nothing to do for a
-    /// link within one cluster.
+    /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of
+    /// others this note. Nothing to do for a link within one cluster.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}
-    /// The group has other members or listed nodes now, which are dialed at their addresses. Nothing to do for a link that reaches all nodes.
+    /// The group has other members or listed nodes now, which are dialed at their addresses.
+    /// Nothing to do for a link that reaches all nodes.
     fn set_members(&mut self, _group: u32, _members: Arc<Membership>) {}
-    /// The group appears to the peers as if it had been closed and opened. No `Down` is reported; each peer that still fits is up
-    /// again later.
+    /// The group appears to the peers as if it had been closed and opened. No `Down` is reported;
+    /// each peer that still fits is up again later.
     fn reannounce(&mut self, announcement: Announcement);
-    /// The group's tentative history has got another number, or is settled. The peers that still fit stay up.
+    /// The group's tentative history has got another number, or is settled. The peers that still
+    /// fit stay up.
     fn amend(&mut self, announcement: Announcement);
-    /// The process that is connected as this peer is refused, so it keeps no earlier one with its id out. Nothing to do for a link with
-    /// one process for each id.
+    /// The process that is connected as this peer is refused, so it keeps no earlier one with its
+    /// id out. Nothing to do for a link with one process for each id.
     fn contest(&mut self, _peer: u64) {}
-    /// Whether the process that is connected as this peer is at the member's address, so that one from elsewhere does not displace it.
+    /// Whether the process that is connected as this peer is at the member's address, so that one
+    /// from elsewhere does not displace it.
     fn protect(&mut self, _peer: u64, _is_protected: bool) {}
 }

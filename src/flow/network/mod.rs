@@ -1,8 +1,10 @@
-//! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from them (`receive.rs`, rings 6, 7
-//! and 12). `presence.rs` knows which groups the peers have open, `multiplexer.rs` shares the connections of a host among its groups, and
-//! `link.rs` is what passes between the two. `outbox.rs` lets the groups take turns on a full link, and `pieces.rs` splits long frames.
-//! `host_heartbeats.rs` notices a host that does not run its groups any more.
-//! `admission/` decides who takes part in the group, and `comparison/` compares state and log with those of the peers.
+//! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from
+//! them (`receive.rs`, rings 6, 7 and 12). `presence.rs` knows which groups the peers have open,
+//! `multiplexer.rs` shares the connections of a host among its groups, and `link.rs` is what passes
+//! between the two. `outbox.rs` lets the groups take turns on a full link, and `pieces.rs` splits
+//! long frames. `host_heartbeats.rs` notices a host that does not run its groups any more.
+//! `admission/` decides who takes part in the group, and `comparison/` compares state and log with
+//! those of the peers.
 
 pub(crate) mod admission;
 pub(crate) mod backlog;
@@ -158,7 +160,8 @@ impl Network {
         self.inbound.tell_member_status(link);
     }
 
-    /// Queues the messages that wait in the rings. First the link learns of new members, to which some may go.
+    /// Queues the messages that wait in the rings. First the link learns of new members, to which
+    /// some may go.
     pub(crate) fn send(&mut self, link: &mut impl Link) -> usize {
         if self.inbound.is_settling() || self.has_new_members() {
             let was_current = !self.is_announcement_outdated();
@@ -220,7 +223,8 @@ impl Network {
         link.reannounce(self.announcement());
     }
 
-    /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the peers were told.
+    /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the
+    /// peers were told.
     fn is_announcement_outdated(&self) -> bool {
         Identity::of(&self.inbound) != self.announced
     }
@@ -235,8 +239,8 @@ impl Network {
         self.inbound.take_refused()
     }
 
-    /// Ends a turn: passes on what has found no room so far, reports peers whose incarnation is on disk now, and shrinks buffers.
-    /// Returns how much was done.
+    /// Ends a turn: passes on what has found no room so far, reports peers whose incarnation is on
+    /// disk now, and shrinks buffers. Returns how much was done.
     pub(crate) fn finish(&mut self) -> Result<usize, Fault> {
         self.inbound.digests.check()?;
         let work = self.inbound.turn()?;
@@ -252,7 +256,8 @@ impl Network {
         self.outbound.trim();
     }
 
-    /// Bytes of entries that wait for room in the ring to the consensus stage, for the simulator's checks.
+    /// Bytes of entries that wait for room in the ring to the consensus stage, for the simulator's
+    /// checks.
     #[cfg(feature = "sim")]
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.inbound.waiting_bytes()

@@ -1,7 +1,8 @@
-//! Shares the connections of a host among its groups: passes each received frame to its group, and tells the peers which groups are
-//! open here.
+//! Shares the connections of a host among its groups: passes each received frame to its group, and
+//! tells the peers which groups are open here.
 //!
-//! `presence.rs` has the rules. There is no socket here: `runtime/connections.rs` has them, and the simulator has its own network.
+//! `presence.rs` has the rules. There is no socket here: `runtime/connections.rs` has them, and the
+//! simulator has its own network.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ use crate::wire::presence::{Announcement, is_presence};
 pub(crate) trait OpenGroups {
     /// The ids of all open groups.
     fn ids(&self) -> Vec<u32>;
-    /// Runs something on a group's part of the network stage. `None`: the group is not open here, or has failed.
+    /// Runs something on a group's part of the network stage. `None`: the group is not open here,
+    /// or has failed.
     fn with<T>(&mut self, group: u32, run: impl FnOnce(&mut Network) -> T) -> Option<T>;
     /// Gives the group a turn: it has received something.
     fn poll_next(&mut self, group: u32);
@@ -86,13 +88,15 @@ impl Multiplexer {
         self.presence.amend(announcement);
     }
 
-    /// Whether a frame of the group may pass to and from the peer. A member status also passes between members that refuse each other.
+    /// Whether a frame of the group may pass to and from the peer. A member status also passes
+    /// between members that refuse each other.
     fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)
             || kind == MEMBER_STATUS && self.presence.shares_generation(peer, group)
     }
 
-    /// Queues a frame of a group in its lane. On a full link, a bulk frame waits for [`Multiplexer::release`].
+    /// Queues a frame of a group in its lane. On a full link, a bulk frame waits for
+    /// [`Multiplexer::release`].
     #[inline]
     pub(crate) fn send(
         &mut self,
@@ -151,11 +155,13 @@ impl Multiplexer {
         }
     }
 
-    /// Handles an event of the connections. A group that takes no input delays no other: it keeps what has arrived (`backlog.rs`).
+    /// Handles an event of the connections. A group that takes no input delays no other: it keeps
+    /// what has arrived (`backlog.rs`).
     pub(crate) fn on(&mut self, event: Event<'_>, groups: &mut impl OpenGroups) {
         match event {
             Event::Up { peer, .. } => {
-                // Whether a directory replaces a lost one may have changed since the last connection.
+                // Whether a directory replaces a lost one may have changed since the last
+                // connection.
                 for group in groups.ids() {
                     let announcement = groups.with(group, |network| network.announcement());
                     announcement
@@ -302,8 +308,10 @@ impl Multiplexer {
         }
     }
 
-    /// Sends the queued member statuses, and tells the peers which groups were opened, closed or refused. `send` gets the peer, the group, the
-    /// kind and the head of a frame for the small lane, and returns whether the lane had room; if not, the frame is offered again at the next call.
+    /// Sends the queued member statuses, and tells the peers which groups were opened, closed or
+    /// refused. `send` gets the peer, the group, the kind and the head of a frame for the small
+    /// lane, and returns whether the lane had room; if not, the frame is offered again at the next
+    /// call.
     pub(crate) fn announce(&mut self, mut send: impl FnMut(u64, u32, u8, &[u8]) -> bool) {
         if !self.statuses.is_empty() {
             self.statuses
@@ -318,9 +326,9 @@ impl Multiplexer {
         self.heartbeats.deadline_us()
     }
 
-    /// Sends each connected host a heartbeat if one is due, and tells the groups which hosts are silent and which links are slow.
-    /// `is_running`: the thread of the consensus stages has had a turn since the last call that found something due. Returns whether
-    /// anything was due.
+    /// Sends each connected host a heartbeat if one is due, and tells the groups which hosts are
+    /// silent and which links are slow. `is_running`: the thread of the consensus stages has had a
+    /// turn since the last call that found something due. Returns whether anything was due.
     pub(crate) fn exchange_heartbeats(
         &mut self,
         now_us: u64,
@@ -370,7 +378,8 @@ impl Multiplexer {
         true
     }
 
-    /// Tells the groups that wait for a full link, and recalls their frames that have waited too long.
+    /// Tells the groups that wait for a full link, and recalls their frames that have waited too
+    /// long.
     fn review_outboxes(&mut self, now_us: u64, groups: &mut impl OpenGroups) {
         for (&peer, outbox) in &mut self.outboxes {
             for group in outbox.review(now_us) {
@@ -409,7 +418,8 @@ impl Multiplexer {
     }
 }
 
-/// Like [`deliver`], for an event that concerns few of a host's groups: the others get no turn for it.
+/// Like [`deliver`], for an event that concerns few of a host's groups: the others get no turn for
+/// it.
 fn note(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
     let has_work = groups.with(group, |network| {
         network.on(event);

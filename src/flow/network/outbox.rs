@@ -5,9 +5,10 @@
 //! would end first if all queues sent at once. So a group with little to send waits neither for the
 //! windows of the others nor for a chunk of each.
 //!
-//! No entry and no chunk is dropped for want of room, since it would have to be sent again. Entries stay in the
-//! mapped log, within the window of their group. Chunks are within the window that the transfers to
-//! the peer share (`util/shared_window.rs`). Forwarded proposals have [`MAX_COPIED_BYTES`].
+//! No entry and no chunk is dropped for want of room, since it would have to be sent again. Entries
+//! stay in the mapped log, within the window of their group. Chunks are within the window that the
+//! transfers to the peer share (`util/shared_window.rs`). Forwarded proposals have
+//! [`MAX_COPIED_BYTES`].
 //!
 //! Invariant: the frames of a group leave in their order.
 
@@ -62,7 +63,8 @@ impl Waiting {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Waiting>,
-    /// The virtual time at which the first frame begins, or the last one has ended. It counts bytes.
+    /// The virtual time at which the first frame begins, or the last one has ended. It counts
+    /// bytes.
     start: u64,
     /// A frame has waited here since the last review.
     was_used: bool,
@@ -75,7 +77,8 @@ impl Queue {
     }
 }
 
-/// The groups whose queues have frames, by the virtual times of their first ones. A queue is taken out while it changes.
+/// The groups whose queues have frames, by the virtual times of their first ones. A queue is taken
+/// out while it changes.
 #[derive(Debug, Default)]
 struct Turns {
     by_start: BTreeSet<(u64, u32)>,
@@ -85,7 +88,8 @@ struct Turns {
 }
 
 impl Turns {
-    /// The virtual time of the group that is farthest behind. A group that was idle gets no credit for the time before it.
+    /// The virtual time of the group that is farthest behind. A group that was idle gets no credit
+    /// for the time before it.
     fn now(&self) -> u64 {
         self.by_start.first().map_or(self.end, |first| first.0)
     }
@@ -149,7 +153,8 @@ impl Outbox {
         queue.start = queue.start.max(self.turns.now());
         queue.was_used = true;
         self.turns.remove(frame.group, queue);
-        // Repetitions must not pile up: a probe replaces the one before it, and a repair gets one answer.
+        // Repetitions must not pile up: a probe replaces the one before it, and a repair gets one
+        // answer.
         let is_same = |old: &Waiting| old.kind == new.kind && old.head.as_ref() == frame.head;
         if new.body.is_none() {
             queue
@@ -178,7 +183,8 @@ impl Outbox {
                 self.splitter.begin(group, frame.kind, frame.head, body);
                 continue;
             }
-            // The lane has room for any frame. If the connection has ended, the group hears of that.
+            // The lane has room for any frame. If the connection has ended, the group hears of
+            // that.
             let _ = lanes.push(Outgoing {
                 to,
                 group,
@@ -217,8 +223,8 @@ impl Outbox {
         }
     }
 
-    /// Frees the queues that were not used since the last review, and are not ahead of the others. If the link has been full for all
-    /// that time, returns the groups that have waited for it.
+    /// Frees the queues that were not used since the last review, and are not ahead of the others.
+    /// If the link has been full for all that time, returns the groups that have waited for it.
     pub(super) fn review(&mut self, now_us: u64) -> Vec<u32> {
         let (is_congested, virtual_now) = (!self.is_empty(), self.turns.now());
         let was_congested = std::mem::replace(&mut self.is_congested, is_congested);
@@ -237,8 +243,9 @@ impl Outbox {
         waited
     }
 
-    /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have waited
-    /// since before `before_us` to `refuse`, which returns the part of a frame that is to stay.
+    /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have
+    /// waited since before `before_us` to `refuse`, which returns the part of a frame that is to
+    /// stay.
     pub(super) fn recall(
         &mut self,
         group: u32,

@@ -1,4 +1,5 @@
-//! Long frames cross a slow link in pieces, so that acknowledgements and commit indexes can pass between them.
+//! Long frames cross a slow link in pieces, so that acknowledgements and commit indexes can pass
+//! between them.
 //!
 //! Pieces cost a copy on each side. So a host asks for them, in its heartbeats, only after it has
 //! seen one frame arrive for a whole interval between two of those. No other bulk frame is sent

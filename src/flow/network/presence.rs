@@ -1,7 +1,8 @@
 //! Presence: tracks which groups are open at both ends of each connection.
 //!
-//! A connection joins two hosts. A group takes part in it while both have the group open and neither refuses the other's member.
-//! Each side announces its groups first on every connection, and later the ones that it opens and closes.
+//! A connection joins two hosts. A group takes part in it while both have the group open and
+//! neither refuses the other's member. Each side announces its groups first on every connection,
+//! and later the ones that it opens and closes.
 //!
 //! ```text
 //!  open here ──announced to the peer──┐
@@ -9,13 +10,16 @@
 //!  open there ──its announcement──────┘
 //! ```
 //!
-//! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets it before any frame of the group.
-//! While both sides have a group open, each reports one `Up` per connection, whatever the order of the openings.
+//! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets it
+//! before any frame of the group. While both sides have a group open, each reports one `Up` per
+//! connection, whatever the order of the openings.
 //!
-//! A founder amends its announcement when its tentative history gets another number, or is settled. The group stays up with the peers that still fit.
+//! A founder amends its announcement when its tentative history gets another number, or is settled.
+//! The group stays up with the peers that still fit.
 //!
-//! A group that is closed and opened again on the same connection may still receive frames that the peer sent before it knew, like
-//! messages that were delayed. Frames of an earlier connection never arrive.
+//! A group that is closed and opened again on the same connection may still receive frames that the
+//! peer sent before it knew, like messages that were delayed. Frames of an earlier connection never
+//! arrive.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
@@ -31,7 +35,8 @@ use crate::wire::presence::{
     WITHDRAW,
 };
 
-/// Maximum groups of a peer that are remembered. A process cannot have more open: Linux allows it 65,530 memory maps.
+/// Maximum groups of a peer that are remembered. A process cannot have more open: Linux allows it
+/// 65,530 memory maps.
 const MAX_PEER_GROUPS: usize = 1 << 16;
 
 /// An event for one group.
@@ -104,7 +109,8 @@ struct Peer {
     untold: BTreeSet<u32>,
     /// Refusals to be sent, with the number of the refused opening.
     refusals: BTreeMap<u32, (u32, GroupRefusal)>,
-    /// All groups that were open when the connection began have been announced, by this node and by the peer.
+    /// All groups that were open when the connection began have been announced, by this node and by
+    /// the peer.
     has_been_told: bool,
     has_told: bool,
     has_exceeded_limit: bool,
@@ -135,7 +141,8 @@ impl Presence {
         self.node
     }
 
-    /// Whether a warning about the peer may be logged: once per connection, because a broken peer can send any number of frames.
+    /// Whether a warning about the peer may be logged: once per connection, because a broken peer
+    /// can send any number of frames.
     pub(crate) fn may_warn(&mut self, peer: u64) -> bool {
         let peer = self.peers.get_mut(&peer);
         peer.is_some_and(|peer| !std::mem::replace(&mut peer.was_warned_about, true))
@@ -214,8 +221,8 @@ impl Presence {
             .extend(up.map(|(group, _)| (group, GroupEvent::Down { peer })));
     }
 
-    /// Handles a frame of one of the kinds in `wire::presence`. Take all events first: then their number stays within that of the
-    /// groups in one frame.
+    /// Handles a frame of one of the kinds in `wire::presence`. Take all events first: then their
+    /// number stays within that of the groups in one frame.
     pub(crate) fn received(
         &mut self,
         peer: u64,
@@ -316,8 +323,9 @@ impl Presence {
         }
     }
 
-    /// Sends what the peers do not know yet. `send` gets the peer, the kind and the head of a frame for the small lane, and returns
-    /// whether the lane had room; if not, the frame is offered again at the next call.
+    /// Sends what the peers do not know yet. `send` gets the peer, the kind and the head of a frame
+    /// for the small lane, and returns whether the lane had room; if not, the frame is offered
+    /// again at the next call.
     pub(crate) fn send(&mut self, mut send: impl FnMut(u64, u8, &[u8]) -> bool) {
         for (&id, peer) in &mut self.peers {
             peer.send(id, &self.open, &mut self.events, &mut |kind, head| {
@@ -344,7 +352,8 @@ impl Presence {
         group.is_some_and(|group| group.is_up)
     }
 
-    /// Whether the peer's member may be of this group's generation. Only then does its history mean anything here.
+    /// Whether the peer's member may be of this group's generation. Only then does its history mean
+    /// anything here.
     pub(crate) fn shares_generation(&self, peer: u64, group: u32) -> bool {
         let known = self
             .peers
@@ -366,7 +375,8 @@ impl Presence {
         groups.filter(|(_, known)| known.is_up).map(|(&id, _)| id)
     }
 
-    /// The groups that are open here and not on this peer. Empty until the peer has announced all of its groups.
+    /// The groups that are open here and not on this peer. Empty until the peer has announced all
+    /// of its groups.
     pub(crate) fn lacks(&self, peer: u64) -> impl Iterator<Item = u32> {
         let peer = self.peers.get(&peer).filter(|peer| peer.has_told);
         let has = |peer: &Peer, group| {
@@ -407,7 +417,8 @@ impl Peer {
         while !self.untold.is_empty() || !self.has_been_told {
             let untold = self.untold.iter().filter_map(|group| open.get(group));
             let rows: Vec<Opening> = untold.take(MAX_ROWS).copied().collect();
-            // The first announcement is sent even if no group is open. A frame that is not full ends it.
+            // The first announcement is sent even if no group is open. A frame that is not full
+            // ends it.
             if rows.is_empty() && self.has_been_told {
                 break;
             }

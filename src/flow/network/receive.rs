@@ -1,8 +1,9 @@
 //! The receiving half of the network stage.
 //!
-//! Messages are decoded here and entries verified, record by record. An invalid frame is dropped with a warning; its sender finds
-//! out because no answer comes. `admission/` decides which peers are heard, and `backlog.rs` passes the messages on. Nothing here
-//! keeps a connection from being read.
+//! Messages are decoded here and entries verified, record by record. An invalid frame is dropped
+//! with a warning; its sender finds out because no answer comes. `admission/` decides which peers
+//! are heard, and `backlog.rs` passes the messages on. Nothing here keeps a connection from being
+//! read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ use crate::wire::level::Level;
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::GroupRefusal;
 
-/// Forwarded proposals that are refused: the peer, the term in which it forwarded them, and their tokens.
+/// Forwarded proposals that are refused: the peer, the term in which it forwarded them, and their
+/// tokens.
 pub(super) struct RefusedForward {
     pub(super) to: u64,
     pub(super) term: u64,
@@ -81,7 +83,8 @@ pub(super) struct Reason {
     pub(super) cause: ExclusionCause,
 }
 
-/// What an empty node waits to join: a group of this cluster, and of a later generation if one is named.
+/// What an empty node waits to join: a group of this cluster, and of a later generation if one is
+/// named.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joins {
     pub(super) cluster: u64,
@@ -142,14 +145,16 @@ impl Inbound {
             || !self.refused_forwards.is_empty()
     }
 
-    /// Passes on messages that found no room, and reports peers whose incarnation is on disk now. Returns how much was done.
+    /// Passes on messages that found no room, and reports peers whose incarnation is on disk now.
+    /// Returns how much was done.
     pub(super) fn turn(&mut self) -> Result<usize, Fault> {
         let advanced = self.backlog.advance();
         self.is_losing &= !self.backlog.is_empty();
         Ok(advanced + self.take_recorded()?)
     }
 
-    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. True when that begins.
+    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. True when
+    /// that begins.
     pub(super) fn trim(&mut self) -> bool {
         let clock = &self.shared.clock;
         !self.backlog.is_trimmed() && self.backlog.trim(clock.now_us(), &mut self.records)
@@ -214,7 +219,8 @@ impl Inbound {
                     return;
                 }
                 if self.peers.history.number == 0 {
-                    // Lost, until that is on disk. Digests and the time go to any peer, and everything else only to a member.
+                    // Lost, until that is on disk. Digests and the time go to any peer, and
+                    // everything else only to a member.
                     if !matches!(
                         kind,
                         wire::digest::DIGEST | wire::digest::OUTPUTS | wire::time::TIME
@@ -263,7 +269,8 @@ impl Inbound {
                 message: message @ Message::Paused { .. },
                 ..
             }) => {
-                // Behind the proposals that were forwarded before. When it is lost, this node asks again.
+                // Behind the proposals that were forwarded before. When it is lost, this node asks
+                // again.
                 if self.backlog.has_room(0) {
                     let paused = InBulkMessage::Paused(message);
                     self.backlog.bulk(peer, paused, &[], &mut self.records);
@@ -326,7 +333,8 @@ impl Inbound {
         History::may_follow(is_bound, drawn, theirs)
     }
 
-    /// Whether it is known that entry 1 of this log is the leader's, or is of another term and so gets replaced.
+    /// Whether it is known that entry 1 of this log is the leader's, or is of another term and so
+    /// gets replaced.
     #[cold]
     fn shares_first_entry(&mut self, leader: u64, log: &Reader) -> bool {
         let is_empty = self.shared.watermarks.last.get() == 0;
@@ -373,8 +381,8 @@ impl Inbound {
         }
     }
 
-    /// Counts forwarded commands for a leader that paces, before their slot wakes it. A frame that has to wait for a slot wakes nobody,
-    /// so it leaves the intake alone.
+    /// Counts forwarded commands for a leader that paces, before their slot wakes it. A frame that
+    /// has to wait for a slot wakes nobody, so it leaves the intake alone.
     fn count_arrival(&mut self, body: &[u8]) {
         let (intake, clock) = (&self.shared.intake, &self.shared.clock);
         if intake.is_open() || !self.backlog.has_free_slots(1) {
@@ -423,8 +431,9 @@ impl Inbound {
     }
 }
 
-/// Whether the frame counts towards a quorum, or asks for a vote for a directory that `has_moved` from its seat. A digest is heard from
-/// any directory: a node that has diverged may have other members.
+/// Whether the frame counts towards a quorum, or asks for a vote for a directory that `has_moved`
+/// from its seat. A digest is heard from any directory: a node that has diverged may have other
+/// members.
 fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
     match wire::decode(kind, head) {
         Ok(wire::Frame::Message { message, .. }) => {
@@ -434,8 +443,9 @@ fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
     }
 }
 
-/// Checks that the body holds the entries that the message names, complete and undamaged. The first record may be a run that
-/// begins earlier. Fills in their terms, and their log time and members in `records`.
+/// Checks that the body holds the entries that the message names, complete and undamaged. The first
+/// record may be a run that begins earlier. Fills in their terms, and their log time and members in
+/// `records`.
 fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Result<(), String> {
     let mut index = append.prev_index;
     let mut term = append.prev_term;
@@ -481,7 +491,8 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
     }
 }
 
-// The rare cases of `verify`. They take values, so that its loop can keep its variables in registers.
+// The rare cases of `verify`. They take values, so that its loop can keep its variables in
+// registers.
 
 #[cold]
 fn undecodable(index: u64, error: record::RecordError) -> String {

@@ -1,7 +1,8 @@
 //! The sending half of the network stage.
 //!
-//! An append names its entries by index. Their bytes are read from the mapped log when it is sent, without a copy, as soon as the
-//! append stage has written them; the leader's own flush runs meanwhile. Small messages have a ring and a lane of their own.
+//! An append names its entries by index. Their bytes are read from the mapped log when it is sent,
+//! without a copy, as soon as the append stage has written them; the leader's own flush runs
+//! meanwhile. Small messages have a ring and a lane of their own.
 
 use std::sync::Arc;
 
@@ -67,8 +68,8 @@ impl Outbound {
                 newest.refresh(ack_metadata);
                 head.attach(ack_metadata);
             }
-            // An error loses the message, as any may be lost. Down: the core learns of it from the connection. Full: the peer
-            // does not even take small messages.
+            // An error loses the message, as any may be lost. Down: the core learns of it from the
+            // connection. Full: the peer does not even take small messages.
             let _ = link.send(Outgoing {
                 to: slot.to,
                 group,
@@ -177,8 +178,9 @@ impl Outbound {
         send_refusal(link, (refused.to, self.group), head, tokens);
     }
 
-    /// Answers forwarded proposals with `Busy`: they have waited too long for the link. Returns the messages among them, if there are
-    /// any. These carry the liveness of clients, which overload must not stop.
+    /// Answers forwarded proposals with `Busy`: they have waited too long for the link. Returns the
+    /// messages among them, if there are any. These carry the liveness of clients, which overload
+    /// must not stop.
     pub(super) fn recall(&self, forwarded: &[u8]) -> Option<Body> {
         refuse(&self.shared, forwarded, SendError::Full);
         let mut kept = Vec::new();
@@ -269,7 +271,8 @@ fn state_of(message: &Message, reader: &Reader, shared: &Shared) -> AppendState 
     }
 }
 
-/// Sends an append; as several ones if its entries lie in more than one segment, or are too many for a frame.
+/// Sends an append; as several ones if its entries lie in more than one segment, or are too many
+/// for a frame.
 fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), mut append: Append) {
     let mut send = |append: Append, body: Option<Body>| {
         let mut head = wire::Head::default();
@@ -289,10 +292,11 @@ fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), m
         send(append, None); // A probe, which must not overtake the entries before it.
     }
     while append.prev_index < last {
-        // SAFETY: a leader truncates nothing, and the slice reaches no user code. A frame can wait in its connection beyond the end of the
-        // term or of the group, but its bytes are borrowed only for the moment in which they are passed to the socket or the guard. A
-        // truncation, repair or later opening in that very moment is not excluded. No decision here depends on the bytes then, and the
-        // receiver verifies checksum, index and term of each record.
+        // SAFETY: a leader truncates nothing, and the slice reaches no user code. A frame can wait
+        // in its connection beyond the end of the term or of the group, but its bytes are borrowed
+        // only for the moment in which they are passed to the socket or the guard. A truncation,
+        // repair or later opening in that very moment is not excluded. No decision here depends on
+        // the bytes then, and the receiver verifies checksum, index and term of each record.
         let slice =
             unsafe { reader.slice_in_place(append.prev_index + 1, last, MAX_FRAME_BATCH as u64) };
         let Some(slice) = slice else {
@@ -316,7 +320,8 @@ fn send_refusal(
     tokens: Pooled,
 ) {
     let head = wire::forward(term, limit);
-    // When it is lost, the proposals are answered once the first entry of the next term is applied, or time out.
+    // When it is lost, the proposals are answered once the first entry of the next term is applied,
+    // or time out.
     let _ = link.send(Outgoing {
         to,
         group,

@@ -1,7 +1,8 @@
-//! The rings between the stages: what one slot of each carries. `runtime/group/rings.rs` makes them.
+//! The rings between the stages: what one slot of each carries. `runtime/group/rings.rs` makes
+//! them.
 //!
-//! The numbers are those of ARCHITECTURE.md, which says for each ring what happens when it is full; the names are those of
-//! `Status::rings`.
+//! The numbers are those of ARCHITECTURE.md, which says for each ring what happens when it is full;
+//! the names are those of `Status::rings`.
 //!
 //! | # | ring | writer → reader | slot |
 //! |---|---|---|---|
@@ -19,7 +20,8 @@
 //! | 12 | `in_transfer` | network → transfer | [`InTransfer`] |
 //! | 13 | `transfer_event` | transfer → consensus | [`TransferEvent`] |
 //!
-//! All other edges are single numbers in [`Watermarks`](crate::flow::shared::watermarks::Watermarks).
+//! All other edges are single numbers in
+//! [`Watermarks`](crate::flow::shared::watermarks::Watermarks).
 
 pub(crate) mod trim;
 
@@ -32,8 +34,8 @@ use crate::raft::{Delays, Message};
 use crate::wire::time::TimeMessage;
 use crate::wire::transfer::TransferMessage;
 
-/// The number of each ring in the `RingSet` of its reader. Consensus and network have one set if they share a thread. The other
-/// stages have one ring, or are not on the path of an entry.
+/// The number of each ring in the `RingSet` of its reader. Consensus and network have one set if
+/// they share a thread. The other stages have one ring, or are not on the path of an entry.
 pub(crate) mod bit {
     pub(crate) const PROPOSE: u8 = 0;
     pub(crate) const READ: u8 = 1;
@@ -57,27 +59,30 @@ pub(crate) struct Ingress {
 pub(crate) enum ProposalKind {
     /// A command. A follower forwards it to the leader.
     Command,
-    /// Commands of one call, which share a slot of the request table too (`entries::pack`). A follower forwards them.
+    /// Commands of one call, which share a slot of the request table too (`entries::pack`). A
+    /// follower forwards them.
     Run { count: u8 },
     /// A command. A follower refuses it.
     LeaderCommand,
     /// A command that only the leader of this term takes.
     TermCommand(ShortTerm),
-    /// A command with a setting of this node. A follower forwards it even if it forwards nothing else.
+    /// A command with a setting of this node. A follower forwards it even if it forwards nothing
+    /// else.
     Setting,
     /// A query that goes through the log. A follower forwards it to the leader.
     Query,
     /// The claim of a session. A follower forwards it to the leader.
     Claim,
-    /// A message for the leader, which does not append it. A follower forwards it. Has no token: nobody learns what becomes of it.
+    /// A message for the leader, which does not append it. A follower forwards it. Has no token:
+    /// nobody learns what becomes of it.
     Message,
     /// A timer is due. Its key stands in place of the token. A follower drops it.
     Timer,
-    /// A `u64`: the node that is to lead; 0 for any voter. A follower refuses it. `by_request`: the host does not move the new leadership
-    /// by itself.
+    /// A `u64`: the node that is to lead; 0 for any voter. A follower refuses it. `by_request`: the
+    /// host does not move the new leadership by itself.
     Leadership { by_request: bool },
-    /// A `storage::Membership`: the members that the group is to have, and the index of those that the caller has changed. A
-    /// follower refuses it.
+    /// A `storage::Membership`: the members that the group is to have, and the index of those that
+    /// the caller has changed. A follower refuses it.
     Members,
     /// This leader is to take back the change of the voters that it has begun.
     TakeBack,
@@ -115,11 +120,13 @@ const _: () = assert!(size_of::<ProposalKind>() < 8);
 pub(crate) struct Proposal {
     pub(crate) kind: ProposalKind,
     pub(crate) token: u64,
-    /// The command, unless it is large. The buffer grows to `GroupConfig::inline_bytes`, which it has from the start in larger groups.
+    /// The command, unless it is large. The buffer grows to `GroupConfig::inline_bytes`, which it
+    /// has from the start in larger groups.
     pub(crate) inline: Vec<u8>,
     /// The command or the run is longer than `GroupConfig::inline_bytes` and in `large`.
     pub(crate) is_large: bool,
-    /// The lock is free whenever it is taken: the writer has left the slot before the reader sees it.
+    /// The lock is free whenever it is taken: the writer has left the slot before the reader sees
+    /// it.
     pub(crate) large: Mutex<Option<Vec<u8>>>,
 }
 
@@ -154,25 +161,29 @@ pub(crate) fn batch_bytes_of_run(count: usize, bytes: usize) -> usize {
 pub(crate) enum ReadLevel {
     /// All writes that were acknowledged before the read arrived; confirmed by a round to a quorum.
     Linearizable,
-    /// The writes that `Linearizable` sees; confirmed by the leader's lease while it is valid, by a round otherwise.
+    /// The writes that `Linearizable` sees; confirmed by the leader's lease while it is valid, by a
+    /// round otherwise.
     Lease,
-    /// All writes that were committed `max_age_us` ago, except for the last `max_lag` entries of those.
+    /// All writes that were committed `max_age_us` ago, except for the last `max_lag` entries of
+    /// those.
     BoundedStaleness { max_age_us: u64, max_lag: u64 },
     /// The writes that are applied here.
     Stale,
     /// No query: the request is answered once `index` is applied.
     Applied { index: u64 },
-    /// No query: the request is answered once everything is applied that [`Linearizable`](Self::Linearizable) would see.
+    /// No query: the request is answered once everything is applied that
+    /// [`Linearizable`](Self::Linearizable) would see.
     CaughtUp,
 }
 
-/// Ring 2, `read`. The query is in the request's slot of the table. Reads have a ring of their own so that none waits behind
-/// proposals that cannot be taken yet.
+/// Ring 2, `read`. The query is in the request's slot of the table. Reads have a ring of their own
+/// so that none waits behind proposals that cannot be taken yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
     pub(crate) level: ReadLevel,
     pub(crate) token: u64,
-    /// The read fails if it would wait for a snapshot, or for more than this many entries. `u64::MAX`: it waits.
+    /// The read fails if it would wait for a snapshot, or for more than this many entries.
+    /// `u64::MAX`: it waits.
     pub(crate) max_wait: u64,
 }
 
@@ -217,7 +228,8 @@ impl LogOperation {
 /// Ring 3, `entry`: one batch per slot.
 #[derive(Debug)]
 pub(crate) struct LogWrite {
-    /// The core's number of this write. `Watermarks::durable_write` reaches it once the write is on disk.
+    /// The core's number of this write. `Watermarks::durable_write` reaches it once the write is on
+    /// disk.
     pub(crate) seq: u64,
     pub(crate) operation: LogOperation,
     pub(crate) bytes: Vec<u8>,
@@ -233,7 +245,8 @@ impl LogWrite {
     }
 }
 
-/// Ring 4, `send_small`: messages that must not wait behind entries, such as votes, acknowledgements and heartbeats.
+/// Ring 4, `send_small`: messages that must not wait behind entries, such as votes,
+/// acknowledgements and heartbeats.
 #[derive(Debug)]
 pub(crate) struct SendSmall {
     pub(crate) to: u64,
@@ -307,7 +320,8 @@ pub(crate) enum PeerEvent {
     Time(TimeMessage),
     /// A follower's report to its leader.
     Delays(Delays),
-    /// `incarnation`: of its directory. `has_joined`: that has neither founded the group nor begun with its backup.
+    /// `incarnation`: of its directory. `has_joined`: that has neither founded the group nor begun
+    /// with its backup.
     Up {
         incarnation: u64,
         has_joined: bool,
@@ -325,7 +339,8 @@ pub(crate) enum PeerEvent {
     Congested,
     /// A peer has refused this node's directory.
     Excluded,
-    /// A peer with history outranks this node, which waits to join if its log is empty, and is excluded otherwise.
+    /// A peer with history outranks this node, which waits to join if its log is empty, and is
+    /// excluded otherwise.
     Outranked,
     /// Whether a listed node has answered without showing whether it has history.
     Undecided(bool),
@@ -365,7 +380,8 @@ pub(crate) enum InBulkMessage {
     Forward { term: u64, origin: u64 },
     /// The peer forwards none for now: `Message::Paused`.
     Paused(Message),
-    /// Tokens of this node's proposals that a leader did not append; unless `limit` is 0, because they are longer than that.
+    /// Tokens of this node's proposals that a leader did not append; unless `limit` is 0, because
+    /// they are longer than that.
     Refused { limit: u64 },
     /// As `PeerEvent::Reset`, for this ring.
     Reset,
@@ -383,7 +399,8 @@ pub(crate) struct InBulk {
     pub(crate) records: RecordSummary,
 }
 
-/// Facts about an append's records, gathered during verification so that no later stage decodes them again.
+/// Facts about an append's records, gathered during verification so that no later stage decodes
+/// them again.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSummary {
     /// The latest log time among them.
@@ -436,7 +453,8 @@ pub(crate) enum SnapshotRequest {
 pub(crate) struct SendTransfer {
     pub(crate) to: u64,
     pub(crate) message: TransferMessage,
-    /// The payload of a bulk message. The buffer is reused unless its last contents are still being sent.
+    /// The payload of a bulk message. The buffer is reused unless its last contents are still being
+    /// sent.
     pub(crate) bytes: Arc<Vec<u8>>,
 }
 

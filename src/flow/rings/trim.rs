@@ -1,9 +1,11 @@
-//! Shrinks the buffers of a ring's slots, which have grown to the largest contents that each of them ever had.
+//! Shrinks the buffers of a ring's slots, which have grown to the largest contents that each of
+//! them ever had.
 //!
-//! Only the writer can reach the buffers of free slots, by sending them. So once no large contents were sent for a while, it
-//! shrinks the buffer of every slot that it sends, for one round of the ring; in a ring without traffic it sends slots without
-//! contents to do so. As long as large contents are sent now and then no buffer shrinks: a steady load of large batches
-//! allocates nothing.
+//! Only the writer can reach the buffers of free slots, by sending them. So once no large contents
+//! were sent for a while, it shrinks the buffer of every slot that it sends, for one round of the
+//! ring; in a ring without traffic it sends slots without contents to do so. As long as large
+//! contents are sent now and then no buffer shrinks: a steady load of large batches allocates
+//! nothing.
 
 use std::num::NonZeroU64;
 
@@ -17,7 +19,8 @@ const QUIET_US: u64 = 1_000_000;
 pub(crate) struct Trim {
     /// Large contents were sent since the last tick.
     is_large: bool,
-    /// The end of the quiet period after the last large contents, unless the buffers shrink already.
+    /// The end of the quiet period after the last large contents, unless the buffers shrink
+    /// already.
     quiet_us: Option<NonZeroU64>,
     /// Slots that are to be sent before all buffers are small.
     left: u32,
@@ -44,8 +47,8 @@ impl Trim {
         self.quiet_us.map_or(u64::MAX, |at| at.get())
     }
 
-    /// Called once per turn, with the number of slots that the ring has. Returns how many to send without contents, as far as they
-    /// are free.
+    /// Called once per turn, with the number of slots that the ring has. Returns how many to send
+    /// without contents, as far as they are free.
     pub(crate) fn tick(&mut self, now_us: u64, slots: usize) -> usize {
         if std::mem::take(&mut self.is_large) {
             self.quiet_us = NonZeroU64::new(now_us + QUIET_US);

@@ -1,5 +1,6 @@
-//! Passes the digests of this node's state and outputs from the apply stage (`apply/digests.rs`) to the network stage
-//! (`network/comparison/states.rs`), and keeps the outcome of the comparisons for the status. The lock is taken about once a second.
+//! Passes the digests of this node's state and outputs from the apply stage (`apply/digests.rs`) to
+//! the network stage (`network/comparison/states.rs`), and keeps the outcome of the comparisons for
+//! the status. The lock is taken about once a second.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

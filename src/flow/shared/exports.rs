@@ -1,5 +1,6 @@
-//! Access to a node's files, independent of the storage back end: the newest snapshot for `Node::export_snapshot`, `skipped` and `holds`
-//! for subscriptions, and `timers` for the apply stage.
+//! Access to a node's files, independent of the storage back end: the newest snapshot for
+//! `Node::export_snapshot`, `skipped` and `holds` for subscriptions, and `timers` for the apply
+//! stage.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -43,8 +44,8 @@ impl<D: Dir> Files for Snapshots<D> {
     }
 }
 
-/// Creates the file `timers`, before a state on disk can store the effect of the entry or snapshot that has a timer. A failure stops
-/// nothing: most state machines do not need the file.
+/// Creates the file `timers`, before a state on disk can store the effect of the entry or snapshot
+/// that has a timer. A failure stops nothing: most state machines do not need the file.
 pub(crate) fn record_use_of_timers<D: Dir>(snapshots: &Snapshots<D>, (node, group): (u32, u32)) {
     if let Err(error) = snapshots.timers_file().create() {
         tracing::warn!(

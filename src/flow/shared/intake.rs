@@ -1,10 +1,13 @@
-//! The intake of proposals: the state that their senders and the consensus stage share besides the rings.
+//! The intake of proposals: the state that their senders and the consensus stage share besides the
+//! rings.
 //!
-//! While a leader paces its batches (`consensus/pacing.rs`), the intake is closed: senders count their commands down, and do not wake it.
-//! The sender that uses up the count, or comes after the end of the interval, opens it.
+//! While a leader paces its batches (`consensus/pacing.rs`), the intake is closed: senders count
+//! their commands down, and do not wake it. The sender that uses up the count, or comes after the
+//! end of the interval, opens it.
 //!
-//! Invariant: no proposal is left without a wake-up. A sender stays silent only after it has lowered a count that stays positive. The
-//! stage resets that count by a swap before it looks at the ring, so it sees the slots of all these senders.
+//! Invariant: no proposal is left without a wake-up. A sender stays silent only after it has
+//! lowered a count that stays positive. The stage resets that count by a swap before it looks at
+//! the ring, so it sees the slots of all these senders.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 

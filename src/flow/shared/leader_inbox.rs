@@ -1,5 +1,5 @@
-//! The leader's inbox: messages that the members of a group send to their leader, and that are neither replicated nor stored. They wait
-//! here until the embedder takes them.
+//! The leader's inbox: messages that the members of a group send to their leader, and that are
+//! neither replicated nor stored. They wait here until the embedder takes them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,5 +1,5 @@
-//! The state that all handles and stages of a node share: its identity, its requests, the values that the stages publish,
-//! and the order to stop.
+//! The state that all handles and stages of a node share: its identity, its requests, the values
+//! that the stages publish, and the order to stop.
 
 pub(crate) mod ack_metadata;
 pub(crate) mod digests;
@@ -77,12 +77,14 @@ pub(crate) struct Shared {
     generation: AtomicU16,
     /// The state machine format that this node writes into its snapshots, and can read.
     pub(crate) machine: MachineFormat,
-    /// The last entry of a state that was ahead of the log at the start, and that cannot be compared with it; 0: there is none.
+    /// The last entry of a state that was ahead of the log at the start, and that cannot be
+    /// compared with it; 0: there is none.
     pub(crate) unproven_state: Index,
-    /// The settings that this node's state machine is configured with, encoded (`apply/settings.rs`).
+    /// The settings that this node's state machine is configured with, encoded
+    /// (`apply/settings.rs`).
     pub(crate) settings: Box<[u8]>,
-    /// The origin of entries proposed here: node id in the upper half, a random number in the lower, drawn when the group opens,
-    /// so that entries from before are never taken for its own.
+    /// The origin of entries proposed here: node id in the upper half, a random number in the
+    /// lower, drawn when the group opens, so that entries from before are never taken for its own.
     pub(crate) origin: u64,
     pub(crate) clock: Clock,
     /// Connections to the host that were rejected.
@@ -103,7 +105,8 @@ pub(crate) struct Shared {
     pub(crate) published_fitness: PublishedFitness,
     pub(crate) levels: PeerLevels,
     pub(crate) versions: Versions,
-    /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it, about once a second under load.
+    /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it,
+    /// about once a second under load.
     pub(crate) log_offset_us: AtomicU64,
     /// The log time at which that was found.
     pub(crate) log_reference_us: AtomicU64,
@@ -120,8 +123,9 @@ pub(crate) struct Shared {
     reader: Mutex<Reader>,
     stop: AtomicU8,
     fault: OnceLock<Box<Fault>>,
-    /// The commit index when the last part of an unfinished snapshot was offered or has arrived; `u64::MAX` without one. A later commit
-    /// shows that a leader sends its log instead, so that the rest will never come.
+    /// The commit index when the last part of an unfinished snapshot was offered or has arrived;
+    /// `u64::MAX` without one. A later commit shows that a leader sends its log instead, so that
+    /// the rest will never come.
     receiving_at: AtomicU64,
     /// The consensus stage is gone.
     consensus_has_ended: AtomicBool,
@@ -246,8 +250,8 @@ impl Shared {
         self.report.slow_calls.took(call, index, times, self.ids());
     }
 
-    /// Makes notes durable. If the disk fails, the group stops: a second flush may succeed although the system has dropped the data,
-    /// and the next start writes them again.
+    /// Makes notes durable. If the disk fails, the group stops: a second flush may succeed although
+    /// the system has dropped the data, and the next start writes them again.
     pub(crate) fn flush_notes(&self, notes: Option<FeedFlush>) -> Result<(), StorageError> {
         // The stages may take a further turn after such a failure.
         if let Some(Fault::Storage(error)) = self.fault().filter(|_| notes.is_some()) {
@@ -278,10 +282,12 @@ impl Shared {
         self.role.is_quiescent() && !self.is_out()
     }
 
-    /// Attaches these bytes to the node's acknowledgements. All threads are woken: a quiescent group sends one.
+    /// Attaches these bytes to the node's acknowledgements. All threads are woken: a quiescent
+    /// group sends one.
     pub(crate) fn set_ack_metadata(&self, bytes: &[u8]) {
         self.ack_metadata.set(bytes);
-        // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread sees that the group is quiescent.
+        // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread
+        // sees that the group is quiescent.
         fence(Ordering::SeqCst);
         if self.role.is_quiescent() {
             self.wake_all();
@@ -337,7 +343,8 @@ impl Shared {
         self.stop() != Stop::No
     }
 
-    /// The request for a snapshot with the state has ended, and the followers that wait for it go on.
+    /// The request for a snapshot with the state has ended, and the followers that wait for it go
+    /// on.
     pub(crate) fn end_want_of_state(&self) {
         if self.handoff.unwant_state() {
             self.wake_all();
@@ -382,7 +389,8 @@ impl Shared {
         self.consensus_has_ended.store(true, Ordering::Release);
     }
 
-    /// Whether the consensus stage has ended. Before that it may still write and send something, to transfer its leadership.
+    /// Whether the consensus stage has ended. Before that it may still write and send something, to
+    /// transfer its leadership.
     pub(crate) fn consensus_has_ended(&self) -> bool {
         self.consensus_has_ended.load(Ordering::Acquire)
     }
@@ -424,7 +432,8 @@ impl Shared {
         self.role.is_removed()
     }
 
-    /// Whether the node no longer takes part in the group, whatever role the consensus stage published last.
+    /// Whether the node no longer takes part in the group, whatever role the consensus stage
+    /// published last.
     fn is_out(&self) -> bool {
         self.stop() == Stop::Now || self.has_ended.load(Ordering::Acquire)
     }

@@ -1,5 +1,6 @@
-//! The format level (`wire/level.rs`) and the version of the commands that each peer has announced last. The network stage writes them,
-//! and any stage may ask before it uses a new kind of entry, message or snapshot. Readers do not wait for each other.
+//! The format level (`wire/level.rs`) and the version of the commands that each peer has announced
+//! last. The network stage writes them, and any stage may ask before it uses a new kind of entry,
+//! message or snapshot. Readers do not wait for each other.
 
 use std::fmt;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -110,8 +111,8 @@ fn announced(levels: &[Announced], peer: u64) -> Option<Level> {
     found.map(|known| known.level)
 }
 
-/// The level assumed for a member that has not connected: a group has seats only if it was founded by this level, or all
-/// members have announced it.
+/// The level assumed for a member that has not connected: a group has seats only if it was founded
+/// by this level, or all members have announced it.
 fn of_seats(members: &Membership) -> Level {
     members.author().map_or(Level::BASE, |_| Level::SEATS)
 }

@@ -1,7 +1,8 @@
-//! Asks a follower whether it is ready to lead. Its acknowledgements tell only what its log has, not what its state machine has.
+//! Asks a follower whether it is ready to lead. Its acknowledgements tell only what its log has,
+//! not what its state machine has.
 //!
-//! The thread that spreads the leaders asks, one question at a time. The network stages carry it and answer it, so a
-//! quiescent group stays quiescent.
+//! The thread that spreads the leaders asks, one question at a time. The network stages carry it
+//! and answer it, so a quiescent group stays quiescent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -28,8 +29,8 @@ struct Exchange {
 }
 
 impl Readiness {
-    /// Asks whether `peer` is in order and has applied `index`. The caller wakes the network stage. A peer of an earlier release cannot
-    /// be asked, and counts as ready.
+    /// Asks whether `peer` is in order and has applied `index`. The caller wakes the network stage.
+    /// A peer of an earlier release cannot be asked, and counts as ready.
     pub(crate) fn ask(
         &self,
         levels: &PeerLevels,

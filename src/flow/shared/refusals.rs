@@ -1,5 +1,6 @@
-//! The refusals that the status shows: the last one between this node and each peer, in either direction, and those of *strangers*. A
-//! stranger is no peer, or a second process with the id of one. It is shown for as long as it keeps dialing.
+//! The refusals that the status shows: the last one between this node and each peer, in either
+//! direction, and those of *strangers*. A stranger is no peer, or a second process with the id of
+//! one. It is shown for as long as it keeps dialing.
 
 use crate::status::RefusalStatus;
 use crate::util::sparse::Sparse;
@@ -25,8 +26,9 @@ impl Refusals {
         shown.map(|it| it.status.clone()).collect()
     }
 
-    /// Shows a refusal in place of the node's last one. `stranger_at_us`: the present time, if the node is a stranger. Returns true once,
-    /// when the refusal has been repeated `patience` times; without that it does not count.
+    /// Shows a refusal in place of the node's last one. `stranger_at_us`: the present time, if the
+    /// node is a stranger. Returns true once, when the refusal has been repeated `patience` times;
+    /// without that it does not count.
     pub(crate) fn note(
         &self,
         status: RefusalStatus,

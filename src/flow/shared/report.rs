@@ -1,7 +1,7 @@
 //! The values that the stages report about themselves for `Node::status`.
 //!
-//! `Node::status` copies these values under their locks, so no stage waits for one on the path of an entry or of an
-//! acknowledgement: consensus only tries the lock of the peers.
+//! `Node::status` copies these values under their locks, so no stage waits for one on the path of
+//! an entry or of an acknowledgement: consensus only tries the lock of the peers.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -50,7 +50,8 @@ impl Report {
         others.any(|member| member.id != u64::from(self.node.0))
     }
 
-    /// The peers as the leader last saw them, to be updated; `None` while another thread copies them.
+    /// The peers as the leader last saw them, to be updated; `None` while another thread copies
+    /// them.
     pub(crate) fn try_peers(&self) -> Option<MutexGuard<'_, Vec<PeerStatus>>> {
         self.peers.try_lock().ok()
     }

@@ -1,6 +1,7 @@
 //! Role, term and leader of this node, as published by the consensus stage.
 //!
-//! Readers that need all three of one moment read them under a sequence lock: `writes` is odd during a change.
+//! Readers that need all three of one moment read them under a sequence lock: `writes` is odd
+//! during a change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};

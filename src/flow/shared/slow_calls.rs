@@ -1,4 +1,5 @@
-//! Tracks slow calls of the state machine. Such calls delay this node's commands and reads, and those of groups that share the thread.
+//! Tracks slow calls of the state machine. Such calls delay this node's commands and reads, and
+//! those of groups that share the thread.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;

@@ -11,7 +11,8 @@ use crate::types::NodeId;
 use crate::wire::level::Level;
 
 impl Shared {
-    /// How many more commands the propose ring takes. A run has one slot, and counts with all its commands.
+    /// How many more commands the propose ring takes. A run has one slot, and counts with all its
+    /// commands.
     pub(crate) fn room_for_proposals(&self) -> usize {
         let ring = &self.rings[0];
         ring.capacity()
@@ -47,7 +48,8 @@ impl Shared {
         self.levels.common(&members, self.id.0.into())
     }
 
-    /// Whether the members in force let this node write an entry or a snapshot of `level`. Takes locks.
+    /// Whether the members in force let this node write an entry or a snapshot of `level`. Takes
+    /// locks.
     pub(crate) fn check_level(&self, level: Level) -> Result<(), HeldBack> {
         let members = self.report.members.get();
         let behind = self.levels.holds_back(level, &members, self.id.0.into());

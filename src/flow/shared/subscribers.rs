@@ -1,5 +1,5 @@
-//! The state that the stages share with the subscriptions (`node/subscription`): the notes of applied entries, the holds
-//! on the log, and the wakers.
+//! The state that the stages share with the subscriptions (`node/subscription`): the notes of
+//! applied entries, the holds on the log, and the wakers.
 //!
 //! Invariant: a stage only tries the locks. A subscriber that has the lock of the wakers calls them
 //! in the stage's place. While one has the lock of the holds, compaction is put off.
@@ -18,7 +18,8 @@ use crate::util::sparse::Sparse;
 #[derive(Debug)]
 pub(crate) struct Subscribers {
     pub(crate) notes: Arc<FeedFiles>,
-    /// The first entry that this process applies. An earlier release may have applied those before it.
+    /// The first entry that this process applies. An earlier release may have applied those before
+    /// it.
     pub(crate) first_applied: Index,
     /// `waiting` is not empty.
     is_awaited: AtomicBool,
@@ -79,7 +80,8 @@ impl Subscribers {
         }
     }
 
-    /// Has `waker` woken when more was applied, or the node is out of service. The caller looks again afterwards.
+    /// Has `waker` woken when more was applied, or the node is out of service. The caller looks
+    /// again afterwards.
     pub(crate) fn wake_later(&self, waker: &Arc<AtomicWaker>) {
         // It is listed already: `wake` drops the weak reference before it wakes.
         if Arc::weak_count(waker) > 0 {
@@ -148,7 +150,8 @@ impl Subscribers {
         };
         let unnamed = inner.holds.iter().filter_map(Weak::upgrade);
         let unnamed = unnamed.map(|it| (it.from.load(Ordering::Relaxed), earliest(it.max_bytes)));
-        // A subscription beyond its bound holds nothing. A named subscriber may be further than this node knows.
+        // A subscription beyond its bound holds nothing. A named subscriber may be further than
+        // this node knows.
         let unnamed = unnamed.filter(|(from, earliest)| earliest <= from);
         let named = inner.named.iter();
         let named = named.map(|(hold, from)| (*from, earliest(hold.max_bytes)));

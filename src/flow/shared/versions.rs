@@ -14,8 +14,8 @@ pub(crate) struct Versions {
     pub(crate) announced: u16,
     /// The version of the applied state. The apply stage writes it before the applied index.
     in_force: AtomicU16,
-    /// `version << 32 | member`: the member lacks this version, which another one has. The consensus
-    /// stage of a leader writes it; 0 otherwise.
+    /// `version << 32 | member`: the member lacks this version, which another one has. The
+    /// consensus stage of a leader writes it; 0 otherwise.
     lacking: AtomicU64,
 }
 

@@ -1,8 +1,10 @@
-//! Watermarks: numbers that one stage writes and any thread reads. They show each stage's progress and timing.
+//! Watermarks: numbers that one stage writes and any thread reads. They show each stage's progress
+//! and timing.
 //!
-//! [`watermarks`] makes the read side and one writer per stage. A writer cannot be cloned and moves into its stage, so no second stage
-//! can write its numbers. These are the edges that run against the flow of entries, and the commit index: a newer value replaces an
-//! older one, so such an edge is never full.
+//! [`watermarks`] makes the read side and one writer per stage. A writer cannot be cloned and moves
+//! into its stage, so no second stage can write its numbers. These are the edges that run against
+//! the flow of entries, and the commit index: a newer value replaces an older one, so such an edge
+//! is never full.
 
 use std::mem::offset_of;
 use std::ops::Deref;
@@ -20,7 +22,8 @@ impl Watermark {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Publishes the value, and with it everything that this thread has written before. For the writer of the number only.
+    /// Publishes the value, and with it everything that this thread has written before. For the
+    /// writer of the number only.
     fn set(&self, value: u64) {
         self.0.store(value, Ordering::Release);
     }
@@ -33,8 +36,8 @@ struct FlushHistograms {
     sizes: SharedHistogram,
 }
 
-/// All numbers of a node. Those of a stage are on the same cache lines, apart from those of the others. Fields that
-/// are written only at first fill the gaps.
+/// All numbers of a node. Those of a stage are on the same cache lines, apart from those of the
+/// others. Fields that are written only at first fill the gaps.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Numbers {
@@ -44,9 +47,11 @@ pub(crate) struct Numbers {
     pub(crate) committed: Watermark,
     /// consensus → apply: index of the snapshot that replaces the state, if the state is behind it.
     pub(crate) restore: Watermark,
-    /// background → consensus: the log may be compacted up to this index. Rarely written, so it is where its reader writes.
+    /// background → consensus: the log may be compacted up to this index. Rarely written, so it is
+    /// where its reader writes.
     pub(crate) compact: Watermark,
-    /// background → consensus: the log has to be compacted up to this index, whoever still needs it. The disk is full, or damaged there.
+    /// background → consensus: the log has to be compacted up to this index, whoever still needs
+    /// it. The disk is full, or damaged there.
     pub(crate) must_compact: Watermark,
     first_flush_times: SmallHistogram,
     /// Made when a small histogram is full.
@@ -109,7 +114,8 @@ impl AppendWatermarks {
         self.numbers.direct_flushes.set(count);
     }
 
-    /// Counts a flush that made so many entries durable. It has no duration if it had nothing to write.
+    /// Counts a flush that made so many entries durable. It has no duration if it had nothing to
+    /// write.
     pub(crate) fn count_flush(&mut self, entries: u64, took_us: Option<u64>) {
         let Some(histograms) = &self.later_flushes else {
             return self.count_early_flush(entries, took_us);
@@ -225,8 +231,9 @@ impl Numbers {
         times.map(|times| times.get()).unwrap_or_default()
     }
 
-    /// The last index up to which the log holds the same entries as every other node that has them, unless it is damaged; 0
-    /// while a snapshot is about to replace the log, which may then hold another leader's entries.
+    /// The last index up to which the log holds the same entries as every other node that has them,
+    /// unless it is damaged; 0 while a snapshot is about to replace the log, which may then hold
+    /// another leader's entries.
     pub(crate) fn certain(&self) -> u64 {
         let applied = self.applied.get();
         let restore = self.restore.get();
@@ -264,7 +271,8 @@ mod tests {
         writers.apply.set_applied(60);
         writers.append.set_first(10);
         assert_eq!(watermarks.certain(), 60);
-        // A snapshot is restored before the log is replaced: until then the log may hold another leader's entries.
+        // A snapshot is restored before the log is replaced: until then the log may hold another
+        // leader's entries.
         writers.consensus.set_restore(80);
         writers.apply.set_applied(80);
         writers.consensus.set_committed(80);

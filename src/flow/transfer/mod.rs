@@ -1,5 +1,6 @@
-//! The transfer stage: sends snapshots to followers that have fallen behind the log, and fetches records for repairs
-//! (`records.rs`). It also reads cold entries for the leader (`read_ahead.rs`). Reads rings 10 and 12; writes 11 and 13.
+//! The transfer stage: sends snapshots to followers that have fallen behind the log, and fetches
+//! records for repairs (`records.rs`). It also reads cold entries for the leader (`read_ahead.rs`).
+//! Reads rings 10 and 12; writes 11 and 13.
 //!
 //! A snapshot travels as the bytes of its file, within a window:
 //!
@@ -17,17 +18,20 @@
 //!    │◀──────────────────────────────┤
 //! ```
 //!
-//! The id names the bytes, not the sender: after a lost connection, a restart or a change of leader a follower resumes where it
-//! was, if the new sender has the same snapshot. A transfer that makes progress is never abandoned for a newer snapshot,
-//! however long it takes. One that makes none is, if the follower answers no heartbeat either.
+//! The id names the bytes, not the sender: after a lost connection, a restart or a change of leader
+//! a follower resumes where it was, if the new sender has the same snapshot. A transfer that makes
+//! progress is never abandoned for a newer snapshot, however long it takes. One that makes none is,
+//! if the follower answers no heartbeat either.
 //!
-//! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if the leader cannot read its own
-//! file, the leader's background worker verifies the snapshot; a bad one is set aside and replaced by a new one.
+//! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if
+//! the leader cannot read its own file, the leader's background worker verifies the snapshot; a bad
+//! one is set aside and replaced by a new one.
 //!
-//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), because it runs no user code and may wait for the disk.
+//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), because it runs
+//! no user code and may wait for the disk.
 //!
-//! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a connection back: a message
-//! without room is dropped, and a probe finds that out (`sending.rs`).
+//! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a
+//! connection back: a message without room is dropped, and a probe finds that out (`sending.rs`).
 
 mod commit_stall;
 mod read_ahead;
@@ -76,7 +80,8 @@ pub(crate) struct Outputs {
     pub(crate) event: Sender<TransferEvent>,
 }
 
-/// The state that the sending and the receiving half share. Separate from the inputs, so that a slot can be read meanwhile.
+/// The state that the sending and the receiving half share. Separate from the inputs, so that a
+/// slot can be read meanwhile.
 struct Tools<D: Dir> {
     snapshots: Snapshots<D>,
     shared: Arc<Shared>,
@@ -87,17 +92,19 @@ struct Tools<D: Dir> {
     chunk: u64,
     /// No chunk is sent before this time, to keep the pace.
     pause_until_us: u64,
-    /// Limiters for the log lines about transfers that begin, and those that fail: a follower with a full disk is offered
-    /// a snapshot again and again.
+    /// Limiters for the log lines about transfers that begin, and those that fail: a follower with
+    /// a full disk is offered a snapshot again and again.
     begun_log: LogLimiter,
     failed_log: LogLimiter,
 }
 
 #[derive(Clone, Copy)]
 struct Times {
-    /// Without progress for this long the leader asks the follower, and a follower may drop the transfer for another one.
+    /// Without progress for this long the leader asks the follower, and a follower may drop the
+    /// transfer for another one.
     repeat_us: u64,
-    /// Without progress for this long the leader offers the snapshot anew, or gives up on a silent follower.
+    /// Without progress for this long the leader offers the snapshot anew, or gives up on a silent
+    /// follower.
     give_up_us: u64,
     /// How long a repair waits for a peer before it asks the next one too.
     records_us: u64,
@@ -278,7 +285,8 @@ impl<D: Dir> Tools<D> {
         self.shared.handoff.doubt(id);
     }
 
-    /// Sends a message without bytes. Without room, which the caller checks where it matters, the message is lost.
+    /// Sends a message without bytes. Without room, which the caller checks where it matters, the
+    /// message is lost.
     fn send(&mut self, to: u64, message: TransferMessage) {
         let _ = self.outputs.send.try_send(|slot| {
             slot.to = to;

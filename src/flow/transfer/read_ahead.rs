@@ -1,7 +1,7 @@
 //! Reads cold entries into memory for a follower that catches up.
 //!
-//! The consensus and network stages read the log through its map, where a page that is not in memory
-//! stops their thread. So they send cold entries only after this stage has read them
+//! The consensus and network stages read the log through its map, where a page that is not in
+//! memory stops their thread. So they send cold entries only after this stage has read them
 //! (`consensus/cold_reads.rs`). That also makes a catch-up a job in the budget for bulk I/O.
 
 use std::sync::Arc;

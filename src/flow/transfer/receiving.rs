@@ -1,7 +1,8 @@
 //! The follower's half of the transfer stage: receives one snapshot at a time.
 //!
-//! A start replaces the log by any later snapshot that it finds. So a file gets a snapshot's name only after the core has admitted it:
-//! one that contradicts the committed entries excludes this node, which has to keep its log (`raft/divergence.rs`).
+//! A start replaces the log by any later snapshot that it finds. So a file gets a snapshot's name
+//! only after the core has admitted it: one that contradicts the committed entries excludes this
+//! node, which has to keep its log (`raft/divergence.rs`).
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ const ACKS_PER_WINDOW: u64 = 4;
 
 pub(super) struct Receiving<D: Dir> {
     download: Option<Box<Download<D>>>,
-    /// A complete snapshot and its sender, which gets `Done` once the core has installed the snapshot.
+    /// A complete snapshot and its sender, which gets `Done` once the core has installed the
+    /// snapshot.
     complete: Option<Box<(u64, SnapshotId)>>,
 }
 
@@ -135,7 +137,8 @@ impl<D: Dir> Receiving<D> {
         };
         let written = download.incoming.offset();
         if offset > written {
-            // A chunk was lost. It is requested once, however many later chunks arrive, and again for a probe.
+            // A chunk was lost. It is requested once, however many later chunks arrive, and again
+            // for a probe.
             if download.gap != Some(written) || bytes.is_empty() {
                 download.gap = Some(written);
                 let offset = written;
@@ -147,7 +150,8 @@ impl<D: Dir> Receiving<D> {
             .get((written - offset) as usize..)
             .filter(|new| !new.is_empty())
         else {
-            download.owes_ack = true; // A probe or a repetition: the acknowledgement may have been lost.
+            // A probe or a repetition: the acknowledgement may have been lost.
+            download.owes_ack = true;
             return;
         };
         let stored = download.incoming.write(written, new);

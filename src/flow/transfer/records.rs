@@ -1,7 +1,8 @@
 //! Records for repairs: requested from one peer after another, and sent to peers that request them.
 //!
-//! A node sends only records that it has read from its own disk, verified, and applied: only those are the same on every node. The
-//! node that requests them verifies them again, and knows where they belong (`background/scrubber.rs`).
+//! A node sends only records that it has read from its own disk, verified, and applied: only those
+//! are the same on every node. The node that requests them verifies them again, and knows where
+//! they belong (`background/scrubber.rs`).
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use crate::wire::transfer::TransferMessage;
 
 /// Maximum requests of peers answered in one turn; their senders repeat the others.
 const MAX_ANSWERS: usize = 2;
-/// A repair waits this many times as long after its last request. On a full link the records queue behind entries.
+/// A repair waits this many times as long after its last request. On a full link the records queue
+/// behind entries.
 const LAST_WAIT_FACTOR: u64 = 10;
 
 pub(super) struct Records<D: Dir> {

@@ -1,9 +1,12 @@
-//! The leader's half of the transfer stage: tracks which snapshot each follower gets, and how much of it has arrived.
+//! The leader's half of the transfer stage: tracks which snapshot each follower gets, and how much
+//! of it has arrived.
 //!
-//! The bytes `written .. sent` are in the window. A file that is being sent stays readable when the store removes its name.
+//! The bytes `written .. sent` are in the window. A file that is being sent stays readable when the
+//! store removes its name.
 //!
-//! Only a `Fetch` makes the leader send bytes again. Without progress it asks a *question*: an offer, or a probe, which is a chunk
-//! without bytes. Both travel behind the chunks, so the answer covers all that were sent.
+//! Only a `Fetch` makes the leader send bytes again. Without progress it asks a *question*: an
+//! offer, or a probe, which is a chunk without bytes. Both travel behind the chunks, so the answer
+//! covers all that were sent.
 
 use std::sync::Arc;
 
@@ -17,10 +20,11 @@ use crate::wire::transfer::{Refusal, TransferMessage};
 
 /// Maximum chunks sent to one follower in one turn.
 const BURST: usize = 16;
-/// The bytes that all groups may have in flight to one follower, unless the window of one is larger. That is four times what Linux
-/// lets a connection have in flight by default.
+/// The bytes that all groups may have in flight to one follower, unless the window of one is
+/// larger. That is four times what Linux lets a connection have in flight by default.
 const SHARED_WINDOW_BYTES: u64 = 16 << 20;
-/// The window of a transfer when the others have taken all of that. Its acknowledgements make it look for more.
+/// The window of a transfer when the others have taken all of that. Its acknowledgements make it
+/// look for more.
 const MIN_WINDOW_BYTES: u64 = 4 << 10;
 
 /// The snapshots in flight to followers.
@@ -43,7 +47,8 @@ struct Upload<D: Dir> {
     awaits_fetch: bool,
     /// The questions since the last `Fetch` or progress.
     questions: u32,
-    /// The questions that were in flight at the last `Fetch`. Their answers repeat it, though the bytes are on their way.
+    /// The questions that were in flight at the last `Fetch`. Their answers repeat it, though the
+    /// bytes are on their way.
     outdated: u32,
     share: Share,
     /// The limit on the bytes in flight, as of the last turn.
@@ -156,7 +161,8 @@ impl<D: Dir> Sending<D> {
                     index: id.index,
                 });
             }
-            // It is offered again later, unless the snapshot that the follower is receiving makes it unnecessary.
+            // It is offered again later, unless the snapshot that the follower is receiving makes
+            // it unnecessary.
             TransferMessage::Busy { id } if id == upload.id => upload.progress_us = now_us,
             TransferMessage::Refused { id, why } if id == upload.id => {
                 self.uploads.swap_remove(at);

@@ -48,7 +48,8 @@ pub enum FeedEvent<'a> {
         /// The id of the session.
         session: u64,
     },
-    /// The state machine has [emitted](crate::Batch::emit) these bytes. Outputs follow the event that has caused them.
+    /// The state machine has [emitted](crate::Batch::emit) these bytes. Outputs follow the event
+    /// that has caused them.
     Output(&'a [u8]),
 }
 
@@ -127,8 +128,9 @@ impl AppliedBatch {
         })
     }
 
-    /// Only the commands and timers among the items, as [`StateMachine::apply`](crate::StateMachine::apply) got them. [`Entry::local`]
-    /// is always false.
+    /// Only the commands and timers among the items, as
+    /// [`StateMachine::apply`](crate::StateMachine::apply) got them. [`Entry::local`] is always
+    /// false.
     #[doc(hidden)]
     pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.with_notes().filter_map(|(header, payload, notes)| {

@@ -4,24 +4,26 @@ use std::fmt;
 
 use crate::types::Index;
 
-/// Why a [`Subscription`](crate::Subscription) cannot begin or continue. An error never moves its position past an item, so another node can
-/// continue from there.
+/// Why a [`Subscription`](crate::Subscription) cannot begin or continue. An error never moves its
+/// position past an item, so another node can continue from there.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// This node no longer has the feed at the position: the subscriber began too early or has fallen behind, the node has installed a
-    /// snapshot, or it has lost the outputs of these entries. Try another node. Or read the state, and subscribe after the index of the reply.
+    /// This node no longer has the feed at the position: the subscriber began too early or has
+    /// fallen behind, the node has installed a snapshot, or it has lost the outputs of these
+    /// entries. Try another node. Or read the state, and subscribe after the index of the reply.
     Compacted {
         /// The next entry from which this node can serve a subscription.
         first: Index,
     },
-    /// The log ends before the entry that precedes the first one. On a node that lags, call [`until_caught_up`](crate::Node::until_caught_up) first.
+    /// The log ends before the entry that precedes the first one. On a node that lags, call
+    /// [`until_caught_up`](crate::Node::until_caught_up) first.
     Future {
         /// The last entry that this node has.
         last: Index,
     },
-    /// An entry cannot be read from the disk; those before it were delivered. The next scrub fetches a damaged record from a peer, if
-    /// there is one. Try again then, or on another node.
+    /// An entry cannot be read from the disk; those before it were delivered. The next scrub
+    /// fetches a damaged record from a peer, if there is one. Try again then, or on another node.
     Damaged {
         /// The entry.
         index: Index,
@@ -30,14 +32,17 @@ pub enum SubscribeError {
     },
     /// The node has stopped, or is stopping.
     Stopped,
-    /// The call would block a thread of the node's host. Use [`try_next`](crate::Subscription::try_next) there.
+    /// The call would block a thread of the node's host. Use
+    /// [`try_next`](crate::Subscription::try_next) there.
     WouldDeadlock,
-    /// The position is of another group, or from before a restore, a reset of the members or a new generation. The subscriber may have
-    /// items that this group never had: read the state, and subscribe after the index of the reply.
+    /// The position is of another group, or from before a restore, a reset of the members or a new
+    /// generation. The subscriber may have items that this group never had: read the state, and
+    /// subscribe after the index of the reply.
     OtherHistory,
     /// The node was removed from the group. Continue on another node.
     Removed,
-    /// The node takes no part in the group: see [`Status::excluded`](crate::Status::excluded). Continue on another node.
+    /// The node takes no part in the group: see [`Status::excluded`](crate::Status::excluded).
+    /// Continue on another node.
     Excluded,
 }
 

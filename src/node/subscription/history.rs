@@ -1,10 +1,13 @@
-//! The hash that names a history in a subscriber's position. Positions are stored, so the hash must not change.
+//! The hash that names a history in a subscriber's position. Positions are stored, so the hash must
+//! not change.
 //!
-//! A node has two numbers for its history, and a restore, a reset and a new founding change both. Each alone also differs in a harmless
-//! case: the number that the node announces changes when an operator skips a command, and the one in its members is outdated while a new
-//! node fetches the log. So a name has a hash of each, and one match suffices.
+//! A node has two numbers for its history, and a restore, a reset and a new founding change both.
+//! Each alone also differs in a harmless case: the number that the node announces changes when an
+//! operator skips a command, and the one in its members is outdated while a new node fetches the
+//! log. So a name has a hash of each, and one match suffices.
 //!
-//! Two restores of the same backup may have the same numbers. The stamp in a position tells them apart (`reader.rs`).
+//! Two restores of the same backup may have the same numbers. The stamp in a position tells them
+//! apart (`reader.rs`).
 
 use std::sync::atomic::Ordering;
 

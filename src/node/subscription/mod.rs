@@ -1,5 +1,5 @@
-//! Subscriptions to the feed: the inputs and outputs of the state machine, copied from the log and its notes by the
-//! subscriber's own thread.
+//! Subscriptions to the feed: the inputs and outputs of the state machine, copied from the log and
+//! its notes by the subscriber's own thread.
 
 pub(crate) mod batch;
 pub(crate) mod error;
@@ -28,9 +28,10 @@ use crate::util::clock::deadline;
 
 /// # The feed
 impl Node {
-    /// Subscribes to the feed after `position`: the commands, fired timers, ends of sessions and [outputs](crate::Batch::emit) of the state
-    /// machine, each once and in the same order on every node. Inside [`Sessions`](crate::Sessions), a repeated command appears once.
-    /// Works in any role. `docs/feed.md` is the manual.
+    /// Subscribes to the feed after `position`: the commands, fired timers, ends of sessions and
+    /// [outputs](crate::Batch::emit) of the state machine, each once and in the same order on every
+    /// node. Inside [`Sessions`](crate::Sessions), a repeated command appears once. Works in any
+    /// role. `docs/feed.md` is the manual.
     ///
     /// ```no_run
     /// # use ringraft::Position;
@@ -51,7 +52,8 @@ impl Node {
         Subscription::new(self.shared(), position, false)?.check_available()
     }
 
-    /// [`subscribe_at`](Node::subscribe_at) for a caller that asks for a batch at once, and learns of a gap then. It reads no notes.
+    /// [`subscribe_at`](Node::subscribe_at) for a caller that asks for a batch at once, and learns
+    /// of a gap then. It reads no notes.
     pub(crate) fn subscribe_unread(
         &self,
         position: Position,
@@ -59,8 +61,9 @@ impl Node {
         Subscription::new(self.shared(), position, false)
     }
 
-    /// Subscribes to the commands and fired timers alone, from the entry `from` on; 0 counts as 1. Each batch has at least one of them
-    /// in [`AppliedBatch::entries`]. Prefer [`subscribe_at`](Node::subscribe_at): after a restore, an index means other entries.
+    /// Subscribes to the commands and fired timers alone, from the entry `from` on; 0 counts as 1.
+    /// Each batch has at least one of them in [`AppliedBatch::entries`]. Prefer
+    /// [`subscribe_at`](Node::subscribe_at): after a restore, an index means other entries.
     ///
     /// # Errors
     /// `Compacted`, `Future`, `Stopped`, `Removed`, `Excluded`.
@@ -70,16 +73,18 @@ impl Node {
     }
 }
 
-/// A reader of the feed, from [`Node::subscribe_at`]. It does not keep the node running, and a slow one delays no commit.
+/// A reader of the feed, from [`Node::subscribe_at`]. It does not keep the node running, and a slow
+/// one delays no commit.
 ///
-/// After the node has stopped, it delivers the items that were applied before, as far as no later start has overwritten them, and
-/// then [`Stopped`](SubscribeError::Stopped).
+/// After the node has stopped, it delivers the items that were applied before, as far as no later
+/// start has overwritten them, and then [`Stopped`](SubscribeError::Stopped).
 ///
 /// Reading may block while the disk fetches entries that have left the page cache.
 pub struct Subscription {
     reader: FeedReader,
     hold_name: Option<Box<str>>,
-    /// The entry after the last batch that was returned. The reader also passes entries without items, but a stored position does not.
+    /// The entry after the last batch that was returned. The reader also passes entries without
+    /// items, but a stored position does not.
     returned: Index,
     hold: Option<Arc<Hold>>,
     waker: Arc<AtomicWaker>,
@@ -115,10 +120,11 @@ impl Subscription {
         }
     }
 
-    /// Keeps the log from being compacted past the last batch that was returned, as long as that takes at most `max_bytes` more than the
-    /// node would keep anyway. A subscriber that falls further behind gets [`Compacted`](SubscribeError::Compacted). A full disk and a
-    /// snapshot from the leader override the hold. It ends with the subscription, and so with the process; that of
-    /// [`hold_log_as`](Subscription::hold_log_as) does not.
+    /// Keeps the log from being compacted past the last batch that was returned, as long as that
+    /// takes at most `max_bytes` more than the node would keep anyway. A subscriber that falls
+    /// further behind gets [`Compacted`](SubscribeError::Compacted). A full disk and a snapshot
+    /// from the leader override the hold. It ends with the subscription, and so with the process;
+    /// that of [`hold_log_as`](Subscription::hold_log_as) does not.
     #[must_use = "it returns the subscription"]
     pub fn hold_log(mut self, max_bytes: u64) -> Self {
         let from = AtomicU64::new(self.next_index());
@@ -128,8 +134,9 @@ impl Subscription {
         self
     }
 
-    /// Sets a [named hold](Node::hold_log) at this position, which outlasts the subscription and the process. The hold moves past a
-    /// batch when the next one is requested, so store the position before that.
+    /// Sets a [named hold](Node::hold_log) at this position, which outlasts the subscription and
+    /// the process. The hold moves past a batch when the next one is requested, so store the
+    /// position before that.
     ///
     /// # Errors
     /// [`HoldError`].
@@ -144,7 +151,8 @@ impl Subscription {
         self.reader.position()
     }
 
-    /// The entry with which the next batch begins. To resume later, store the [`position`](Subscription::position) instead.
+    /// The entry with which the next batch begins. To resume later, store the
+    /// [`position`](Subscription::position) instead.
     pub fn next_index(&self) -> Index {
         self.reader.position().index()
     }
@@ -201,7 +209,8 @@ impl Subscription {
         future::poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// Returns the next batch, or has the waker woken when there may be one. The waker runs on a thread of the node.
+    /// Returns the next batch, or has the waker woken when there may be one. The waker runs on a
+    /// thread of the node.
     ///
     /// # Errors
     /// As [`try_next`](Subscription::try_next).

@@ -1,7 +1,8 @@
 //! Reads the batch after a position from the log and its notes.
 //!
-//! Invariant: nothing is delivered before the position is *verified*: it names this history, and its entry is the one that this node has
-//! applied. By Raft's log matching, all earlier entries are then the same too.
+//! Invariant: nothing is delivered before the position is *verified*: it names this history, and
+//! its entry is the one that this node has applied. By Raft's log matching, all earlier entries are
+//! then the same too.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub(super) struct FeedReader {
     is_verified: bool,
     /// The subscriber needs no outputs and no ends of sessions.
     is_commands_only: bool,
-    /// The data that an earlier release has saved in place of notes, which suffices for such a subscriber.
+    /// The data that an earlier release has saved in place of notes, which suffices for such a
+    /// subscriber.
     skipped: Option<Skipped>,
 }
 
@@ -75,7 +77,8 @@ impl FeedReader {
             .inspect(|batch| self.position = batch.end))
     }
 
-    /// Verifies the position, as soon as this node has applied its entry. Completes one that had only an index.
+    /// Verifies the position, as soon as this node has applied its entry. Completes one that had
+    /// only an index.
     fn verify_position(&mut self, last_applied: Index) -> Result<(), SubscribeError> {
         if self.is_verified {
             return Ok(());
@@ -166,7 +169,8 @@ impl FeedReader {
         })
     }
 
-    /// Verifies the checksums, and that it is known of each timer's entry whether it has fired. Returns the last entry before any failure.
+    /// Verifies the checksums, and that it is known of each timer's entry whether it has fired.
+    /// Returns the last entry before any failure.
     fn verify_records(
         &mut self,
         slice: &Slice,

@@ -1,6 +1,8 @@
-//! A model of a group: cores, their disks, and the messages in flight. Every step checks the [`invariants`].
+//! A model of a group: cores, their disks, and the messages in flight. Every step checks the
+//! [`invariants`].
 //!
-//! The model does nothing by itself. A script or a random run decides when a message arrives, a write finishes or time passes.
+//! The model does nothing by itself. A script or a random run decides when a message arrives, a
+//! write finishes or time passes.
 
 mod invariants;
 mod members;
@@ -316,7 +318,8 @@ impl Cluster {
 
 /// Outputs of a node.
 impl Cluster {
-    /// Carries out the outputs of a core. `entries`, after `prev`, are those of the append that the core has just received.
+    /// Carries out the outputs of a core. `entries`, after `prev`, are those of the append that the
+    /// core has just received.
     fn carry_out(&mut self, id: u64, prev: u64, entries: &[Entry]) {
         let mut truncated_term = None;
         while let Some(output) = self.input(id).0.pop_output() {
@@ -380,7 +383,8 @@ impl Cluster {
                 }
                 // This network reorders, so an old conflict may come after a later acknowledgement.
                 Output::Role { .. } | Output::FollowerLost { .. } => {}
-                // Recovery reports every loss here, so no node learns of one later, and no history is lost.
+                // Recovery reports every loss here, so no node learns of one later, and no history
+                // is lost.
                 Output::Lost { .. } | Output::Diverged { .. } => panic!("{id}: {output}"),
             }
         }

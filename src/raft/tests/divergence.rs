@@ -1,4 +1,5 @@
-//! Nodes that return from earlier copies of their directories, and the histories that follow from that.
+//! Nodes that return from earlier copies of their directories, and the histories that follow from
+//! that.
 
 use super::exact::NoSizes;
 use super::heal::{initial, outputs, started};

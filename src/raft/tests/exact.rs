@@ -1,7 +1,8 @@
-//! One append to one follower, for every small pair of logs and every overlap, compared with a slow definition that has a
-//! term for each entry.
+//! One append to one follower, for every small pair of logs and every overlap, compared with a slow
+//! definition that has a term for each entry.
 //!
-//! Mistakes in just these cases have lost data elsewhere: CCF #5991 and #6016, ra 3aa50f29 and ac44c4d2.
+//! Mistakes in just these cases have lost data elsewhere: CCF #5991 and #6016, ra 3aa50f29 and
+//! ac44c4d2.
 
 use super::cluster::config;
 use crate::raft::message::Spans;
@@ -65,7 +66,8 @@ fn logs(length: usize) -> Vec<Vec<u64>> {
     all
 }
 
-/// Whether the log matching property allows this pair: logs that share an entry (same index, same term) share all before it.
+/// Whether the log matching property allows this pair: logs that share an entry (same index, same
+/// term) share all before it.
 fn is_possible(mine: &[u64], theirs: &[u64], commit: usize) -> bool {
     let same = mine
         .iter()
@@ -260,8 +262,8 @@ impl Case<'_> {
     }
 }
 
-/// A heartbeat should carry no commit index beyond what this node has acknowledged. If it does, only existing entries are
-/// committed.
+/// A heartbeat should carry no commit index beyond what this node has acknowledged. If it does,
+/// only existing entries are committed.
 #[test]
 fn a_heartbeat_commits_nothing_beyond_the_log() {
     let mut core = follower(&[1, 1, 5], 1);

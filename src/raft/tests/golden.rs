@@ -1,7 +1,7 @@
 //! Runs the scenarios in `testdata`: commands, a line `----`, and what happened, one line each.
 //!
-//! To add or change one, write the commands, run the test with `UPDATE=1`, which fills in what happened, and review the
-//! difference.
+//! To add or change one, write the commands, run the test with `UPDATE=1`, which fills in what
+//! happened, and review the difference.
 //!
 //! | command | does |
 //! |---|---|

@@ -189,8 +189,8 @@ fn learners_meet_a_new_directory_before_the_node_takes_part() {
     }
 }
 
-/// Node 1 leads 2 and 3 in term 1. Its entries 2 and 3 are durable on 2, and not yet on its own disk. Also returns their
-/// write.
+/// Node 1 leads 2 and 3 in term 1. Its entries 2 and 3 are durable on 2, and not yet on its own
+/// disk. Also returns their write.
 fn leader() -> (Core, u64) {
     let mut core = started(initial(&[1, 2, 3], None));
     core.tick(1 << 30, &NoSizes);
@@ -344,7 +344,8 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
     assert!(is_healed(&mut core));
 }
 
-/// A node that has lost its vote must ask all voters. After a change, an old list may name the wrong ones.
+/// A node that has lost its vote must ask all voters. After a change, an old list may name the
+/// wrong ones.
 #[test]
 fn a_node_that_does_not_know_the_members_gets_no_reply() {
     let mut initial = initial(&[1, 2, 3], None);

@@ -245,7 +245,8 @@ fn a_term_out_of_range_is_not_adopted() {
     assert_eq!(core.term(), 3);
 }
 
-/// With a stalled disk, or without replies from the leader, repeated requests cost no more than bounded memory.
+/// With a stalled disk, or without replies from the leader, repeated requests cost no more than
+/// bounded memory.
 #[test]
 fn deferred_replies_and_waiting_reads_are_bounded() {
     let mut core = started(0, 1);
@@ -278,7 +279,8 @@ fn deferred_replies_and_waiting_reads_are_bounded() {
     assert!(core.reads.len() <= 16, "{} waiting reads", core.reads.len());
 }
 
-/// If a follower lacks entries that the leader has compacted, no append can match, so the leader must stop probing.
+/// If a follower lacks entries that the leader has compacted, no append can match, so the leader
+/// must stop probing.
 #[test]
 fn a_follower_behind_a_compacted_log_is_not_probed_for_ever() {
     let mut core = started(7, 1);

@@ -6,7 +6,8 @@ use crate::raft::priority::{campaigns, yields_after};
 
 #[test]
 fn a_node_campaigns_if_no_connected_voter_should_lead_instead() {
-    // The node's own priority, the highest among the others that are connected, and after how many passes it campaigns.
+    // The node's own priority, the highest among the others that are connected, and after how many
+    // passes it campaigns.
     for (own, highest, passes) in [
         (None, None, 0),
         (None, Some(100), 0), // Without a priority it campaigns as ever.
@@ -29,7 +30,8 @@ fn a_node_campaigns_if_no_connected_voter_should_lead_instead() {
 
 #[test]
 fn a_leader_yields_to_a_higher_priority() {
-    // The leader's priority, that of a voter that is ready, and for how many election timeouts it must have been ready.
+    // The leader's priority, that of a voter that is ready, and for how many election timeouts it
+    // must have been ready.
     for (own, other, timeouts) in [
         (None, None, None),
         (None, Some(100), Some(10)),

@@ -1,11 +1,13 @@
 //! Random runs of groups of cores with faults, each determined by a seed.
 //!
-//! Messages are late, lost, duplicated and reordered. Nodes crash and lose unflushed writes, lose durable data, pause, and
-//! are cut off in one or both directions. Disks are slow. Every step checks the invariants of `cluster`. Then the faults stop, and
-//! within a bounded time there must be a leader, proposals must reach every node, reads must be answered, and an idle
-//! group must send heartbeats only.
+//! Messages are late, lost, duplicated and reordered. Nodes crash and lose unflushed writes, lose
+//! durable data, pause, and are cut off in one or both directions. Disks are slow. Every step
+//! checks the invariants of `cluster`. Then the faults stop, and within a bounded time there must
+//! be a leader, proposals must reach every node, reads must be answered, and an idle group must
+//! send heartbeats only.
 //!
-//! `RINGRAFT_RAFT_SEEDS=20000` runs more seeds; `RINGRAFT_RAFT_SEED=17` runs only that one and prints every event.
+//! `RINGRAFT_RAFT_SEEDS=20000` runs more seeds; `RINGRAFT_RAFT_SEED=17` runs only that one and
+//! prints every event.
 
 mod faults;
 mod world;
@@ -25,7 +27,8 @@ const FAULTS_US: u64 = 2_000_000;
 /// Time limit for everything that must happen once the faults have stopped.
 const RECOVERY_US: u64 = 20 * ELECTION_US;
 
-/// Events without which the runs would prove little, and the count that each must exceed per 100 seeds.
+/// Events without which the runs would prove little, and the count that each must exceed per 100
+/// seeds.
 const EXPECTED: [(&str, u64); 14] = [
     ("elections", 200),
     ("committed entries", 5000),
@@ -112,8 +115,8 @@ fn run(world: &mut World) {
     let is_healed = |node: &Node| node.disk.lost.is_none();
     assert!(world.cluster.nodes.values().all(is_healed));
 
-    // An idle group keeps its leader. For each follower it sends one heartbeat and one reply, and as much again for a lease. Messages
-    // that were reordered and repeated have arrived by then.
+    // An idle group keeps its leader. For each follower it sends one heartbeat and one reply, and
+    // as much again for a lease. Messages that were reordered and repeated have arrived by then.
     world.run_for(ELECTION_US);
     let (before, elections) = (world.count("messages"), world.count("elections"));
     world.run_for(10 * HEARTBEAT_US);
@@ -155,7 +158,8 @@ impl World {
         })
     }
 
-    /// Whether the last change is finished, and every removed node knows of its removal or can ask no member.
+    /// Whether the last change is finished, and every removed node knows of its removal or can ask
+    /// no member.
     fn removed_know(&self) -> bool {
         let Some(leader) = self.leader() else {
             return false;

@@ -91,7 +91,8 @@ fn a_candidate_must_have_all_entries_known_to_be_committed() {
     assert!(only_asks && core.term() == 5, "it does not campaign itself");
 }
 
-/// Whether a node with the log `mine` (last term and index) votes for a candidate with the log `theirs`.
+/// Whether a node with the log `mine` (last term and index) votes for a candidate with the log
+/// `theirs`.
 fn grants(mine: (u64, u64), theirs: (u64, u64), pre: bool) -> bool {
     let spans = if mine.1 == 0 {
         Vec::new()
@@ -214,7 +215,8 @@ fn a_node_that_granted_a_lease_does_not_vote() {
     assert_eq!(core.term(), 6, "the grant is over");
 }
 
-/// After a restart a node does not vote for its own election timeout, so it must not grant a longer lease than that.
+/// After a restart a node does not vote for its own election timeout, so it must not grant a longer
+/// lease than that.
 #[test]
 fn no_lease_is_granted_that_would_outlast_a_restart() {
     for (lease_us, duration_us) in [(None, 1), (Some(95_000), 100_001), (Some(95_000), u64::MAX)] {

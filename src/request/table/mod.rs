@@ -1,7 +1,8 @@
-//! The table of requests in flight. Each request has a slot, which is used again, instead of a channel of its own.
+//! The table of requests in flight. Each request has a slot, which is used again, instead of a
+//! channel of its own.
 //!
-//! A slot passes through these phases. Its state contains the round as well, and changes by compare-and-swap, so a late answer to an
-//! earlier round of the slot has no effect:
+//! A slot passes through these phases. Its state contains the round as well, and changes by
+//! compare-and-swap, so a late answer to an earlier round of the slot has no effect:
 //!
 //! ```text
 //!          take            answer           Pending::wait / poll, CompletionQueue::drain
@@ -12,9 +13,10 @@
 //!                  └────────▶ LEFT ──────────── answer ──────────────────────────┘
 //! ```
 //!
-//! Invariants: only the thread that moves a slot to FILLING writes its answer, and it runs no user code in that phase, because other
-//! threads spin meanwhile. After DONE only the holder of the `Pending`, or the reader of the completion queue, accesses the answer. A
-//! slot is freed exactly once per round.
+//! Invariants: only the thread that moves a slot to FILLING writes its answer, and it runs no user
+//! code in that phase, because other threads spin meanwhile. After DONE only the holder of the
+//! `Pending`, or the reader of the completion queue, accesses the answer. A slot is freed exactly
+//! once per round.
 //!
 //! The commands of one call can share a slot (`run.rs`).
 
@@ -76,7 +78,8 @@ pub(super) struct Slot {
     /// [`Caller::tag`].
     tag: AtomicU64,
     pub(super) state: AtomicU64,
-    /// The term of the leader that got the request; `NOT_SENT` before. A read keeps `NOT_SENT`: a new term does not end it.
+    /// The term of the leader that got the request; `NOT_SENT` before. A read keeps `NOT_SENT`: a
+    /// new term does not end it.
     term: AtomicU64,
     /// When it was taken, by the node's clock.
     since_us: AtomicU64,
@@ -145,9 +148,10 @@ impl Answer {
     }
 }
 
-// SAFETY: one thread at a time accesses `answer`, in the phases described at the head of this file: the one that took the slot until
-// OPEN, the one that moved it to FILLING until DONE, then the holder of the `Pending` or the reader of the queue until FREE.
-// `run.rs` has the same order for each command of a run.
+// SAFETY: one thread at a time accesses `answer`, in the phases described at the head of this file:
+// the one that took the slot until OPEN, the one that moved it to FILLING until DONE, then the
+// holder of the `Pending` or the reader of the queue until FREE. `run.rs` has the same order for
+// each command of a run.
 unsafe impl Sync for Slot {}
 
 /// The table of requests in flight.
@@ -169,7 +173,8 @@ pub(crate) struct Table {
     expired: AtomicU64,
     /// The last stage on the path of an entry has ended.
     ended: AtomicBool,
-    /// The earliest deadline of which the `limits` thread knows; a request with an earlier one wakes that thread.
+    /// The earliest deadline of which the `limits` thread knows; a request with an earlier one
+    /// wakes that thread.
     next_expiry_us: AtomicU64,
     limits: ringbuf::Waker,
 }
@@ -268,8 +273,8 @@ impl Table {
         self.slots.taken()
     }
 
-    /// Takes a slot for a request; `None` when all are taken. The slot keeps the query of a read. With a `limit_us` of `u64::MAX`
-    /// the request never expires.
+    /// Takes a slot for a request; `None` when all are taken. The slot keeps the query of a read.
+    /// With a `limit_us` of `u64::MAX` the request never expires.
     pub(crate) fn take(
         &self,
         caller: Caller,
@@ -286,9 +291,11 @@ impl Table {
         Some(token)
     }
 
-    /// Tells the `limits` thread the deadline of slots that were just opened, unless it knows an earlier one.
+    /// Tells the `limits` thread the deadline of slots that were just opened, unless it knows an
+    /// earlier one.
     fn announce(&self, deadline_us: u64) {
-        // Pairs with the fence in `expire`: either that search finds the slots, or this load returns what it has stored.
+        // Pairs with the fence in `expire`: either that search finds the slots, or this load
+        // returns what it has stored.
         fence(Ordering::SeqCst);
         if deadline_us < self.next_expiry_us.load(Ordering::Relaxed) {
             self.expire_sooner(deadline_us);
@@ -307,8 +314,9 @@ impl Table {
         self.next_expiry_us.load(Ordering::Acquire)
     }
 
-    /// Frees the slot of a request or a run that was not sent. False: the request has expired meanwhile, or the node has ended, so it has
-    /// its answer already, and its caller must take that.
+    /// Frees the slot of a request or a run that was not sent. False: the request has expired
+    /// meanwhile, or the node has ended, so it has its answer already, and its caller must take
+    /// that.
     #[must_use]
     pub(crate) fn untake(&self, token: Token) -> bool {
         let Some(found) = self.claim(token) else {
@@ -319,8 +327,9 @@ impl Table {
         true
     }
 
-    /// Frees the slots of consecutive requests or runs for which there was no room. Returns how many of them, from the first on, get an answer
-    /// all the same: a request that has expired meanwhile has one already, so those before it are answered `Busy`.
+    /// Frees the slots of consecutive requests or runs for which there was no room. Returns how
+    /// many of them, from the first on, get an answer all the same: a request that has expired
+    /// meanwhile has one already, so those before it are answered `Busy`.
     pub(crate) fn untake_many(&self, tokens: &[Token]) -> usize {
         let Some(answered) = tokens.iter().rposition(|token| !self.untake(*token)) else {
             return 0;
@@ -335,8 +344,9 @@ impl Table {
     #[inline]
     pub(crate) fn sent(&self, token: Token, term: u64) {
         let slot = &self.slots[token.slot()];
-        // If the round is over already (dropped, or answered by a sweep), this must not change the slot's next request. A race with that
-        // is harmless: the same stage calls `sent` for the next request later, which overwrites the term.
+        // If the round is over already (dropped, or answered by a sweep), this must not change the
+        // slot's next request. A race with that is harmless: the same stage calls `sent` for the
+        // next request later, which overwrites the term.
         if slot.state.load(Ordering::Acquire) >> 8 == token.round() {
             slot.term.store(term, Ordering::Release);
         }
@@ -389,7 +399,8 @@ impl Table {
         }
     }
 
-    #[inline(never)] // It would make `complete` save more registers for the answers to completion queues, too.
+    // It would make `complete` save more registers for the answers to completion queues, too.
+    #[inline(never)]
     fn tell_waiting_caller(&self, token: Token) {
         let heard = self.sinks.push_replied(token);
         if self.ended.load(Ordering::SeqCst) {
@@ -399,8 +410,8 @@ impl Table {
         }
     }
 
-    /// Swaps the query of a read out of its slot into `query`. The slot stays open, so the request can expire while the query runs.
-    /// False: the request was answered or dropped.
+    /// Swaps the query of a read out of its slot into `query`. The slot stays open, so the request
+    /// can expire while the query runs. False: the request was answered or dropped.
     pub(crate) fn take_query(&self, token: Token, query: &mut Vec<u8>) -> bool {
         let Some(Found { slot, .. }) = self.claim(token) else {
             return false;
@@ -419,8 +430,8 @@ impl Table {
     /// Wakes the waiter of an answered slot; a callback is a waker too. Called by the reply stage.
     pub(crate) fn deliver(&self, token: Token) {
         let slot = &self.slots[token.slot()];
-        // If the caller has taken the answer already, the slot may be in its next round, and its waiter is woken for nothing. All waiters
-        // allow for that.
+        // If the caller has taken the answer already, the slot may be in its next round, and its
+        // waiter is woken for nothing. All waiters allow for that.
         if slot.state.load(Ordering::Acquire) == token.state(DONE) {
             slot.wake();
         }
@@ -446,8 +457,9 @@ impl Table {
         self.consume(self.slots.known(token.slot()), token, |_, _, _| ());
     }
 
-    /// Consumes a slot that a completion queue has taken from its list. Before that it stores the slot that follows in `next`. For a run
-    /// it returns the new answers instead, which the caller passes to [`consume_run`](Table::consume_run).
+    /// Consumes a slot that a completion queue has taken from its list. Before that it stores the
+    /// slot that follows in `next`. For a run it returns the new answers instead, which the caller
+    /// passes to [`consume_run`](Table::consume_run).
     #[inline]
     pub(super) fn consume_linked(
         &self,
@@ -478,7 +490,8 @@ impl Table {
             slot.state.load(Ordering::Acquire) == token.state(DONE),
             "a slot is consumed once, after it was answered"
         );
-        // SAFETY: the slot is DONE, and only the thread that took it from its sink accesses it until FREE.
+        // SAFETY: the slot is DONE, and only the thread that took it from its sink accesses it
+        // until FREE.
         let answer = unsafe { &mut *slot.answer.get() };
         let outcome = std::mem::replace(&mut answer.outcome, Ok(0));
         let caller = Caller {
@@ -507,21 +520,23 @@ impl Table {
         result
     }
 
-    /// Answers every request that was sent to a leader of a term before `term` as dropped. The first entry of `term` was applied, and so
-    /// was every entry of earlier terms in the log.
+    /// Answers every request that was sent to a leader of a term before `term` as dropped. The
+    /// first entry of `term` was applied, and so was every entry of earlier terms in the log.
     pub(crate) fn replace_before(&self, term: u64) {
         self.sweep(|slot| (slot.term.load(Ordering::Acquire) < term).then_some(Failure::Dropped));
     }
 
-    /// Answers every request that was sent to a leader of `term` or an earlier one: a snapshot whose last entry is of `term` has replaced
-    /// the state. It may contain their entries, but not their replies.
+    /// Answers every request that was sent to a leader of `term` or an earlier one: a snapshot
+    /// whose last entry is of `term` has replaced the state. It may contain their entries, but not
+    /// their replies.
     pub(crate) fn leave_to_snapshot(&self, term: u64) {
         self.sweep(|slot| {
             (slot.term.load(Ordering::Acquire) <= term).then_some(Failure::AnswerLost)
         });
     }
 
-    /// Answers every request that was taken before `before_us` and sent to the leader of `term`: nobody will say what has become of it.
+    /// Answers every request that was taken before `before_us` and sent to the leader of `term`:
+    /// nobody will say what has become of it.
     pub(crate) fn give_up_sent(&self, term: u64, before_us: u64) {
         self.sweep(|slot| {
             let is_lost = slot.term.load(Ordering::Acquire) == term
@@ -535,8 +550,8 @@ impl Table {
         self.slots[token.slot()].since_us.load(Ordering::Relaxed)
     }
 
-    /// Answers the requests whose deadline is not after `now_us`, and unparks the threads that wait for them. Runs no user code.
-    /// Returns how many there were.
+    /// Answers the requests whose deadline is not after `now_us`, and unparks the threads that wait
+    /// for them. Runs no user code. Returns how many there were.
     pub(crate) fn expire(&self, now_us: u64) -> usize {
         // A request that this search misses lowers the value again: see `announce`.
         self.next_expiry_us.store(NO_LIMIT, Ordering::Relaxed);
@@ -577,8 +592,9 @@ impl Table {
         }
     }
 
-    /// Answers all remaining requests at the end of the node. The caller of a concurrent request checks [`ended`](Table::ended) after
-    /// sending it, and answers it itself. `in_doubt`: a request without a recorded term may have been sent all the same.
+    /// Answers all remaining requests at the end of the node. The caller of a concurrent request
+    /// checks [`ended`](Table::ended) after sending it, and answers it itself. `in_doubt`: a
+    /// request without a recorded term may have been sent all the same.
     pub(crate) fn abandon_all(&self, in_doubt: bool) {
         self.ended.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
@@ -604,7 +620,8 @@ impl Table {
         self.host.runs_here() || self.driving().is_some_and(Driving::is_this_thread)
     }
 
-    /// Whether this thread must not wait for an answer, for `limit`. May block briefly: see [`Driving::would_stall`].
+    /// Whether this thread must not wait for an answer, for `limit`. May block briefly: see
+    /// [`Driving::would_stall`].
     pub(crate) fn refuses_wait(&self, limit: Duration) -> bool {
         self.host.runs_here() || self.driving().is_some_and(|it| it.would_stall(limit))
     }
@@ -638,7 +655,8 @@ impl Table {
         self.taken() == 0 || !self.slots.iter().any(open)
     }
 
-    /// Whether the node has ended, and no stage answers requests. Check this after sending a request.
+    /// Whether the node has ended, and no stage answers requests. Check this after sending a
+    /// request.
     pub(crate) fn ended(&self) -> bool {
         fence(Ordering::SeqCst);
         self.ended.load(Ordering::SeqCst)

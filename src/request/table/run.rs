@@ -1,20 +1,24 @@
 //! Runs in the table of requests: up to 64 commands of one call that share a slot.
 //!
-//! The slot has the state, the term, the deadline and the queue of all of them. The free slots before it lend their tag and their buffer,
-//! and stay FREE otherwise. So a run allocates nothing, and `max_pending` counts its commands.
+//! The slot has the state, the term, the deadline and the queue of all of them. The free slots
+//! before it lend their tag and their buffer, and stay FREE otherwise. So a run allocates nothing,
+//! and `max_pending` counts its commands.
 //!
 //! ```text
 //!   slots     … │ tag, answer │ tag, answer │ tag, answer, and the run's state │ …
 //!   position          0             1             2
 //! ```
 //!
-//! Each command is answered by itself, and its queue can read that at once. The run is OPEN again after each answer but the last.
+//! Each command is answered by itself, and its queue can read that at once. The run is OPEN again
+//! after each answer but the last.
 //!
 //! Invariants:
-//! - A command's answer belongs to the thread that has the run in FILLING, until its bit is in `unread`. Then it belongs to the thread
-//!   that takes the bit from there.
-//! - The thread that finds `unread` empty puts the run on the queue's list. So it is there at most once.
-//! - The run's slot is freed after the last answer was consumed, and its next round follows those of all its commands.
+//! - A command's answer belongs to the thread that has the run in FILLING, until its bit is in
+//!   `unread`. Then it belongs to the thread that takes the bit from there.
+//! - The thread that finds `unread` empty puts the run on the queue's list. So it is there at most
+//!   once.
+//! - The run's slot is freed after the last answer was consumed, and its next round follows those
+//!   of all its commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,8 +40,8 @@ pub(crate) const MAX_RUN: usize = BITS;
 pub(super) struct RunProgress {
     /// The commands without an answer. Changed only in FILLING.
     unanswered: AtomicU64,
-    /// Failed commands that wait for the next reply or the last answer. If they put the run on the list, its later replies could
-    /// overtake those of earlier commands. Changed only in FILLING.
+    /// Failed commands that wait for the next reply or the last answer. If they put the run on the
+    /// list, its later replies could overtake those of earlier commands. Changed only in FILLING.
     withheld: AtomicU64,
     /// Answers that the queue may take.
     unread: AtomicU64,
@@ -142,7 +146,8 @@ impl<'a> Replies<'a> {
 }
 
 impl Table {
-    /// Takes a slot for the first commands with these tags. Returns the first token and their number.
+    /// Takes a slot for the first commands with these tags. Returns the first token and their
+    /// number.
     pub(crate) fn take_run(
         &self,
         sink: SinkId,
@@ -219,8 +224,9 @@ impl Table {
             (Ok(stored), Ok(index)) => *stored = index,
             (stored, outcome) => *stored = outcome.map_err(Failure::clone),
         }
-        // The reader of the last answer frees the slot. Any other one is published in FILLING: otherwise a thread that fails the rest
-        // could come to list the run, after this one has listed a later run.
+        // The reader of the last answer frees the slot. Any other one is published in FILLING:
+        // otherwise a thread that fails the rest could come to list the run, after this one has
+        // listed a later run.
         if is_last {
             slot.state.store(first.state(DONE), Ordering::Release);
         }
@@ -265,7 +271,8 @@ impl Table {
             for _ in 0..limit.min(before.count_ones() as usize) {
                 let slot = &span[unread.positions.trailing_zeros() as usize];
                 unread.positions &= unread.positions - 1;
-                // SAFETY: this thread has taken the command's bit from `unread`, and frees its slot only below.
+                // SAFETY: this thread has taken the command's bit from `unread`, and frees its slot
+                // only below.
                 let answer = unsafe { &mut *slot.answer.get() };
                 let caller = Caller {
                     sink,
@@ -299,7 +306,8 @@ impl Table {
     }
 }
 
-/// Ends a run that belongs to this thread, and frees the slots at these positions, the run's own among them.
+/// Ends a run that belongs to this thread, and frees the slots at these positions, the run's own
+/// among them.
 pub(super) fn release(found: &FoundSlot<'_>, first: Token, count: usize, positions: u64) {
     found
         .slot

@@ -1,4 +1,5 @@
-//! The generation with which a group opens (`Builder::generation`). It tells the group from deleted ones with the same number.
+//! The generation with which a group opens (`Builder::generation`). It tells the group from deleted
+//! ones with the same number.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::error::StartError;
 use crate::flow::handoff::peer_files::SetGeneration;
 use crate::wire::presence::MAX_GENERATION;
 
-/// Checks the generation against the host's record, and records a new one. `founds`: without a directory, the group begins here.
+/// Checks the generation against the host's record, and records a new one. `founds`: without a
+/// directory, the group begins here.
 pub(crate) fn begin(
     host: &HostDirectory,
     group: u32,
@@ -49,7 +51,8 @@ pub(crate) fn begin(
     Ok(wanted)
 }
 
-/// Records a generation that an empty directory takes from its peers. It does not keep the host's directory locked.
+/// Records a generation that an empty directory takes from its peers. It does not keep the host's
+/// directory locked.
 pub(crate) fn setter(host: &Arc<HostDirectory>, group: u32) -> SetGeneration {
     let host = Arc::downgrade(host);
     Arc::new(move |number| match host.upgrade() {

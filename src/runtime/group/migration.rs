@@ -1,7 +1,8 @@
 //! Migrates the directory of a group that c85b340 wrote, before its log opens.
 //!
-//! c85b340 stored no members. But its cluster's id was a hash of the list, so that id proves that the start has the same list. With
-//! another one, nodes would record different founders, or count other majorities than those that acknowledged the log.
+//! c85b340 stored no members. But its cluster's id was a hash of the list, so that id proves that
+//! the start has the same list. With another one, nodes would record different founders, or count
+//! other majorities than those that acknowledged the log.
 
 use storage::{Dir, Disk, MachineFormat, migration};
 
@@ -34,7 +35,8 @@ pub(in crate::runtime) fn migrate(
         group = config.group.id,
         "migrating the directory of c85b340"
     );
-    // c85b340 knew no services. A later version of the snapshots reads its own through `StateMachine::migrate`.
+    // c85b340 knew no services. A later version of the snapshots reads its own through
+    // `StateMachine::migrate`.
     let machine = MachineFormat {
         kind: machine.kind,
         ..MachineFormat::default()

@@ -186,8 +186,8 @@ impl<D: Dir> Group<D> {
     }
 }
 
-/// Makes the table of the group's requests, and ring 9, `replied`: the stage that answers a request → reply. Full: the reply stage searches
-/// the table.
+/// Makes the table of the group's requests, and ring 9, `replied`: the stage that answers a request
+/// → reply. Full: the reply stage searches the table.
 fn request_table<D: Dir>(context: &Context<'_, D>) -> (Arc<Table>, Receiver<Answered>) {
     let (config, wakers) = (&context.config.group, &context.wakers);
     let (sinks, replied) = Sinks::new(config.max_pending, wakers.reply.clone());

@@ -1,5 +1,5 @@
-//! Interprets the list of members at a start: whether an empty directory founds a group with it, and what it asks of a group that
-//! exists (`flow/life_cycle`).
+//! Interprets the list of members at a start: whether an empty directory founds a group with it,
+//! and what it asks of a group that exists (`flow/life_cycle`).
 
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ pub(crate) struct HostCluster {
     pub(crate) is_own: bool,
 }
 
-/// Opens a log by `open`, which gets the id of the cluster. A directory that has never had an entry is not bound by the list with which
-/// it was created, which may have had a typing error: with another list it founds the group of that one.
+/// Opens a log by `open`, which gets the id of the cluster. A directory that has never had an entry
+/// is not bound by the list with which it was created, which may have had a typing error: with
+/// another list it founds the group of that one.
 pub(crate) fn open_log<D: Dir>(
     config: &Config,
     options: &StartOptions,
@@ -64,7 +65,8 @@ pub(crate) fn open_log<D: Dir>(
     open(cluster_id)
 }
 
-/// A node takes a snapshot only when its history is no longer tentative, and a snapshot does not show what it replaces.
+/// A node takes a snapshot only when its history is no longer tentative, and a snapshot does not
+/// show what it replaces.
 fn content<D: Dir>(log: &Log<D>, recovered: &Recovered, housekeeping: &[Vec<u8>]) -> Content {
     if recovered.snapshot.is_some() {
         return Content::ClientCommand;
@@ -81,7 +83,8 @@ fn content<D: Dir>(log: &Log<D>, recovered: &Recovered, housekeeping: &[Vec<u8>]
     most
 }
 
-/// The log of a node that has joined may begin with members from before a reset, so what it has recorded counts first.
+/// The log of a node that has joined may begin with members from before a reset, so what it has
+/// recorded counts first.
 fn history_of<D: Dir>(log: &Log<D>, recovered: &Recovered, has_commands: bool) -> History {
     let (recorded, members) = (log.known_peers().founding(), recovered.memberships().last());
     match members.filter(|_| recorded == 0) {
@@ -132,7 +135,8 @@ impl MemberStart {
                 );
                 None
             });
-            // A directory whose members were never changed shows the list with which it was created or restored.
+            // A directory whose members were never changed shows the list with which it was created
+            // or restored.
             let has_created =
                 created_us != 0 && members.index == 0 && !members.members().is_empty();
             let is_saved = last.is_some();
@@ -183,7 +187,8 @@ impl MemberStart {
     }
 }
 
-/// The checksum of the node's address in its log, if that is another name of its present address; otherwise 0. Asks the resolver if they differ.
+/// The checksum of the node's address in its log, if that is another name of its present address;
+/// otherwise 0. Asks the resolver if they differ.
 pub(crate) fn alias(config: &Config, recovered: &Recovered) -> u32 {
     let (members, own) = (recovered.memberships().last(), &config.host.addr);
     let seat = members.and_then(|it| it.member(config.host.id.0.into()));

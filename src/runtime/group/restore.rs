@@ -1,13 +1,17 @@
-//! The state with which the state machine starts: its own disk, the newest snapshot, or nothing. The log continues from there.
+//! The state with which the state machine starts: its own disk, the newest snapshot, or nothing.
+//! The log continues from there.
 //!
-//! A state machine with a disk of its own may be ahead of the log after a power failure: it applies entries that are committed and
-//! written, while this node's flush may still be running. Other nodes have committed the missing entries, and this one never
-//! acknowledged them. So a node with peers starts, votes by its own log, and gets the entries from its leader; it writes those that
-//! the state contains, and does not apply them again. Until an entry after them is applied, term and time of the state's last entry
-//! are unknown, and no snapshot is captured (`flow/apply/snapshots.rs`).
+//! A state machine with a disk of its own may be ahead of the log after a power failure: it applies
+//! entries that are committed and written, while this node's flush may still be running. Other
+//! nodes have committed the missing entries, and this one never acknowledged them. So a node with
+//! peers starts, votes by its own log, and gets the entries from its leader; it writes those that
+//! the state contains, and does not apply them again. Until an entry after them is applied, term
+//! and time of the state's last entry are unknown, and no snapshot is captured
+//! (`flow/apply/snapshots.rs`).
 //!
-//! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not come from this log. The apply stage
-//! makes the comparison that has to wait for the entry (`flow/apply/history.rs`).
+//! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not
+//! come from this log. The apply stage makes the comparison that has to wait for the entry
+//! (`flow/apply/history.rs`).
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -38,7 +42,8 @@ const MOST_ENTRIES: u64 = 1 << 60;
 struct Opened {
     /// The last entry in them.
     last: (Index, Option<EntryStamp>),
-    /// The entry after which the log has to be applied. Sessions and timers are known only as of a checkpoint.
+    /// The entry after which the log has to be applied. Sessions and timers are known only as of a
+    /// checkpoint.
     resumes: (Index, Option<EntryStamp>),
     checkpoint: Option<Checkpoint>,
     is_durable: bool,
@@ -249,7 +254,8 @@ fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
     Err(StartError::StateMachine(error))
 }
 
-/// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this log.
+/// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this
+/// log.
 fn foreign_evidence<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,

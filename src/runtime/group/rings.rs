@@ -1,4 +1,5 @@
-//! Makes the rings of one group and hands each stage its ends. The numbers are those of ARCHITECTURE.md.
+//! Makes the rings of one group and hands each stage its ends. The numbers are those of
+//! ARCHITECTURE.md.
 
 use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
 
@@ -36,7 +37,8 @@ const SLOT_BYTES: usize = 384;
 const FIRST_BATCH_SLOTS: usize = 4;
 
 impl RingSizes {
-    /// The sizes follow from how many messages with entries are in flight, so that a group with low limits is small.
+    /// The sizes follow from how many messages with entries are in flight, so that a group with low
+    /// limits is small.
     pub(crate) fn of(config: &GroupConfig) -> Self {
         let messages = config.max_inflight_messages.next_power_of_two();
         Self {
@@ -63,8 +65,8 @@ impl RingSizes {
 /// Slots of each ring of the transfer stage, at least.
 pub(crate) const TRANSFER_SLOTS: usize = 64;
 
-/// First capacity of the buffers in slots: 16 KiB with the default limits, and nothing where batches are small. Each grows to the
-/// largest batch that it has carried.
+/// First capacity of the buffers in slots: 16 KiB with the default limits, and nothing where
+/// batches are small. Each grows to the largest batch that it has carried.
 pub(crate) fn first_buffer(config: &GroupConfig) -> usize {
     match config.max_batch_bytes / 16 {
         ..4096 => 0,
@@ -219,7 +221,8 @@ fn transfer_rings(
     of_consensus: &RingSet,
     of_network: &RingSet,
 ) -> TransferRings {
-    // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again, or is asked again.
+    // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again, or is asked
+    // again.
     let (request, requests) = ringbuf::ring(
         "snapshot_request",
         TRANSFER_SLOTS,
@@ -233,7 +236,8 @@ fn transfer_rings(
         SendTransfer::slot,
         (&wakers.transfer, &of_network.waker(bit::SEND_TRANSFER)),
     );
-    // Ring 12, `in_transfer`: network → transfer. Full: the message is lost, and its sender repeats it.
+    // Ring 12, `in_transfer`: network → transfer. Full: the message is lost, and its sender repeats
+    // it.
     let chunks = config.group.snapshot_window_bytes.div_ceil(CHUNK_BYTES);
     let (from_network, messages) = ringbuf::ring(
         "in_transfer",

@@ -1,5 +1,5 @@
-//! Checks that a state machine may open a directory: it must be of the service that created the directory, and of no earlier version
-//! (`StateMachine::service`).
+//! Checks that a state machine may open a directory: it must be of the service that created the
+//! directory, and of no earlier version (`StateMachine::service`).
 
 use storage::{MachineFormat, Recovered, ServiceName};
 
@@ -23,7 +23,8 @@ pub(crate) fn check_name(machine: &dyn StateMachine) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Checks that this state machine, or an earlier version of it, has made the directory and the newest snapshot in it.
+/// Checks that this state machine, or an earlier version of it, has made the directory and the
+/// newest snapshot in it.
 pub(in crate::runtime) fn check(
     config: &Config,
     given: MachineFormat,

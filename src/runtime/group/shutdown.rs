@@ -1,8 +1,10 @@
-//! The shutdown of a group: which threads still run a part of it, and how a caller waits for the last one.
+//! The shutdown of a group: which threads still run a part of it, and how a caller waits for the
+//! last one.
 //!
-//! A thread leaves in three steps: it drops what it holds of the group (log, state machine); the last thread on the path of an entry
-//! answers every request that is left; then the thread leaves the list, which wakes those that wait for the end. No request waits
-//! for the background threads (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
+//! A thread leaves in three steps: it drops what it holds of the group (log, state machine); the
+//! last thread on the path of an entry answers every request that is left; then the thread leaves
+//! the list, which wakes those that wait for the end. No request waits for the background threads
+//! (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,7 +27,8 @@ pub(crate) struct Ending {
 
 #[derive(Debug, Default)]
 struct Running {
-    /// Names of the threads that have not left the group. A reference to a name takes half as much as the name.
+    /// Names of the threads that have not left the group. A reference to a name takes half as much
+    /// as the name.
     names: Vec<&'static &'static str>,
     /// Threads on the path of an entry that still hold something.
     holding: usize,
@@ -46,7 +49,8 @@ impl Ending {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for the last one.
+    /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for
+    /// the last one.
     pub(crate) fn enter(&self, name: &'static &'static str, is_background: bool) {
         let mut running = self.running();
         running.names.reserve_exact(1); // There are few.
@@ -54,7 +58,8 @@ impl Ending {
         running.holding += usize::from(!is_background);
     }
 
-    /// A thread ends and has dropped what it held. The last one on the path of an entry answers the requests that are left.
+    /// A thread ends and has dropped what it held. The last one on the path of an entry answers the
+    /// requests that are left.
     pub(crate) fn leave(&self, name: &'static str, is_background: bool) {
         self.shared.exports.end();
         if !is_background && self.is_last() {
@@ -103,7 +108,8 @@ impl Ending {
         self.running().names.is_empty()
     }
 
-    /// Waits for the end of a group that was asked to stop at `begin`. Every request has its answer afterwards, also on an error.
+    /// Waits for the end of a group that was asked to stop at `begin`. Every request has its answer
+    /// afterwards, also on an error.
     pub(crate) fn wait_for_end(&self, begin: Instant) -> Result<(), ShutdownError> {
         let limit = self.limit;
         if let Err(stages) = self.wait(limit.saturating_sub(begin.elapsed())) {

@@ -21,8 +21,8 @@ pub(crate) struct Stages<D: Dir = SharedDisk> {
     pub(crate) reply: ReplyStage,
 }
 
-/// The other stages. Each always has a thread that runs nothing else: worker and transfer wait for disks, and `limits` must wait
-/// for nothing.
+/// The other stages. Each always has a thread that runs nothing else: worker and transfer wait for
+/// disks, and `limits` must wait for nothing.
 pub(crate) struct BackgroundStages<D: Dir = SharedDisk> {
     pub(crate) limits: Limits,
     pub(crate) worker: BackgroundWorker<D>,
@@ -64,7 +64,8 @@ impl<D: Dir> Stages<D> {
             && !self.consensus.is_leaving()
     }
 
-    /// Closes the stages in order. `settle`: writes and flushes everything that waits for the disk first.
+    /// Closes the stages in order. `settle`: writes and flushes everything that waits for the disk
+    /// first.
     pub(crate) fn close(&mut self, settle: bool) -> Result<(), Fault> {
         self.consensus.close();
         let settled = if settle { self.append.close() } else { Ok(()) };

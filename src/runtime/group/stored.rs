@@ -1,6 +1,8 @@
-//! Reads a node's identity and members from its data directory before the start, and gives the node another id (`Builder::renumber`).
+//! Reads a node's identity and members from its data directory before the start, and gives the node
+//! another id (`Builder::renumber`).
 //!
-//! The id is part of most files, so the group is copied: by a backup of its folder, which is restored. Each step can be repeated:
+//! The id is part of most files, so the group is copied: by a backup of its folder, which is
+//! restored. Each step can be repeated:
 //!
 //! | the directory has | next step |
 //! |---|---|
@@ -24,7 +26,8 @@ use crate::event::members_of;
 use crate::runtime::group::generation;
 use crate::types::{Member, NodeId};
 
-/// The facts that a data directory records about its node and one group. For a program that has to work out the ids in its list of members.
+/// The facts that a data directory records about its node and one group. For a program that has to
+/// work out the ids in its list of members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredNode {
@@ -36,15 +39,16 @@ pub struct StoredNode {
     pub has_entries: bool,
     /// The last members in the directory; none for a node that waits to join.
     pub members: Vec<Member>,
-    /// The list of the node's last start with [`Builder::follow_list`](crate::Builder::follow_list); empty without one.
+    /// The list of the node's last start with
+    /// [`Builder::follow_list`](crate::Builder::follow_list); empty without one.
     pub last_list: Vec<Member>,
     /// Whether `last_list` still asks for a change of the members.
     pub is_list_pending: bool,
 }
 
 impl StoredNode {
-    /// Reads the log of a group that does not run, and changes nothing. `None`: the directory has no such group, or one that cannot be
-    /// read; a start says why.
+    /// Reads the log of a group that does not run, and changes nothing. `None`: the directory has
+    /// no such group, or one that cannot be read; a start says why.
     pub fn read(data_dir: impl AsRef<Path>, group: u32) -> Option<Self> {
         let path = group_path(data_dir.as_ref(), group);
         let inspection = inspect::inspect(&path).ok()?;
@@ -62,7 +66,8 @@ impl StoredNode {
     }
 }
 
-/// Gives the directory the id of `config`, if it has no entries or its node is the only member. Any other is left as it is.
+/// Gives the directory the id of `config`, if it has no entries or its node is the only member. Any
+/// other is left as it is.
 pub(crate) fn renumber(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     let path = group_path(&config.host.data_dir, config.group.id);
     let [former, removed] = ["former", "removed"].map(|name| path.with_extension(name));
@@ -145,7 +150,8 @@ fn set_aside(
     flushed.map_err(failed("flushing", root))
 }
 
-/// Refuses a directory with a named hold: the copy is another history, and lacks the log before the newest snapshot.
+/// Refuses a directory with a named hold: the copy is another history, and lacks the log before the
+/// newest snapshot.
 fn check_no_holds(path: &Path, id: u64) -> Result<(), StartError> {
     let file = HoldsFile {
         dir: Disk::new(path),
@@ -165,7 +171,8 @@ fn check_no_holds(path: &Path, id: u64) -> Result<(), StartError> {
     })
 }
 
-/// Whether the node is the only member, with another id than in the list or at the address of another line.
+/// Whether the node is the only member, with another id than in the list or at the address of
+/// another line.
 fn is_in_the_way(config: &Config, stored: &HostIdentity, members: &Membership) -> bool {
     let [only] = members.members() else {
         return false;
@@ -175,7 +182,8 @@ fn is_in_the_way(config: &Config, stored: &HostIdentity, members: &Membership) -
     only.id == stored.node_id && (is_taken || only.id != u64::from(config.host.id.0))
 }
 
-/// As at any start, a configuration without a name leaves the directory in the named cluster that it records.
+/// As at any start, a configuration without a name leaves the directory in the named cluster that
+/// it records.
 fn without_entries(config: &Config) -> HostIdentity {
     let own = config.host.identity(config.unnamed_cluster_id());
     let host = inspect::inspect_host(&config.host.data_dir).ok();

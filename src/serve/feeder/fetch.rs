@@ -39,7 +39,8 @@ pub(super) struct OpenFetch {
     /// Its position moves past the batches without a wanted item.
     fetch: Fetch,
     subscription: Option<Subscription>,
-    /// The value of the answer: the commit index at the first step in which the node was fit. Version 1 has 0 there.
+    /// The value of the answer: the commit index at the first step in which the node was fit.
+    /// Version 1 has 0 there.
     committed: Option<Index>,
     pub(super) deadline: Instant,
 }

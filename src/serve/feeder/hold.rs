@@ -1,4 +1,5 @@
-//! The named holds of clients. They have a prefix and a share of the node's holds, so a client neither moves nor crowds out the embedder's.
+//! The named holds of clients. They have a prefix and a share of the node's holds, so a client
+//! neither moves nor crowds out the embedder's.
 
 use ringraft_session::Position;
 use ringraft_session::wire::{Hold, MAX_HOLD_NAME_BYTES, Outcome};

@@ -1,7 +1,8 @@
-//! Serves the clients that follow the feed. It has a thread of its own, because reading the log may wait for the disk.
+//! Serves the clients that follow the feed. It has a thread of its own, because reading the log may
+//! wait for the disk.
 //!
-//! This file is the side of the event loop. On the thread, `turns.rs` chooses the next request, `fetch.rs` and `hold.rs` answer it, and
-//! `replies.rs` encodes the batches.
+//! This file is the side of the event loop. On the thread, `turns.rs` chooses the next request,
+//! `fetch.rs` and `hold.rs` answer it, and `replies.rs` encodes the batches.
 //!
 //! Invariant: each request gets exactly one answer, also if it is cancelled.
 
@@ -25,7 +26,8 @@ use crate::serve::feeder::turns::{Job, Order};
 
 /// The most answers that wait for the event loop.
 const MAX_FETCHED: usize = 16;
-/// The most requests of one connection, and of all together. A fetch that waits takes less than a KiB.
+/// The most requests of one connection, and of all together. A fetch that waits takes less than a
+/// KiB.
 const MAX_OF_CONNECTION: usize = 4096;
 const MAX_OF_PORT: usize = 64 << 10;
 /// A connection has room for so many requests, whatever the others have.
@@ -100,7 +102,8 @@ impl Feeder {
         }
     }
 
-    /// Stops or resumes reading for a connection. While its client is behind, the answers would be discarded.
+    /// Stops or resumes reading for a connection. While its client is behind, the answers would be
+    /// discarded.
     pub(super) fn pause(&self, connection: usize, is_paused: bool) {
         self.order(Order::Pause {
             connection,

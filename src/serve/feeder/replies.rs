@@ -1,6 +1,7 @@
 //! Encodes a batch as the reply to a fetch: its items, and then the position after them.
 //!
-//! An entry with many outputs makes a *long batch*, which needs several replies. They are kept for the next fetches, so the entry is read once.
+//! An entry with many outputs makes a *long batch*, which needs several replies. They are kept for
+//! the next fetches, so the entry is read once.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -41,7 +42,8 @@ impl Replies {
         Some(reply)
     }
 
-    /// Encodes the batch that follows the position of `fetch`, and returns its first reply. `None`: it has no wanted item.
+    /// Encodes the batch that follows the position of `fetch`, and returns its first reply. `None`:
+    /// it has no wanted item.
     pub(super) fn encode(&mut self, fetch: &Fetch, batch: &AppliedBatch) -> Option<Vec<u8>> {
         let (mut replies, mut reply) = (HashMap::new(), Vec::new());
         let (mut begin, mut end) = (fetch.position, fetch.position);

@@ -1,5 +1,5 @@
-//! The loop of the feeder's thread. The connections take turns, one batch each. A fetch at the end of the feed is *idle*: it costs nothing
-//! until an entry is applied or its time is over.
+//! The loop of the feeder's thread. The connections take turns, one batch each. A fetch at the end
+//! of the feed is *idle*: it costs nothing until an entry is applied or its time is over.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

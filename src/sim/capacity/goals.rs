@@ -123,7 +123,8 @@ impl Testbed<'_> {
     }
 
     /// Clients keep the links full. Five election timeouts after a stall or a cut of up to 10 s,
-    /// 0.9 times the earlier rate must succeed, as far as the links allow that under another leader.
+    /// 0.9 times the earlier rate must succeed, as far as the links allow that under another
+    /// leader.
     pub(super) fn recovery(&mut self) -> CheckResult {
         let (link, bytes) = (self.plan.link, self.plan.command_bytes);
         self.slow_links(&self.plan.all_hosts());
@@ -196,8 +197,8 @@ impl Testbed<'_> {
         let mut later = self.measure_backlog(self.measure_us())?;
         let count = self.clients.successes_since(since_us).len() as u64;
         self.check_fills_link(count * bytes * SECOND_US / self.measure_us())?;
-        // The queue of a follower whose own link is just full takes long to reach its bound. A steady
-        // growth still adds two fifths in the next period.
+        // The queue of a follower whose own link is just full takes long to reach its bound. A
+        // steady growth still adds two fifths in the next period.
         if later * 10 > earlier * 12 {
             (earlier, later) = (later, self.measure_backlog(self.measure_us())?);
         }
@@ -222,7 +223,8 @@ impl Testbed<'_> {
     }
 
     /// The leader ends while all disks are slow. Commands must succeed again within ten flushes and
-    /// three election timeouts. A peer learns of a flush over a link, so each includes a round trip.
+    /// three election timeouts. A peer learns of a flush over a link, so each includes a round
+    /// trip.
     pub(super) fn failover(&mut self) -> CheckResult {
         let flush_us = self.rng.pick(&[100, 300, 700, 1_100, 1_500, 2_000]) * 1_000;
         let spread_us = self.rng.pick(&[0, flush_us / 10, flush_us / 2]);

@@ -1,14 +1,15 @@
 //! The operations as the clients saw them, for the linearizability check at the end.
 //!
-//! Calls and returns are numbered events, so no two coincide. An operation without a known outcome stays open until the end
-//! of the history. Reads that may be stale are not part of it.
+//! Calls and returns are numbered events, so no two coincide. An operation without a known outcome
+//! stays open until the end of the history. Reads that may be stale are not part of it.
 
 use crate::sim::counts::Counts;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::linear::{self, Kind, Op, register};
 use crate::sim::machine::model::{Observed, Update};
 
-/// Step limit for the search of one register. A correct history needs hardly more steps than it has operations.
+/// Step limit for the search of one register. A correct history needs hardly more steps than it has
+/// operations.
 const BUDGET: u64 = 400_000;
 
 #[derive(Debug)]
@@ -143,7 +144,8 @@ impl History {
             }
             match register::check(history, BUDGET) {
                 register::Verdict::Linearizable => {}
-                // Not an error: each answer was also compared with the reference history, which is such an order.
+                // Not an error: each answer was also compared with the reference history, which is
+                // such an order.
                 register::Verdict::GaveUp { .. } => counts.add("history: search budget exhausted"),
                 register::Verdict::Violation { explained, stuck } => {
                     violation(

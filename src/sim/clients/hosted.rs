@@ -1,7 +1,8 @@
 //! The clients of an embedder's state machine.
 //!
-//! They send the commands and queries that the embedder draws, by every path. Each reply has to reflect a minimum index, as always.
-//! The reply's content is checked at the end, against a state machine that has applied the whole history.
+//! They send the commands and queries that the embedder draws, by every path. Each reply has to
+//! reflect a minimum index, as always. The reply's content is checked at the end, against a state
+//! machine that has applied the whole history.
 
 use crate::error::{ReadError, RequestError};
 use crate::request::token::Reply;
@@ -11,7 +12,8 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::rng::digest;
 use crate::sim::service::{AnsweredQuery, SharedService};
 
-/// The longest command or query: the entries of a simulated cluster are small, so that runs reach all limits.
+/// The longest command or query: the entries of a simulated cluster are small, so that runs reach
+/// all limits.
 const MAX_BYTES: usize = 8_000;
 
 impl Clients {

@@ -1,7 +1,8 @@
-//! Clients that propose the commands of a burst together, with [`Node::propose_many_to`](crate::Node::propose_many_to).
+//! Clients that propose the commands of a burst together, with
+//! [`Node::propose_many_to`](crate::Node::propose_many_to).
 //!
-//! Each command is an operation with the usual checks. So one that was not accepted may neither be answered nor applied, and one that was
-//! accepted needs its answer.
+//! Each command is an operation with the usual checks. So one that was not accepted may neither be
+//! answered nor applied, and one that was accepted needs its answer.
 
 use crate::error::{ProposeError, RequestError};
 use crate::sim::clients::operation::Operation;
@@ -10,12 +11,14 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::Process;
 
 impl Clients {
-    /// Keeps the commands of the next operations for [`Clients::propose_gathered`], in half of the bursts.
+    /// Keeps the commands of the next operations for [`Clients::propose_gathered`], in half of the
+    /// bursts.
     pub(crate) fn gather_commands(&mut self) {
         self.gathered = self.rng.chance(500_000).then(Vec::new);
     }
 
-    /// Proposes what was gathered, and returns the outcomes of the commands that were refused at once.
+    /// Proposes what was gathered, and returns the outcomes of the commands that were refused at
+    /// once.
     pub(crate) fn propose_gathered(
         &mut self,
         process: &Process,
@@ -66,8 +69,8 @@ impl Clients {
         Ok(outcomes)
     }
 
-    /// The commands of a call that were applied are in the log in the order of the call. Forwarded ones rely on the order of their
-    /// connection for that.
+    /// The commands of a call that were applied are in the log in the order of the call. Forwarded
+    /// ones rely on the order of their connection for that.
     pub(super) fn check_order(&self) -> CheckResult {
         if self.reorders_frames {
             return Ok(());

@@ -1,10 +1,13 @@
-//! The clients: send operations by every path that a node offers, without waiting, and check the answers.
+//! The clients: send operations by every path that a node offers, without waiting, and check the
+//! answers.
 //!
-//! Each answer is compared with the reference history when it arrives, and must reflect a minimum index, its `floor`:
+//! Each answer is compared with the reference history when it arrives, and must reflect a minimum
+//! index, its `floor`:
 //!
-//! - Commands and linearizable, lease and log reads must reflect everything committed when they were sent. That is more than
-//!   the clients had seen, and Raft guarantees it.
-//! - Bounded-staleness reads must reflect what was committed `max_age` earlier by the true time, minus `max_lag` entries.
+//! - Commands and linearizable, lease and log reads must reflect everything committed when they
+//!   were sent. That is more than the clients had seen, and Raft guarantees it.
+//! - Bounded-staleness reads must reflect what was committed `max_age` earlier by the true time,
+//!   minus `max_lag` entries.
 //! - Stale reads must reflect what their node had applied.
 //!
 //! At the end, all but the last two kinds must form one linearizable history.
@@ -71,7 +74,8 @@ pub(crate) struct Clients {
     /// The last value seen in each register.
     known: Vec<Option<i64>>,
     session_clients: Option<SessionClients>,
-    /// The queries of an embedder's clients that are open, by operation, and those that were answered.
+    /// The queries of an embedder's clients that are open, by operation, and those that were
+    /// answered.
     queries: BTreeMap<u64, Vec<u8>>,
     answered_queries: Vec<AnsweredQuery>,
     now_us: u64,
@@ -97,7 +101,8 @@ struct Beginning {
     entry: Index,
     /// The last event before.
     event: u64,
-    /// By operation: whether it was in progress. The others have ended, but may take effect later if their outcome is unknown.
+    /// By operation: whether it was in progress. The others have ended, but may take effect later
+    /// if their outcome is unknown.
     was_open: Vec<bool>,
 }
 
@@ -494,7 +499,8 @@ impl Clients {
                 if let ReadPath::Bounded(..) | ReadPath::Stale = path {
                     return Ok(Outcome::Done);
                 }
-                // A read that was open at a reset may see a state from before the history begins. Its floor and its value were checked.
+                // A read that was open at a reset may see a state from before the history begins.
+                // Its floor and its value were checked.
                 let is_earlier = self.beginning.as_ref().is_some_and(|begin| {
                     reply.index < begin.entry && begin.was_open.get(op as usize) == Some(&true)
                 });
@@ -575,8 +581,9 @@ impl Clients {
         }
     }
 
-    /// The members were reset: a node goes on with the first `kept` entries, and then with others up to `entry`. The history so far must be
-    /// linearizable, and so must be the one that begins now.
+    /// The members were reset: a node goes on with the first `kept` entries, and then with others
+    /// up to `entry`. The history so far must be linearizable, and so must be the one that begins
+    /// now.
     pub(crate) fn begin_history(
         &mut self,
         (kept, entry): (Index, Index),
@@ -591,7 +598,8 @@ impl Clients {
         }
         self.check_values(counts)?;
         let event = self.history.last_event();
-        // Two for each operation that the state may consist of, and one for each that takes effect later.
+        // Two for each operation that the state may consist of, and one for each that takes effect
+        // later.
         self.history = self.history.next(3 * self.ops.len() as u64 + 64);
         self.commits.retain(|(_, index)| *index <= kept);
         self.beginning = Some(Beginning {

@@ -64,7 +64,8 @@ pub(crate) fn check_floor(
     )
 }
 
-/// Checks the answer to an update against the reference. Returns the index at which the update took effect.
+/// Checks the answer to an update against the reference. Returns the index at which the update took
+/// effect.
 pub(crate) fn check_update_answer(
     request: u64,
     (op, update): (u64, Update),

@@ -1,9 +1,10 @@
 //! Clients with sessions: they retry each command, on any node, until they know its outcome.
 //!
-//! A command is one operation with one sequence number. Each attempt is a request of its own, so the reference history can
-//! check that no request is in the log twice and that the operation takes effect once. A client may retry before it has an
-//! answer, or long after. It may give up on a command, close its session, or learn that the session was evicted. The outcome of
-//! open commands then stays unknown, and no command of that session may be applied any more.
+//! A command is one operation with one sequence number. Each attempt is a request of its own, so
+//! the reference history can check that no request is in the log twice and that the operation takes
+//! effect once. A client may retry before it has an answer, or long after. It may give up on a
+//! command, close its session, or learn that the session was evicted. The outcome of open commands
+//! then stays unknown, and no command of that session may be applied any more.
 
 use crate::request::token::Reply;
 use crate::session::{Answer, Request, Sequence, SequenceTracker, SessionLimits};
@@ -75,7 +76,8 @@ struct Command {
     state: State,
     /// No attempt can have applied it.
     never: bool,
-    /// From this index on the command must not be applied: the client's `acked_below` is above its number.
+    /// From this index on the command must not be applied: the client's `acked_below` is above its
+    /// number.
     decided: Index,
 }
 
@@ -93,8 +95,8 @@ pub(crate) struct SessionClients {
     limits_changed: bool,
 }
 
-/// The answer to a command: its operation, the event of its call if this is the first answer, the update, and
-/// what the client observed.
+/// The answer to a command: its operation, the event of its call if this is the first answer, the
+/// update, and what the client observed.
 pub(crate) type CommandAnswer = (u64, Option<u64>, Update, Option<Observed>);
 
 impl SessionClients {
@@ -201,7 +203,8 @@ impl SessionClients {
             .with_kept_bytes(rng.pick(&[founded.kept_bytes, 0, 1_000]))
     }
 
-    /// Creates a command of this session, called as `(op, call, floor)`. If the window is full, retries the oldest instead.
+    /// Creates a command of this session, called as `(op, call, floor)`. If the window is full,
+    /// retries the oldest instead.
     pub(crate) fn begin(
         &mut self,
         session: u32,
@@ -504,7 +507,8 @@ impl SessionClients {
         Ok(())
     }
 
-    /// From `index` on the session knows `acked_below`: commands that were given up below it must not be applied any more.
+    /// From `index` on the session knows `acked_below`: commands that were given up below it must
+    /// not be applied any more.
     fn settle(&mut self, session: u32, acked_below: Sequence, index: Index) {
         for &command in &self.sessions[session as usize].given_up {
             let tracked = &mut self.commands[command as usize];
@@ -514,7 +518,8 @@ impl SessionClients {
         }
     }
 
-    /// Checks at the end that no command took effect when it must not. Returns the updates with unknown outcomes.
+    /// Checks at the end that no command took effect when it must not. Returns the updates with
+    /// unknown outcomes.
     pub(crate) fn check_history(
         &self,
         reference: &ReferenceHistory,

@@ -6,7 +6,8 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::Process;
 use crate::sim::node::task::Task;
 
-/// Checks the watermarks that a poll of `task` may have moved. `was_full`: the disk has been full while this process ran.
+/// Checks the watermarks that a poll of `task` may have moved. `was_full`: the disk has been full
+/// while this process ran.
 pub(crate) fn positions(
     node: u64,
     process: &mut Process,
@@ -60,8 +61,9 @@ pub(crate) fn positions(
     Ok(())
 }
 
-/// The log may only be compacted up to the older of two snapshots, so that either can be the start of a recovery. If a
-/// record of the log was corrupt, or the disk full, the newest snapshot suffices.
+/// The log may only be compacted up to the older of two snapshots, so that either can be the start
+/// of a recovery. If a record of the log was corrupt, or the disk full, the newest snapshot
+/// suffices.
 fn check_compaction(compact: u64, process: &Process, was_full: bool) -> Result<(), String> {
     let snapshots = process.stages.append.log().snapshots().list();
     let had_rot = process.shared.report.snapshots().damage.is_some();

@@ -1,4 +1,5 @@
-//! Checks events: a subscriber that reads all of them knows whom the node follows, and its committed members.
+//! Checks events: a subscriber that reads all of them knows whom the node follows, and its
+//! committed members.
 
 use crate::event::{EventKind, public_index};
 use crate::flow::shared::Shared;
@@ -13,7 +14,8 @@ pub(crate) struct Subscriber {
     next: u64,
     /// The leader and its term, by the events.
     leader: Option<(NodeId, u64)>,
-    /// The index of the last committed members, by the events. Those from before the start are not reported.
+    /// The index of the last committed members, by the events. Those from before the start are not
+    /// reported.
     members: u64,
 }
 

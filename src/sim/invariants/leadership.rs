@@ -30,7 +30,8 @@ pub(crate) struct NewCommit {
 pub(crate) struct LogCopy<'a> {
     pub(crate) model: &'a LogModel,
     pub(crate) durable: u64,
-    /// The log before its disk lost data. The node votes by that log until it has healed, so it still counts.
+    /// The log before its disk lost data. The node votes by that log until it has healed, so it
+    /// still counts.
     pub(crate) lost_log: Option<(&'a LogModel, u64)>,
 }
 
@@ -67,7 +68,8 @@ impl Leadership {
         self.committed.len() as u64
     }
 
-    /// How far leaders of earlier terms have committed: the leader of `term` must have these entries.
+    /// How far leaders of earlier terms have committed: the leader of `term` must have these
+    /// entries.
     pub(crate) fn committed_before(&self, term: u64) -> u64 {
         self.by.partition_point(|by| *by < term) as u64
     }
@@ -109,7 +111,8 @@ impl Leadership {
         }
     }
 
-    /// Checks that a new leader, `elected` in (term, first index), has all entries committed before its election.
+    /// Checks that a new leader, `elected` in (term, first index), has all entries committed before
+    /// its election.
     pub(crate) fn check_completeness(
         &self,
         node: usize,
@@ -138,8 +141,8 @@ impl Leadership {
         )
     }
 
-    /// `leader` reports that everything up to `index` is committed. Requires a quorum of durable logs, by one of `memberships`: those
-    /// that were in force on the leader when it counted.
+    /// `leader` reports that everything up to `index` is committed. Requires a quorum of durable
+    /// logs, by one of `memberships`: those that were in force on the leader when it counted.
     pub(crate) fn on_commit(
         &mut self,
         (leader, term): (usize, u64),
@@ -220,7 +223,8 @@ impl Leadership {
         )
     }
 
-    /// A node truncates its log from the entry with this index and term on. It must not be committed.
+    /// A node truncates its log from the entry with this index and term on. It must not be
+    /// committed.
     pub(crate) fn check_truncation(&self, node: usize, (from, term): (u64, u64)) -> CheckResult {
         // Logs match: if a later entry were committed, this one would be as well.
         if self.committed.get(from as usize - 1) != Some(&term) {
@@ -236,8 +240,8 @@ impl Leadership {
     }
 }
 
-/// Whether a majority of the voters counts, and one of the outgoing voters during a change. The product's own function
-/// (`raft/quorum.rs`) is among what this checks.
+/// Whether a majority of the voters counts, and one of the outgoing voters during a change. The
+/// product's own function (`raft/quorum.rs`) is among what this checks.
 fn is_quorum(members: &Membership, counts: impl Fn(u64) -> bool) -> bool {
     let has_majority = |voters: &[u64]| {
         let count = voters.iter().filter(|id| counts(**id)).count();

@@ -1,8 +1,8 @@
 //! Checks the contents of the nodes' logs: they match across nodes and survive crashes.
 //!
-//! A `LogModel` follows each node's log as it is written, with the term and checksum of every entry. Index and term identify
-//! an entry; the first node that writes it determines its content and the term of its predecessor. By induction, two logs
-//! with a common entry are equal up to it.
+//! A `LogModel` follows each node's log as it is written, with the term and checksum of every
+//! entry. Index and term identify an entry; the first node that writes it determines its content
+//! and the term of its predecessor. By induction, two logs with a common entry are equal up to it.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,8 @@ impl LogModel {
         }
     }
 
-    /// Reads what was written since the last call, and compares it with what other nodes have written.
+    /// Reads what was written since the last call, and compares it with what other nodes have
+    /// written.
     pub(crate) fn follow(
         &mut self,
         reader: &Reader,

@@ -1,8 +1,10 @@
-//! Checks the members of a group: each change is one that Raft allows, and decisions need the right majorities.
+//! Checks the members of a group: each change is one that Raft allows, and decisions need the right
+//! majorities.
 //!
-//! An entry holds all members. Its index and term identify it (`logs.rs`), so each one is checked once, when its leader writes it:
-//! against the members before it in the same log, and against what is committed by then. At most one change in a log is uncommitted,
-//! or two if the second one takes the first one back.
+//! An entry holds all members. Its index and term identify it (`logs.rs`), so each one is checked
+//! once, when its leader writes it: against the members before it in the same log, and against what
+//! is committed by then. At most one change in a log is uncommitted, or two if the second one takes
+//! the first one back.
 
 use std::collections::BTreeMap;
 
@@ -116,8 +118,8 @@ impl KnownMembers {
         std::iter::once(committed).chain(later)
     }
 
-    /// Whether the committed members, or later ones, have this voter without a directory, or with another than the one with which it has
-    /// rejoined. Its votes do not count then.
+    /// Whether the committed members, or later ones, have this voter without a directory, or with
+    /// another than the one with which it has rejoined. Its votes do not count then.
     pub(crate) fn lacks_seat(
         &self,
         leadership: &Leadership,
@@ -231,7 +233,8 @@ mod tests {
         }
     }
 
-    /// Checks the last of these members, each in an entry with this index and term, in a log of which `committed` entries are committed.
+    /// Checks the last of these members, each in an entry with this index and term, in a log of
+    /// which `committed` entries are committed.
     fn check(
         terms: &[u64],
         changes: &[(EntryId, Membership)],

@@ -11,8 +11,9 @@
 //! | `quiesce` | a quiescent group has no timer; no follower stays quiescent without its leader |
 //! | `wakes` | a thread polls each group that has work; a fault ends only its group |
 //!
-//! The reference history (`machine::reference`) checks that state machines agree and that no command is applied twice or
-//! after it was refused; `clients::sessions` checks what sessions guarantee.
+//! The reference history (`machine::reference`) checks that state machines agree and that no
+//! command is applied twice or after it was refused; `clients::sessions` checks what sessions
+//! guarantee.
 
 pub(crate) mod bounds;
 pub(crate) mod events;

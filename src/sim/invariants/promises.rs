@@ -1,7 +1,8 @@
-//! Checks that a message promises only what is on the sender's disk: a vote, an acknowledgement, a new term.
+//! Checks that a message promises only what is on the sender's disk: a vote, an acknowledgement, a
+//! new term.
 //!
-//! Messages are checked when they are sent. One may have waited in a ring, so the disk may already be in a later term; that
-//! voids promises of earlier terms.
+//! Messages are checked when they are sent. One may have waited in a ring, so the disk may already
+//! be in a later term; that voids promises of earlier terms.
 
 use storage::Vote;
 

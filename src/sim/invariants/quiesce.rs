@@ -4,6 +4,7 @@
 #[derive(Debug, Default)]
 pub(crate) struct SeenQuiescence {
     pub(crate) is_quiescent: bool,
-    /// The leader with which the node is quiescent, the term, and since when that leader does not lead the term any more.
+    /// The leader with which the node is quiescent, the term, and since when that leader does not
+    /// lead the term any more.
     pub(crate) orphaned: Option<(u64, u64, u64)>,
 }

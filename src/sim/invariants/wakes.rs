@@ -1,9 +1,11 @@
 //! Checks that a stage with work is polled, and that one group's fault ends no other.
 //!
-//! Simulated stages have no threads and are all polled in the end, so a lost notification would go unnoticed. In production the thread
-//! would sleep on, or poll only its other groups. So the threads of a host exist here as well, as far as they choose what to poll: their
-//! wakers mark groups, and the product's [`Groups`] combines the marks, the timers and the groups with work left. A stage that has work
-//! must be chosen. Each thread learns what the scheduler's polls have left to do.
+//! Simulated stages have no threads and are all polled in the end, so a lost notification would go
+//! unnoticed. In production the thread would sleep on, or poll only its other groups. So the
+//! threads of a host exist here as well, as far as they choose what to poll: their wakers mark
+//! groups, and the product's [`Groups`] combines the marks, the timers and the groups with work
+//! left. A stage that has work must be chosen. Each thread learns what the scheduler's polls have
+//! left to do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -20,7 +22,8 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
 
-/// The stages that have a thread of their own under `Threads::PerStage`, and whether they are background stages.
+/// The stages that have a thread of their own under `Threads::PerStage`, and whether they are
+/// background stages.
 const STAGES: [(&str, bool); 8] = [
     ("consensus", false),
     ("append", false),
@@ -171,7 +174,8 @@ impl StageThread {
 /// The threads of a host, by stage. Groups are numbered from 1.
 pub(crate) struct Threads {
     threads: [StageThread; STAGES.len()],
-    /// The number of stages, from the first on, that a driver runs instead. `world/driven.rs` checks those.
+    /// The number of stages, from the first on, that a driver runs instead. `world/driven.rs`
+    /// checks those.
     driven: usize,
 }
 
@@ -275,7 +279,8 @@ impl Threads {
             .for_each(|thread| thread.choose(now_us));
     }
 
-    /// Whether the stage of a task says that a poll would do nothing, and its thread relies on that: see `Agent::KNOWS_ITS_WORK`.
+    /// Whether the stage of a task says that a poll would do nothing, and its thread relies on
+    /// that: see `Agent::KNOWS_ITS_WORK`.
     pub(crate) fn is_idle(task: Task, now_us: u64, mut stages: AllStages<'_>) -> bool {
         match task {
             Task::Consensus | Task::Write | Task::Send => {
@@ -286,7 +291,8 @@ impl Threads {
         }
     }
 
-    /// Checks all stages of a node after a poll of `task`. A poll without progress has given no stage work.
+    /// Checks all stages of a node after a poll of `task`. A poll without progress has given no
+    /// stage work.
     pub(crate) fn check(
         &mut self,
         (number, id): (usize, u64),

@@ -1,10 +1,11 @@
 //! Checks whether the history of a counter is linearizable, in O(n log n).
 //!
-//! The counter starts at 0. An increment returns the value after it, a read the current value. Order the increments by the
-//! values they returned: value `v` must be reached after every call at or below `v`, and before every return at or above it.
-//! Reads of `v` lie between reaching `v` and reaching `v + 1`. A value that no increment returned needs one with an unknown
-//! outcome, called before the value's deadline. Deadlines grow with the value, so assigning the unknown increments in the
-//! order of their calls finds an assignment if one exists.
+//! The counter starts at 0. An increment returns the value after it, a read the current value.
+//! Order the increments by the values they returned: value `v` must be reached after every call at
+//! or below `v`, and before every return at or above it. Reads of `v` lie between reaching `v` and
+//! reaching `v + 1`. A value that no increment returned needs one with an unknown outcome, called
+//! before the value's deadline. Deadlines grow with the value, so assigning the unknown increments
+//! in the order of their calls finds an assignment if one exists.
 
 /// An operation as its client saw it. Times are event numbers: no two are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +27,8 @@ pub enum Kind {
     Read(u64),
 }
 
-/// Checks whether the history is that of one counter. `Err` names the operations that contradict each other.
+/// Checks whether the history is that of one counter. `Err` names the operations that contradict
+/// each other.
 pub fn check(history: &[Op]) -> Result<(), String> {
     let mut unknown: Vec<u64> = Vec::new();
     let mut highest = 0;
@@ -131,7 +133,8 @@ mod tests {
     /// Tries every order.
     fn slow(left: &mut Vec<Op>, value: u64) -> bool {
         let Some(end) = left.iter().map(|op| op.ret).min().filter(|&r| r < u64::MAX) else {
-            return true; // Only operations with unknown outcomes are left: they need not have happened.
+            // Only operations with unknown outcomes are left: they need not have happened.
+            return true;
         };
         for at in 0..left.len() {
             let op = left[at];

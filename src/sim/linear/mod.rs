@@ -1,13 +1,14 @@
-//! Checks whether the history that clients saw is linearizable: whether one order of all operations, each taking effect
-//! between its call and its return, explains every answer.
+//! Checks whether the history that clients saw is linearizable: whether one order of all
+//! operations, each taking effect between its call and its return, explains every answer.
 //!
 //! - [`counter`]: increments that return the new value, and reads. Always decides, in O(n log n).
-//! - [`register`]: reads, writes and compare-and-set. Also exact, but it searches, so it takes a step limit and reports when
-//!   it gives up.
+//! - [`register`]: reads, writes and compare-and-set. Also exact, but it searches, so it takes a
+//!   step limit and reports when it gives up.
 //!
-//! An operation with an unknown outcome (a timeout, a broken connection) may take effect at any moment after its call, or
-//! never: set its return to `u64::MAX`. Leave refused operations out. Linearizability is local: a history of several keys is
-//! linearizable if the history of each key is.
+//! An operation with an unknown outcome (a timeout, a broken connection) may take effect at any
+//! moment after its call, or never: set its return to `u64::MAX`. Leave refused operations out.
+//! Linearizability is local: a history of several keys is linearizable if the history of each key
+//! is.
 //!
 //! ```
 //! use ringraft::sim::linear::{Kind, Op, register};

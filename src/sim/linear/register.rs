@@ -1,17 +1,21 @@
-//! Checks whether the history of a register is linearizable: reads, writes and compare-and-set, by search.
+//! Checks whether the history of a register is linearizable: reads, writes and compare-and-set, by
+//! search.
 //!
-//! This is the search of Wing and Gong with Lowe's memoization. It takes one operation at a time, out of those that were
-//! called before the first remaining return. A set of taken operations that leads to the same value is searched once. Two
-//! rules keep the search short without losing solutions:
+//! This is the search of Wing and Gong with Lowe's memoization. It takes one operation at a time,
+//! out of those that were called before the first remaining return. A set of taken operations that
+//! leads to the same value is searched once. Two rules keep the search short without losing
+//! solutions:
 //!
-//! 1. An operation that changes nothing and fits the current value is taken at once. If a valid order exists, so does one
-//!    that starts with this operation: moving it to the front changes no value that another one sees.
-//! 2. An operation with an unknown outcome is only taken directly before one that depends on it: a read of its value, a
-//!    compare-and-set that expects it, or one that failed because of it. Any other successor could have come first, or
-//!    overwrites the value, and then the unknown operation need not have happened.
+//! 1. An operation that changes nothing and fits the current value is taken at once. If a valid
+//!    order exists, so does one that starts with this operation: moving it to the front changes no
+//!    value that another one sees.
+//! 2. An operation with an unknown outcome is only taken directly before one that depends on it: a
+//!    read of its value, a compare-and-set that expects it, or one that failed because of it. Any
+//!    other successor could have come first, or overwrites the value, and then the unknown
+//!    operation need not have happened.
 //!
-//! J. M. Wing and C. Gong, *Testing and verifying concurrent objects* (1993); G. Lowe, *Testing for linearizability*
-//! (2016). The linked list of events is taken from Anishathalye's Porcupine.
+//! J. M. Wing and C. Gong, *Testing and verifying concurrent objects* (1993); G. Lowe, *Testing for
+//! linearizability* (2016). The linked list of events is taken from Anishathalye's Porcupine.
 
 use std::collections::HashSet;
 
@@ -70,8 +74,9 @@ impl Verdict {
     }
 }
 
-/// Checks whether the history is that of one register, which starts as `None`. `budget` limits the steps; each takes one
-/// operation. A correct history needs hardly more steps than it has operations.
+/// Checks whether the history is that of one register, which starts as `None`. `budget` limits the
+/// steps; each takes one operation. A correct history needs hardly more steps than it has
+/// operations.
 ///
 /// # Panics
 /// If an operation returns before it is called.
@@ -104,8 +109,8 @@ struct Search {
     ops: Vec<Op>,
     /// `ops[answered ..]` have an unknown outcome.
     answered: usize,
-    /// A circular list through [`ENDS`], ordered by time. `ops[i]` with an answer has its call at `events[2 * i + 1]` and its
-    /// return at `events[2 * i + 2]`.
+    /// A circular list through [`ENDS`], ordered by time. `ops[i]` with an answer has its call at
+    /// `events[2 * i + 1]` and its return at `events[2 * i + 2]`.
     events: Vec<Event>,
     /// For each operation with an unknown outcome, whether it was taken.
     used: Vec<bool>,
@@ -113,7 +118,8 @@ struct Search {
     value: Option<i64>,
     /// The last one taken has an unknown outcome, so the next one must depend on it (rule 2).
     doubtful: bool,
-    /// The set of taken operations, as the sum of their fingerprints. Equal sums count as equal sets.
+    /// The set of taken operations, as the sum of their fingerprints. Equal sums count as equal
+    /// sets.
     set: u128,
     trail: Vec<Taken>,
     /// Per level: the lengths of `trail` and `candidates` at its start.
@@ -205,7 +211,8 @@ impl Search {
         })
     }
 
-    /// Rule 1. The value stays the same, so one pass suffices, including the calls that it makes reachable.
+    /// Rule 1. The value stays the same, so one pass suffices, including the calls that it makes
+    /// reachable.
     fn take_what_changes_nothing(&mut self) {
         let mut at = self.events[ENDS].after;
         while at != ENDS && self.events[at].is_call {
@@ -223,7 +230,8 @@ impl Search {
         }
     }
 
-    /// Pushes the candidates so that the last one is tried first: operations with an answer, earliest call first.
+    /// Pushes the candidates so that the last one is tried first: operations with an answer,
+    /// earliest call first.
     fn find_candidates(&mut self) {
         let first_return = {
             let mut at = self.events[ENDS].after;
@@ -253,7 +261,8 @@ impl Search {
     /// The value after the operation, if it can be taken now and changes the value.
     fn effect(&self, op: usize) -> Option<i64> {
         match self.ops[op].what {
-            Kind::Write(value) => (!self.doubtful).then_some(value), // Rule 2: it would overwrite the unknown one.
+            // Rule 2: it would overwrite the unknown one.
+            Kind::Write(value) => (!self.doubtful).then_some(value),
             Kind::CompareAndSet {
                 expected,
                 new,
@@ -432,7 +441,8 @@ mod tests {
         assert_eq!(check(&history, 100), expected);
     }
 
-    /// 2,000 operations of eight clients, a tenth with unknown outcomes: too many for a search without rule 2.
+    /// 2,000 operations of eight clients, a tenth with unknown outcomes: too many for a search
+    /// without rule 2.
     #[test]
     fn a_long_correct_history_needs_few_steps() {
         let mut dice = Dice(11);

@@ -5,8 +5,8 @@
 //! snapshot   hash: u64 │ the embedder's snapshot
 //! ```
 //!
-//! The hash covers all commands and replies so far, so that nodes whose replies differ are found at once. Every node writes every
-//! reply for that: to the embedder, each command is `local`.
+//! The hash covers all commands and replies so far, so that nodes whose replies differ are found at
+//! once. Every node writes every reply for that: to the embedder, each command is `local`.
 
 use std::fmt;
 use std::io;
@@ -92,7 +92,8 @@ impl<M: StateMachine> HostedMachine<M> {
         }
     }
 
-    /// Takes the restored snapshot again: what is missing in one of the two methods would show much later.
+    /// Takes the restored snapshot again: what is missing in one of the two methods would show much
+    /// later.
     fn check_restored(&mut self) -> io::Result<()> {
         let Some(restored) = self.restored.take() else {
             return Ok(());
@@ -170,7 +171,8 @@ impl Lend for HostedBatch<'_, '_> {
         let entry = Entry {
             command,
             local: true,
-            // The id of a session is the index at which it was opened, so that drawn commands can name it.
+            // The id of a session is the index at which it was opened, so that drawn commands can
+            // name it.
             opening: 0,
             is_claim: false,
             ..entry

@@ -9,10 +9,12 @@
 //! result     the counter, u64; or whether there is a value: u8, i64
 //! ```
 //!
-//! With sessions, each one holds a lock from its first command to its end. A snapshot has the counter or the registers, and the locks.
+//! With sessions, each one holds a lock from its first command to its end. A snapshot has the
+//! counter or the registers, and the locks.
 //!
-//! Fillers vary the lengths. The filler of an answer depends on the operation's number only, because answers must be the
-//! same on all nodes. A register's value is the number of the operation that wrote it, so every value is written once.
+//! Fillers vary the lengths. The filler of an answer depends on the operation's number only,
+//! because answers must be the same on all nodes. A register's value is the number of the operation
+//! that wrote it, so every value is written once.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -191,7 +193,8 @@ pub(crate) struct ModelMachine {
     locks: BTreeSet<u64>,
     /// Makes the next command panic.
     panics: Arc<AtomicBool>,
-    /// With sessions, answers vary in length and are written only where a client waits, as any machine may do.
+    /// With sessions, answers vary in length and are written only where a client waits, as any
+    /// machine may do.
     in_sessions: bool,
     reference: SharedReference,
 }

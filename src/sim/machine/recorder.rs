@@ -1,8 +1,10 @@
-//! The state machine of a simulated node: wraps a [`ModelMachine`] and compares everything it does with the reference.
+//! The state machine of a simulated node: wraps a [`ModelMachine`] and compares everything it does
+//! with the reference.
 //!
-//! The first node that applies an index adds it to the [reference history](super::reference). All others, and the same node
-//! after a restart, must match it: the entry, its effect on the state, and the answer. [`Sessions`] may sit between recorder
-//! and model. It answers some entries itself, and those answers must match as well.
+//! The first node that applies an index adds it to the [reference history](super::reference). All
+//! others, and the same node after a restart, must match it: the entry, its effect on the state,
+//! and the answer. [`Sessions`] may sit between recorder and model. It answers some entries itself,
+//! and those answers must match as well.
 
 use std::io::{self, Read as _};
 use std::sync::atomic::AtomicBool;
@@ -155,7 +157,8 @@ impl Recorder {
         (self.applied, self.value) = (reference.last_applied(index), reference.value_at(index));
     }
 
-    /// The request that a command belongs to, and the operation that the session table may have an answer for.
+    /// The request that a command belongs to, and the operation that the session table may have an
+    /// answer for.
     fn identify(&self, command: &[u8]) -> (Option<u64>, Option<u64>) {
         if !self.has_sessions {
             return (op_of(command), None);
@@ -317,7 +320,8 @@ impl RecordingBatch<'_, '_> {
         }
         let (entry, _) = self.batch.current();
         if entry.index == 1 {
-            return true; // The settings of the first leader. The entry is recorded as the first of its term.
+            // The settings of the first leader. The entry is recorded as the first of its term.
+            return true;
         }
         self.recorder.expect_own_limits(&entry);
         let (op, repeats) = self.recorder.identify(entry.command);

@@ -1,7 +1,9 @@
-//! The reference history that all copies of the state must match: per index the entry, its effect and its answer.
+//! The reference history that all copies of the state must match: per index the entry, its effect
+//! and its answer.
 //!
-//! Every request has a number, including every attempt of a session command. An operation takes effect once; with sessions,
-//! under the number of its first attempt. A refused request must never appear in the log.
+//! Every request has a number, including every attempt of a session command. An operation takes
+//! effect once; with sessions, under the number of its first attempt. A refused request must never
+//! appear in the log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -58,7 +60,8 @@ pub(crate) struct Effect {
 pub(crate) struct ReferenceHistory {
     /// Applied entries, from index 1.
     entries: Vec<Applied>,
-    /// By request: its index in the log (0: none), and whether its client was told that it will never be applied.
+    /// By request: its index in the log (0: none), and whether its client was told that it will
+    /// never be applied.
     at: Vec<Index>,
     refused: Vec<bool>,
     /// By operation: the index at which it took effect (0: none).
@@ -80,15 +83,18 @@ pub(crate) struct ReferenceHistory {
     pub(crate) repeated_from_snapshots: u64,
     /// The effect of the current command, for the recorder that passed it on.
     pub(crate) effect: Option<Effect>,
-    /// Entries that state machines shall not get (queries sent through the log, and members), and those that they did not get.
+    /// Entries that state machines shall not get (queries sent through the log, and members), and
+    /// those that they did not get.
     to_skip: u64,
     skipped: u64,
-    /// Timers are in use. State machines do not get the entry of one that was moved or cancelled meanwhile.
+    /// Timers are in use. State machines do not get the entry of one that was moved or cancelled
+    /// meanwhile.
     pub(crate) has_timers: bool,
     pub(crate) timers: TimerHistory,
     pub(crate) timers_fired: u64,
     pub(crate) true_times: TrueTimes,
-    /// Entries that were committed by a reset of the members. Clients may have been told that they never would be.
+    /// Entries that were committed by a reset of the members. Clients may have been told that they
+    /// never would be.
     rescued: Range<Index>,
     /// The commands of an embedder's clients, as the first node has applied them.
     pub(crate) commands: Vec<KeptCommand>,
@@ -106,7 +112,8 @@ pub(crate) struct KeptCommand {
 }
 
 impl ReferenceHistory {
-    /// A node goes on alone with the first `kept` entries and others of its log, up to the entry `last`, which begins `term`.
+    /// A node goes on alone with the first `kept` entries and others of its log, up to the entry
+    /// `last`, which begins `term`.
     pub(crate) fn begin_history(&mut self, kept: Index, (last, term): (Index, Term)) {
         let lost = self
             .entries
@@ -189,7 +196,8 @@ impl ReferenceHistory {
         later.checked_sub(1).map(|last| values[last].1)
     }
 
-    /// A node has answered a retry from its session table, which came from a snapshot of index `restored`.
+    /// A node has answered a retry from its session table, which came from a snapshot of index
+    /// `restored`.
     pub(crate) fn check_repeated_answer(
         &mut self,
         node: u64,

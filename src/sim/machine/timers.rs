@@ -7,8 +7,8 @@ use crate::types::Index;
 /// Few keys, so that pending timers are often moved and cancelled.
 const KEYS: u64 = 12;
 
-/// Draws the change that the command at `index` makes to a timer: its key, and the delay or `None` to cancel it.
-/// `long_us`: some delays are up to so long.
+/// Draws the change that the command at `index` makes to a timer: its key, and the delay or `None`
+/// to cancel it. `long_us`: some delays are up to so long.
 pub(crate) fn change_at(index: Index, long_us: u64) -> Option<(u64, Option<u64>)> {
     let mut rng = Rng::new(index);
     let key = rng.below(KEYS);
@@ -18,7 +18,8 @@ pub(crate) fn change_at(index: Index, long_us: u64) -> Option<(u64, Option<u64>)
         .then(|| (key, rng.chance(800_000).then_some(delay_us)))
 }
 
-/// All changes of the timers in the reference history: index, key, and the timer that is pending afterwards.
+/// All changes of the timers in the reference history: index, key, and the timer that is pending
+/// afterwards.
 #[derive(Debug, Default)]
 pub(crate) struct TimerHistory(Vec<(Index, u64, Option<Pending>)>);
 

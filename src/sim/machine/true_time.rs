@@ -1,8 +1,8 @@
 //! Checks log time, timers and the expiry of sessions against the true time of the simulation.
 //!
-//! An entry happens at the true time at which a leader appends it. The checks allow for what the clocks of the run can be wrong by:
-//! the largest error of a wall clock so far, and what the worst monotonic clock has gained or lost since the run began. With right
-//! clocks they allow nothing.
+//! An entry happens at the true time at which a leader appends it. The checks allow for what the
+//! clocks of the run can be wrong by: the largest error of a wall clock so far, and what the worst
+//! monotonic clock has gained or lost since the run began. With right clocks they allow nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -53,18 +53,21 @@ pub(crate) struct Pending {
     pub(crate) due_us: u64,
 }
 
-/// Shows that a leader serves: it applies one entry after the other that it has appended after applying the one before.
+/// Shows that a leader serves: it applies one entry after the other that it has appended after
+/// applying the one before.
 #[derive(Debug, Default)]
 pub(crate) struct Service {
     term: Term,
     /// The end of the leader's log when the last round began.
     last: Index,
-    /// The true time at which each of the last rounds began, and what the leader had applied by then.
+    /// The true time at which each of the last rounds began, and what the leader had applied by
+    /// then.
     rounds: VecDeque<(u64, Index)>,
 }
 
 impl Service {
-    /// A leader that has completed so many rounds has had time for its timers, also if its rings were full now and then.
+    /// A leader that has completed so many rounds has had time for its timers, also if its rings
+    /// were full now and then.
     const ROUNDS: usize = 8;
 
     /// Returns the first of the last rounds, if the leader has just completed enough of them.
@@ -106,7 +109,8 @@ impl TrueTimes {
         }
     }
 
-    /// The true time of an entry. `None` if its leader has stepped down in the poll that appended it.
+    /// The true time of an entry. `None` if its leader has stepped down in the poll that appended
+    /// it.
     fn of(&self, term: Term, index: Index) -> Option<u64> {
         let appends = self.appends.get(&term)?;
         let append = appends.get(appends.partition_point(|append| append.0 < index))?;
@@ -118,8 +122,8 @@ impl TrueTimes {
         Some(self.of(timer.term, timer.index)? + timer.delay_us)
     }
 
-    /// A reset of the members keeps the first `kept` committed entries, and begins `term`. The new history uses that term and the later
-    /// ones again, perhaps with the same leaders.
+    /// A reset of the members keeps the first `kept` committed entries, and begins `term`. The new
+    /// history uses that term and the later ones again, perhaps with the same leaders.
     pub(crate) fn begin_history(&mut self, kept: Index, term: Term) {
         self.appends.split_off(&term);
         for uses in self.uses.values_mut() {

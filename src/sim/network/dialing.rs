@@ -1,9 +1,10 @@
-//! Dialing by address, for hosts that [listen](State::listen). Whatever listens at an address answers: also another node, or one of
-//! another cluster. Two hosts may have the same id.
+//! Dialing by address, for hosts that [listen](State::listen). Whatever listens at an address
+//! answers: also another node, or one of another cluster. Two hosts may have the same id.
 //!
-//! This follows the `net` crate: the checks of a hello (`hello.rs`), notes between clusters (`foreign.rs`), one connection for each peer id,
-//! which a new one replaces, and peers that have only introduced themselves (`lifecycle.rs`). A handshake happens at once, and each side
-//! learns its result after a delay.
+//! This follows the `net` crate: the checks of a hello (`hello.rs`), notes between clusters
+//! (`foreign.rs`), one connection for each peer id, which a new one replaces, and peers that have
+//! only introduced themselves (`lifecycle.rs`). A handshake happens at once, and each side learns
+//! its result after a delay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,7 +13,8 @@ use storage::Membership;
 
 use crate::sim::network::State;
 
-/// For so many stall timeouts a peer that has only introduced itself is dialed after its connection was lost.
+/// For so many stall timeouts a peer that has only introduced itself is dialed after its connection
+/// was lost.
 const FORGET_UNLISTED: u64 = 100;
 
 /// The result of a handshake that has made no connection.
@@ -33,7 +35,8 @@ pub(crate) enum Rejection {
 struct Peer {
     address: String,
     is_listed: bool,
-    /// The host and the epoch of its connection, from the handshake until this side has noticed the end.
+    /// The host and the epoch of its connection, from the handshake until this side has noticed the
+    /// end.
     connection: Option<(usize, u64)>,
     dial_us: u64,
     lost_us: u64,
@@ -326,7 +329,8 @@ fn replacement(peer: Option<&Peer>, process: &Endpoint) -> Option<u64> {
     (is_elsewhere || was_replaced).then_some(*latest)
 }
 
-/// Returns the reason, if any, why `dialed` refuses the hello of `dialer`, which is meant for the node `target`.
+/// Returns the reason, if any, why `dialed` refuses the hello of `dialer`, which is meant for the
+/// node `target`.
 fn refusal_of(dialer: &Endpoint, target: u64, dialed: &Endpoint) -> Option<Refusal> {
     if dialer.cluster != dialed.cluster {
         let (ours, theirs) = (dialed.cluster, dialer.cluster);

@@ -1,17 +1,21 @@
-//! The simulated network: one connection between each two hosts, which breaks and is made again, and frames that take time.
+//! The simulated network: one connection between each two hosts, which breaks and is made again,
+//! and frames that take time.
 //!
-//! It keeps the contract of the `net` crate: a host gets `Up`, then frames, then `Down` for each peer, and never a frame
-//! of an earlier connection in a later one. A host dials the members of its groups. If both sides do, one connection remains, so here only that one
-//! exists. The side that was dialed is up first. If the connection breaks before its answer arrives, the other side never
-//! hears of it. A host reaches its members by their ids, unless it listens on an address (`dialing.rs`).
+//! It keeps the contract of the `net` crate: a host gets `Up`, then frames, then `Down` for each
+//! peer, and never a frame of an earlier connection in a later one. A host dials the members of its
+//! groups. If both sides do, one connection remains, so here only that one exists. The side that
+//! was dialed is up first. If the connection breaks before its answer arrives, the other side never
+//! hears of it. A host reaches its members by their ids, unless it listens on an address
+//! (`dialing.rs`).
 //!
 //! Within that contract a run has one of two networks:
 //!
-//! - A *reliable* one behaves like TCP. Frames of a lane are neither lost, duplicated nor reordered, unless the
-//!   connection breaks.
-//! - A *lossy* one also loses, duplicates and reorders single frames, which the core must tolerate. Forwarded proposals
-//!   are never duplicated: no stream does that, and applying them twice is not harmless. Frames about the presence of
-//!   groups, and the member statuses of their members, arrive once and in order: like a hello, they are sent once on each connection.
+//! - A *reliable* one behaves like TCP. Frames of a lane are neither lost, duplicated nor
+//!   reordered, unless the connection breaks.
+//! - A *lossy* one also loses, duplicates and reorders single frames, which the core must tolerate.
+//!   Forwarded proposals are never duplicated: no stream does that, and applying them twice is not
+//!   harmless. Frames about the presence of groups, and the member statuses of their members,
+//!   arrive once and in order: like a hello, they are sent once on each connection.
 //!
 //! A reliable network may also have links with a capacity (`pipe.rs`).
 
@@ -46,7 +50,8 @@ pub(crate) struct NetworkConditions {
     /// Probability that a frame takes up to `spike_us` longer.
     pub(crate) spike_ppm: u64,
     pub(crate) spike_us: u64,
-    /// Probabilities that a single frame is lost, duplicated or reordered. The network is lossy if `loss_ppm > 0`.
+    /// Probabilities that a single frame is lost, duplicated or reordered. The network is lossy if
+    /// `loss_ppm > 0`.
     pub(crate) loss_ppm: u64,
     pub(crate) double_ppm: u64,
     pub(crate) overtake_ppm: u64,
@@ -54,7 +59,8 @@ pub(crate) struct NetworkConditions {
     pub(crate) stall_us: u64,
     /// Most frames that wait in one direction; the next one is refused as `Full`.
     pub(crate) queue_frames: usize,
-    /// Probability that a host announces its groups very often in one frame, as if they had restarted each time.
+    /// Probability that a host announces its groups very often in one frame, as if they had
+    /// restarted each time.
     pub(crate) repeat_ppm: u64,
 }
 
@@ -332,8 +338,9 @@ impl State {
         [row_len, rows.as_slice()].concat()
     }
 
-    /// Drops the small frames of a group that are in flight or behind a cut. On a real connection they precede the next announcement, so a later
-    /// generation of the group never gets them. Here an announcement overtakes frames that are delayed.
+    /// Drops the small frames of a group that are in flight or behind a cut. On a real connection
+    /// they precede the next announcement, so a later generation of the group never gets them. Here
+    /// an announcement overtakes frames that are delayed.
     pub(crate) fn drop_small_frames(&mut self, group: u32) {
         let is_dropped = |delivery: &Delivery| {
             let is_of_group = |frame: &Frame| frame.is_small && frame.group == group;
@@ -373,7 +380,8 @@ impl State {
         self.schedule(to, due, delivery);
     }
 
-    /// Moves the network to `now_us`: opens and closes connections, and delivers packets that have arrived.
+    /// Moves the network to `now_us`: opens and closes connections, and delivers packets that have
+    /// arrived.
     pub(crate) fn tick(&mut self, now_us: u64) {
         self.now_us = now_us;
         self.dial_all();
@@ -451,8 +459,8 @@ impl State {
         // The hello reaches the side that was dialed, and then its answer the other one.
         for (to, peer) in [(dialed, dialer), (dialer, dialed)] {
             due_us += self.delay();
-            // The host may not have seen the end of the previous connection. The new one reports it, and drops the
-            // packets of the old one.
+            // The host may not have seen the end of the previous connection. The new one reports
+            // it, and drops the packets of the old one.
             self.drop_in_flight(to, peer);
             self.notify_down(to, peer, epoch - 1, due_us);
             let packet = Packet::Up;

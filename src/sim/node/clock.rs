@@ -1,7 +1,7 @@
 //! The clocks of a simulated node.
 //!
-//! The simulation has one true time. Each node sees it through a monotonic clock that runs too fast or too slow, and a
-//! wall clock that can be set to any time at any moment.
+//! The simulation has one true time. Each node sees it through a monotonic clock that runs too fast
+//! or too slow, and a wall clock that can be set to any time at any moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

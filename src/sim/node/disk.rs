@@ -56,8 +56,9 @@ impl DiskSpeed {
     }
 }
 
-/// The directory of a server of a site, after a replay. Its log takes the steps of the journal itself. Half of the servers flush through
-/// a journal, as those do that have many groups. Half of the others use one for short flushes.
+/// The directory of a server of a site, after a replay. Its log takes the steps of the journal
+/// itself. Half of the servers flush through a journal, as those do that have many groups. Half of
+/// the others use one for short flushes.
 pub(crate) fn with_own_journal(disk: &Memory, id: u32) -> Result<SimDisk, StorageError> {
     replay(disk)?;
     let limits = match id % 4 {
@@ -80,8 +81,9 @@ pub(crate) fn options(config: &Config, created_us: u64) -> storage::Options {
     options
 }
 
-/// A careless copy: keeps the journal that the disk has now, in a folder that nothing else reads. With `returns`, the journal is
-/// written back as at a clean end, and the one that was kept before takes its place. Returns whether that has happened.
+/// A careless copy: keeps the journal that the disk has now, in a folder that nothing else reads.
+/// With `returns`, the journal is written back as at a clean end, and the one that was kept before
+/// takes its place. Returns whether that has happened.
 pub(crate) fn copy_journal(disk: &Memory, returns: bool) -> io::Result<bool> {
     let read = |dir: &Memory| {
         let bytes = JOURNAL_FILES.iter().map(|name| {

@@ -74,7 +74,8 @@ pub(crate) struct Process {
     pub(crate) reader: Reader,
     pub(crate) clock: NodeClock,
     pub(crate) answers: Answers,
-    /// When the current flush completes; `None` if there is none, or if it is a round of a host's journal.
+    /// When the current flush completes; `None` if there is none, or if it is a round of a host's
+    /// journal.
     pub(crate) flush_done_us: Option<u64>,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
@@ -340,7 +341,8 @@ pub(crate) struct ArmedFaults {
 }
 
 impl ArmedFaults {
-    /// Returns the faults that stay armed after the end of a process. `is_full`: the disk is full now.
+    /// Returns the faults that stay armed after the end of a process. `is_full`: the disk is full
+    /// now.
     pub(crate) fn after_end(self, has_lost_power: bool, is_full: bool) -> Self {
         Self {
             full: is_full,
@@ -365,7 +367,8 @@ pub(crate) struct SimNode {
     pub(crate) model: LogModel,
     /// The state that was durable when the last process ended.
     pub(crate) last_durable: Option<DurableState>,
-    /// While down: the time of the next start. `u64::MAX`: it has never run, until an operator needs it.
+    /// While down: the time of the next start. `u64::MAX`: it has never run, until an operator
+    /// needs it.
     pub(crate) start_us: u64,
     pub(crate) armed: ArmedFaults,
     /// Makes the state machine of its process panic.
@@ -392,14 +395,16 @@ pub(crate) struct SimNode {
     pub(crate) former_leader: Option<(u64, u64)>,
     /// A clean shutdown is in progress, until this time on the node's clock at the latest.
     pub(crate) drains_until_us: Option<u64>,
-    /// Bits of the tasks that may have work. None: the node sleeps until `wake_us` at the latest. `RECEIVE` is its host's.
+    /// Bits of the tasks that may have work. None: the node sleeps until `wake_us` at the latest.
+    /// `RECEIVE` is its host's.
     pub(crate) runnable: u16,
     pub(crate) wake_us: u64,
     /// Consecutive polls without progress although the stages report work.
     pub(crate) spins: u32,
     /// Role and term at the last check.
     pub(crate) last_role: (Role, u64),
-    /// A new leader whose log is not checked yet: term, its first index, and the commit index at its election.
+    /// A new leader whose log is not checked yet: term, its first index, and the commit index at
+    /// its election.
     pub(crate) unchecked_leader: Option<(u64, u64, u64)>,
     /// The entry with the members in its log, at the last check.
     pub(crate) members_index: u64,

@@ -1,6 +1,7 @@
 //! Tasks: the units that the scheduler polls, and the other tasks that each one may give work to.
 
-/// A part of a node that can be polled. The order is that of the shared thread; the simulator polls in any order.
+/// A part of a node that can be polled. The order is that of the shared thread; the simulator polls
+/// in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     Receive,
@@ -38,8 +39,8 @@ impl Task {
         1 << self as u16
     }
 
-    /// Whether its thread must never wait for a disk: all groups of a host share the connections, and the clock is the same for all
-    /// requests.
+    /// Whether its thread must never wait for a disk: all groups of a host share the connections,
+    /// and the clock is the same for all requests.
     pub(crate) const fn waits_for_no_disk(self) -> bool {
         matches!(
             self,
@@ -47,8 +48,8 @@ impl Task {
         )
     }
 
-    /// The tasks that may have work after a poll of this one. A missing one is found when the node is asked for work
-    /// before it sleeps.
+    /// The tasks that may have work after a poll of this one. A missing one is found when the node
+    /// is asked for work before it sleeps.
     pub(crate) const fn wakes(self) -> u16 {
         let consensus = Self::Consensus.bit();
         match self {

@@ -1,5 +1,6 @@
-//! Makes the simulated operator follow the nodes' advice (`src/advice.rs`): it reads the status of any node, and takes the first step in
-//! the text whose condition holds. It knows the steps by their words, so a text that names a harmful step first fails the run.
+//! Makes the simulated operator follow the nodes' advice (`src/advice.rs`): it reads the status of
+//! any node, and takes the first step in the text whose condition holds. It knows the steps by
+//! their words, so a text that names a harmful step first fails the run.
 
 use storage::Dir;
 
@@ -30,7 +31,8 @@ const WORDS: [(&str, Step); 7] = [
 ];
 
 impl Site<'_> {
-    /// `obeyed`: the steps that were taken already, each with the server that has advised it. Only a mount is repeated.
+    /// `obeyed`: the steps that were taken already, each with the server that has advised it. Only
+    /// a mount is repeated.
     pub(super) fn obey_first_advice(&mut self, obeyed: &mut Vec<(usize, Step)>) -> Applied {
         for at in self.shuffled(&Vec::from_iter(0..OWN)) {
             for step in self.advised_steps(at) {
@@ -51,7 +53,8 @@ impl Site<'_> {
         Ok(false)
     }
 
-    /// Whether the step gives up a directory that serves, or data that are on a volume which only has to be mounted.
+    /// Whether the step gives up a directory that serves, or data that are on a volume which only
+    /// has to be mounted.
     fn is_harmful(&self, at: usize, step: Step) -> bool {
         let cause = self
             .status(at)
@@ -65,7 +68,8 @@ impl Site<'_> {
         }
     }
 
-    /// Returns the position of the unmounted volume among the server's copies. A directory that serves is not in doubt.
+    /// Returns the position of the unmounted volume among the server's copies. A directory that
+    /// serves is not in doubt.
     fn unmounted_volume(&self, at: usize) -> Option<usize> {
         let found = self.servers[at]
             .copies
@@ -115,7 +119,8 @@ impl Site<'_> {
         Ok(self.remedy("advice: volume mounted", &mounted))
     }
 
-    /// The operator keeps a stopped group that has answered clients, if none serves, and no earlier one is left.
+    /// The operator keeps a stopped group that has answered clients, if none serves, and no earlier
+    /// one is left.
     fn resume(&mut self, at: usize) -> Applied {
         let history = self.servers[at].dir.history;
         let has_answered = history.is_some_and(|it| !self.histories[it].answered.is_empty());

@@ -1,6 +1,7 @@
 //! The checks of a site, and what each one exempts.
 //!
-//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in `docs/life-cycle-rules.md`.
+//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in
+//! `docs/life-cycle-rules.md`.
 //!
 //! | check | exempt, and why |
 //! |---|---|
@@ -31,7 +32,8 @@ use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
 use crate::types::Member;
 
-/// Time without faults in which a site has done what it does by itself: a start, the wait of founders, and a few elections.
+/// Time without faults in which a site has done what it does by itself: a start, the wait of
+/// founders, and a few elections.
 const SETTLES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
 const PROBE_US: u64 = 4 * ELECTION_US;
@@ -41,7 +43,8 @@ impl Site<'_> {
     pub(super) fn observe(&mut self, at: usize) -> CheckResult {
         let running = self.servers[at].running.as_mut().expect("it runs");
         let shared = running.process.shared.clone();
-        // A node that joins may get entries before it has recorded its group, and a founder that has restarted before the seats.
+        // A node that joins may get entries before it has recorded its group, and a founder that
+        // has restarted before the seats.
         let is_undrawn =
             shared.life_cycle.standing().is_tentative && shared.report.members.get().index == 0;
         if running.founding() != 0 && !is_undrawn {
@@ -114,7 +117,8 @@ impl Site<'_> {
         }
     }
 
-    /// A server has answered a request from this state, which has been checked. Returns its history.
+    /// A server has answered a request from this state, which has been checked. Returns its
+    /// history.
     pub(super) fn check_answer(
         &mut self,
         at: usize,
@@ -151,8 +155,9 @@ impl Site<'_> {
         violation("no fault without a cause", format!("s{at}: {fault}"))
     }
 
-    /// An exclusion for another directory needs one with the node's id, that for a shared seat another history with one of the node's
-    /// members, and that for a divergence a history that is rolled back.
+    /// An exclusion for another directory needs one with the node's id, that for a shared seat
+    /// another history with one of the node's members, and that for a divergence a history that is
+    /// rolled back.
     fn check_exclusion(&mut self, at: usize, cause: ExclusionCause) -> CheckResult {
         trace!(self, "s{at} is excluded: {cause:?}");
         let (server, histories) = (&self.servers[at], &self.histories);
@@ -204,7 +209,8 @@ impl Site<'_> {
         }
     }
 
-    /// A server was started. Its list asks for a change if it differs from that of the last start with this directory.
+    /// A server was started. Its list asks for a change if it differs from that of the last start
+    /// with this directory.
     pub(super) fn note_list(&mut self, at: usize) {
         let server = &mut self.servers[at];
         let last = server.dir.list.replace(server.list.clone());
@@ -304,8 +310,9 @@ impl Site<'_> {
         violation("only a changed list changes the members", facts)
     }
 
-    /// Whether a majority of the voters runs with a list to which this change leads. The list has changed on one of them, and after an
-    /// administrator's change on all. A leader hears of the end of a process only when its connection ends.
+    /// Whether a majority of the voters runs with a list to which this change leads. The list has
+    /// changed on one of them, and after an administrator's change on all. A leader hears of the
+    /// end of a process only when its connection ends.
     fn is_desired(&self, leader: usize, before: &Membership, new: &[Member]) -> bool {
         let old = as_list(before);
         let is_administered = self.administered.iter().any(|it| **it == *before);
@@ -416,8 +423,8 @@ impl Site<'_> {
         }
     }
 
-    /// A site is right if the members are the wanted servers, which all serve the same history, and no other server of the cluster
-    /// serves. The cluster beside it, if there is one, serves too.
+    /// A site is right if the members are the wanted servers, which all serve the same history, and
+    /// no other server of the cluster serves. The cluster beside it, if there is one, serves too.
     fn what_is_wrong(&self) -> Option<String> {
         let (list, history) = (self.wanted_list(), self.served[self.wanted[0]]);
         for (at, server) in self.servers.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The clients of a site. They send commands and linearizable reads to any server that runs, whatever history that has.
+//! The clients of a site. They send commands and linearizable reads to any server that runs,
+//! whatever history that has.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub(super) struct Clients {
     pub(super) next_us: u64,
     /// By the number of a request: when it began, and whether it is a command.
     begun_us: Vec<(u64, bool)>,
-    /// By server: the begin of the latest request that it has answered, and the history of that answer.
+    /// By server: the begin of the latest request that it has answered, and the history of that
+    /// answer.
     answered: BTreeMap<usize, (u64, usize)>,
 }
 
@@ -49,7 +51,8 @@ impl Site<'_> {
         }
     }
 
-    /// Sends a command with this padding to a server if it runs, or else a read. It may refuse both.
+    /// Sends a command with this padding to a server if it runs, or else a read. It may refuse
+    /// both.
     pub(super) fn request(&mut self, at: usize, header: Request, padding: Option<usize>) {
         let Some(running) = &mut self.servers[at].running else {
             return;

@@ -1,5 +1,6 @@
-//! The histories of a site. A history is a log from its first entry on, as one group continues it. Empty directories that found a group
-//! begin a new one; so does a restored backup, and a reset of the members.
+//! The histories of a site. A history is a log from its first entry on, as one group continues it.
+//! Empty directories that found a group begin a new one; so does a restored backup, and a reset of
+//! the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,14 +49,16 @@ pub(super) struct History {
     lost: Vec<(NodeId, Position)>,
     /// Each server that has led it, with the term.
     leaderships: BTreeSet<(usize, u64)>,
-    /// A majority may have forgotten a promise, and nothing tells the others so: see [`Site::lose_promises`].
+    /// A majority may have forgotten a promise, and nothing tells the others so: see
+    /// [`Site::lose_promises`].
     pub(super) is_rolled_back: bool,
     /// No rollback can have undone the states up to this count.
     pub(super) safe_count: u64,
 }
 
 impl History {
-    /// The voters, if the group is *settled*: it has several, all seats are held, and a client has written to it.
+    /// The voters, if the group is *settled*: it has several, all seats are held, and a client has
+    /// written to it.
     pub(super) fn settled_voters(&self) -> Option<Vec<&storage::Member>> {
         let voters = Vec::from_iter(self.committed.members().iter().filter(|it| it.voter));
         let are_held = voters.iter().all(|it| it.incarnation != 0);
@@ -107,8 +110,8 @@ impl Site<'_> {
         number
     }
 
-    /// A directory is restored for the group with this founding number. The same backup with the same members gives the same group
-    /// again, so a history that has it already is rolled back.
+    /// A directory is restored for the group with this founding number. The same backup with the
+    /// same members gives the same group again, so a history that has it already is rolled back.
     pub(super) fn note_restore(&mut self, founding: u64) {
         self.restored.insert(founding);
         if let Some(history) = self.histories.iter().position(|it| it.key.1 == founding) {
@@ -161,10 +164,12 @@ impl Site<'_> {
         Ok(old)
     }
 
-    /// Raft assumes that a voter keeps its promises. A history is *rolled back* once a voter lacks the term or the last entry of the
-    /// directory that was taken from it, and could elect a leader with others that lack them, by the members that any directory has.
+    /// Raft assumes that a voter keeps its promises. A history is *rolled back* once a voter lacks
+    /// the term or the last entry of the directory that was taken from it, and could elect a leader
+    /// with others that lack them, by the members that any directory has.
     ///
-    /// An earlier copy of a directory always could: nobody can tell it from the right one. An empty directory never could.
+    /// An earlier copy of a directory always could: nobody can tell it from the right one. An empty
+    /// directory never could.
     fn lose_promises(&mut self, history: usize, taken: &Directory) {
         let servers = || {
             let is_beside = self.histories[history].is_beside;
@@ -214,7 +219,8 @@ impl Site<'_> {
         }
     }
 
-    /// A server leads its history in this term. A restored one begins again if each voter's id is taken by a directory without seats.
+    /// A server leads its history in this term. A restored one begins again if each voter's id is
+    /// taken by a directory without seats.
     pub(super) fn note_leader(&mut self, at: usize, history: usize, term: u64) {
         let of = &mut self.histories[history];
         if !of.leaderships.insert((at, term)) || of.begin != Begin::Restored || of.hashes.len() < 2
@@ -250,8 +256,8 @@ impl Site<'_> {
         );
     }
 
-    /// The wanted servers serve one state, and no other runs their history. So what they acknowledge from now on has to last, until one
-    /// of the other directories starts.
+    /// The wanted servers serve one state, and no other runs their history. So what they
+    /// acknowledge from now on has to last, until one of the other directories starts.
     pub(super) fn end_rollback(&mut self) {
         let history = self.servers[self.wanted[0]].dir.history;
         let is_alone = (0..self.servers.len()).all(|at| {
@@ -290,7 +296,8 @@ fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<u64>> + use<
     both.filter(|voters| !voters.is_empty())
 }
 
-/// The members as a list has them. One that has lost its directory, and will vote again by itself, is a voter. During a change: the new ones.
+/// The members as a list has them. One that has lost its directory, and will vote again by itself,
+/// is a voter. During a change: the new ones.
 pub(super) fn as_list(members: &Membership) -> Vec<Member> {
     let all = members
         .members()

@@ -1,4 +1,5 @@
-//! The state machine of a site: a hash chain of everything that it has applied, which also tells which history that is from.
+//! The state machine of a site: a hash chain of everything that it has applied, which also tells
+//! which history that is from.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Moves after which a process runs that should not: on a copy, on an old machine, or where another cluster has had its address. Also
-//! the repairs that give a history another number.
+//! Moves after which a process runs that should not: on a copy, on an old machine, or where another
+//! cluster has had its address. Also the repairs that give a history another number.
 
 use storage::inspect::{ReadOnly, Skippable, inspect_in, skippable};
 use storage::medium::memory::Loss;
@@ -14,7 +14,8 @@ use crate::types::Member;
 const SKIPPED_INDEX: u64 = 50_000;
 
 impl Site<'_> {
-    /// Whether all wanted servers run, and have the same members: themselves, each with its directory at a confirmed address.
+    /// Whether all wanted servers run, and have the same members: themselves, each with its
+    /// directory at a confirmed address.
     pub(super) fn is_steady(&mut self) -> bool {
         self.servers.iter_mut().for_each(|server| server.look());
         let first = &self.servers[self.wanted[0]].dir.members;
@@ -64,7 +65,8 @@ impl Site<'_> {
             .collect()
     }
 
-    /// A copy of a member's directory runs on another machine. The original may be cut off from all but one member meanwhile.
+    /// A copy of a member's directory runs on another machine. The original may be cut off from all
+    /// but one member meanwhile.
     pub(super) fn run_copy(&mut self, original: usize, partner: usize) -> CheckResult {
         let at = self.copy_beside(original);
         if self.rng.chance(500_000) {
@@ -98,7 +100,8 @@ impl Site<'_> {
         self.run_and_retire(&machines)
     }
 
-    /// The site is shut down, and the machine of `one` becomes a server of a new cluster. Then the other machines boot.
+    /// The site is shut down, and the machine of `one` becomes a server of a new cluster. Then the
+    /// other machines boot.
     pub(super) fn reuse_address(&mut self, one: usize) -> CheckResult {
         let others = Vec::from_iter((0..OWN).filter(|at| *at != one && self.servers[*at].is_on()));
         (0..OWN).try_for_each(|at| self.stop(at))?;
@@ -114,7 +117,8 @@ impl Site<'_> {
         self.run_for(2_000_000)
     }
 
-    /// The operator takes the others for lost, and resets the members on each of these servers, which are only cut off.
+    /// The operator takes the others for lost, and resets the members on each of these servers,
+    /// which are only cut off.
     pub(super) fn reset_each(&mut self, servers: &[usize]) -> CheckResult {
         for &at in servers {
             self.network.state().partition(1 << at);

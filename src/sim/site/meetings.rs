@@ -1,4 +1,5 @@
-//! The promises for a meeting of two histories (`docs/life-cycle-rules.md`), checked by what the clients were told and what the operator has done.
+//! The promises for a meeting of two histories (`docs/life-cycle-rules.md`), checked by what the
+//! clients were told and what the operator has done.
 //!
 //! | check | exempt, and why |
 //! |---|---|
@@ -14,7 +15,8 @@ use crate::sim::site::server::Server;
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Role};
 
-/// Two servers of different histories that have met. The first has a seat with the id and the address of the second.
+/// Two servers of different histories that have met. The first has a seat with the id and the
+/// address of the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rivals {
     servers: [usize; 2],
@@ -181,7 +183,8 @@ impl Site<'_> {
     }
 }
 
-/// Whether the group is settled, and the server runs the directory of one of its seats, at that seat's address.
+/// Whether the group is settled, and the server runs the directory of one of its seats, at that
+/// seat's address.
 fn is_holder(of: &History, server: &Server) -> bool {
     let dir = &server.dir;
     let is_own =

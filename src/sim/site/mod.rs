@@ -1,11 +1,12 @@
-//! A site: simulated servers with an operator who makes mistakes. It is the second kind of simulated run, about the life cycle of a cluster
-//! (`flow/life_cycle`).
+//! A site: simulated servers with an operator who makes mistakes. It is the second kind of
+//! simulated run, about the life cycle of a cluster (`flow/life_cycle`).
 //!
-//! The other kind (`world`) has one history in each group, and checks every entry of it. Here there may be several: servers have
-//! addresses, lists and volumes, which the operator edits, wipes and replaces. They run the same production stages on the same network.
+//! The other kind (`world`) has one history in each group, and checks every entry of it. Here there
+//! may be several: servers have addresses, lists and volumes, which the operator edits, wipes and
+//! replaces. They run the same production stages on the same network.
 //!
-//! A run is some rounds. In each one the operator makes moves while clients and faults go on. Then the faults pause, and the site is
-//! checked. Then, mostly, the operator puts things right.
+//! A run is some rounds. In each one the operator makes moves while clients and faults go on. Then
+//! the faults pause, and the site is checked. Then, mostly, the operator puts things right.
 //!
 //! | file | what |
 //! |---|---|
@@ -173,7 +174,8 @@ struct Site<'a> {
     served: Vec<Option<usize>>,
     /// The founding numbers of the groups that were restored from a backup.
     restored: BTreeSet<u64>,
-    /// The members that an administrator or a reset has chosen, and those that have followed from them without a changed list.
+    /// The members that an administrator or a reset has chosen, and those that have followed from
+    /// them without a changed list.
     administered: Vec<Arc<Membership>>,
     /// The servers that the operator means to be the members.
     wanted: Vec<usize>,
@@ -303,7 +305,8 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// The time between two steps of the operator: none, or enough for an election, or for a founding.
+    /// The time between two steps of the operator: none, or enough for an election, or for a
+    /// founding.
     fn pause(&mut self) -> CheckResult {
         let mean_us = self.rng.pick(&[1_000, 100_000, 400_000, 1_500_000]);
         let pause_us = self.rng.around(mean_us);

@@ -1,5 +1,6 @@
-//! Moves: the operator's actions on a site, correct or mistaken. A move returns whether it was *proper*: done as the manual says, so that a
-//! site that was right before becomes right again without any command.
+//! Moves: the operator's actions on a site, correct or mistaken. A move returns whether it was
+//! *proper*: done as the manual says, so that a site that was right before becomes right again
+//! without any command.
 
 use std::pin::pin;
 use std::task::{Context, Waker};
@@ -233,7 +234,8 @@ impl Site<'_> {
         Ok(is_proper && !self.has_skipped && !self.histories.iter().any(|it| it.is_rolled_back))
     }
 
-    /// The group runs without its first server. Then a directory is lost, and only these two run for a while.
+    /// The group runs without its first server. Then a directory is lost, and only these two run
+    /// for a while.
     fn start_one_late(&mut self, servers: &[usize], list: &[Member]) -> CheckResult {
         self.counts.add("operator: a restored member starts late");
         self.restart_all(&servers[1..], list)?;
@@ -272,11 +274,13 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Edits the lists so that these servers become the members, in any order. Some lists may stay as they are.
+    /// Edits the lists so that these servers become the members, in any order. Some lists may stay
+    /// as they are.
     fn edit_lists(&mut self, mut next: Vec<usize>) -> IsProper {
         next.sort_unstable();
         let before = std::mem::replace(&mut self.wanted, next.clone());
-        // The first list of a node that has joined without one asks for nothing, and neither does the one that it has already.
+        // The first list of a node that has joined without one asks for nothing, and neither does
+        // the one that it has already.
         let list = self.wanted_list();
         let has_list = |at: &usize| ![&[][..], &list].contains(&&self.servers[*at].list[..]);
         let mut is_proper = self.plan.follows && before.iter().all(has_list);
@@ -332,7 +336,8 @@ impl Site<'_> {
         list
     }
 
-    /// Gives a server an empty directory. It is stopped. Its volume may return: it may only have been unmounted.
+    /// Gives a server an empty directory. It is stopped. Its volume may return: it may only have
+    /// been unmounted.
     pub(super) fn empty_directory(&mut self, at: usize) -> CheckResult {
         let empty = Directory::empty(self.rng.next());
         let old = self.swap_directory(at, empty)?;
@@ -342,7 +347,8 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Each of these servers starts with an empty directory, and with the list that it has. Now and then that is its first one.
+    /// Each of these servers starts with an empty directory, and with the list that it has. Now and
+    /// then that is its first one.
     fn wipe_all(&mut self, servers: &[usize]) -> IsProper {
         let is_unmounted = self.rng.chance(400_000);
         for &at in servers {
@@ -364,7 +370,8 @@ impl Site<'_> {
         Ok(is_proper)
     }
 
-    /// A machine beside the site runs for a while with the id and the list of a member, and with an empty directory.
+    /// A machine beside the site runs for a while with the id and the list of a member, and with an
+    /// empty directory.
     fn run_clone(&mut self, original: usize) -> IsProper {
         let (at, mut list) = (OWN + original, self.wanted_list());
         let line = self.servers[at].line();
@@ -440,7 +447,8 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// The servers of a cluster beside the operator's, and their list. It has the same name, unless the operator thinks of that.
+    /// The servers of a cluster beside the operator's, and their list. It has the same name, unless
+    /// the operator thinks of that.
     fn prepare_beside(&mut self) -> (Vec<usize>, Vec<Member>) {
         let servers: Vec<usize> = (OWN..OWN + self.rng.pick(&[1, BESIDE])).collect();
         if self.rng.chance(300_000) {
@@ -452,7 +460,8 @@ impl Site<'_> {
         (servers, list)
     }
 
-    /// An administrator removes `one`, gives it a priority, or adds `spare`. The lists stay as they are.
+    /// An administrator removes `one`, gives it a priority, or adds `spare`. The lists stay as they
+    /// are.
     fn change_members(&mut self, one: usize, spare: usize) -> CheckResult {
         let node = self.servers[one].id;
         let change = match (self.rng.below(3), self.wanted.len()) {
@@ -480,7 +489,8 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Makes a change as `ringraft admin` does, on the leader of this history or of any. Returns whether it was made within a few seconds.
+    /// Makes a change as `ringraft admin` does, on the leader of this history or of any. Returns
+    /// whether it was made within a few seconds.
     pub(super) fn administer(&mut self, history: Option<usize>, change: &MemberChange) -> IsProper {
         trace!(self, "administrator: {change:?}");
         let (until_us, mut has_begun) = (self.now_us + 20 * ELECTION_US, false);

@@ -1,6 +1,7 @@
-//! Remedies: the steps by which the operator repairs a site. The operator obeys the nodes' advice first (`advice.rs`), and then
-//! `docs/operating.md`: each attempt takes the first of these remedies that applies, and then waits. A site to which none applies, or that
-//! is still not right after a few, fails the run.
+//! Remedies: the steps by which the operator repairs a site. The operator obeys the nodes' advice
+//! first (`advice.rs`), and then `docs/operating.md`: each attempt takes the first of these
+//! remedies that applies, and then waits. A site to which none applies, or that is still not right
+//! after a few, fails the run.
 //!
 //! | what the operator sees | remedy |
 //! |---|---|
@@ -92,7 +93,8 @@ impl Site<'_> {
         self.wanted.iter().copied().filter(holds).collect()
     }
 
-    /// The history to keep, and its server with the most recent log: the first history that serves, or else the first that is left.
+    /// The history to keep, and its server with the most recent log: the first history that serves,
+    /// or else the first that is left.
     pub(super) fn kept(&self) -> Option<(usize, usize)> {
         let candidates = (0..OWN).filter_map(|at| {
             let (server, status) = (&self.servers[at], self.status(at)?);
@@ -120,7 +122,8 @@ impl Site<'_> {
         Ok(has_applied)
     }
 
-    /// A leader dials the address in its list, so a wrong one may keep it from a member that it needs in order to leave.
+    /// A leader dials the address in its list, so a wrong one may keep it from a member that it
+    /// needs in order to leave.
     fn correct_leaving_lists(&mut self) -> Applied {
         let wanted = self.wanted_list();
         let right = |line: &Member| {
@@ -139,8 +142,8 @@ impl Site<'_> {
         Ok(self.remedy("remedy: list of a leaving node corrected", &corrected))
     }
 
-    /// Whether a node says that two processes use one id. A wrong address has led to the cluster beside, which has the same name, and
-    /// a host keeps such a connection.
+    /// Whether a node says that two processes use one id. A wrong address has led to the cluster
+    /// beside, which has the same name, and a host keeps such a connection.
     fn has_namesake(&self) -> bool {
         let statuses = (0..self.servers.len()).filter_map(|at| self.status(at));
         let mut refusals = statuses.flat_map(|status| status.refusals);
@@ -191,7 +194,8 @@ impl Site<'_> {
         Ok(self.remedy("remedy: cluster beside founded anew", &beside))
     }
 
-    /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts at any.
+    /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts
+    /// at any.
     fn rejoin_beside(&mut self) -> Applied {
         let beside = OWN..self.servers.len();
         let Some(serving) = beside
@@ -230,7 +234,8 @@ impl Site<'_> {
             .copied()
             .filter(|at| self.wanted.contains(at));
         let wanted: Vec<usize> = wanted.collect();
-        // An empty node needs a list with a node of the group. Otherwise it joins, by the id of the cluster.
+        // An empty node needs a list with a node of the group. Otherwise it joins, by the id of the
+        // cluster.
         if let Some((_, at)) = self
             .kept()
             .filter(|kept| has_waited || !self.plan.follows || !self.wanted.contains(&kept.1))
@@ -244,7 +249,8 @@ impl Site<'_> {
         self.restart_all(&wanted, &list)
     }
 
-    /// Empties the directories that are excluded, or of another group. Also stops the nodes that have left, and are no members of the group to keep.
+    /// Empties the directories that are excluded, or of another group. Also stops the nodes that
+    /// have left, and are no members of the group to keep.
     fn empty_strangers(&mut self) -> Applied {
         let Some((history, kept_at)) = self.kept() else {
             // Nothing is left: the operator begins anew, or restores a backup.
@@ -363,8 +369,8 @@ impl Site<'_> {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        // No node can know that a voter is permanently down, or has lost its directory at an address that the node does not dial, or that
-        // its own members are of long ago.
+        // No node can know that a voter is permanently down, or has lost its directory at an
+        // address that the node does not dial, or that its own members are of long ago.
         let is_down = |member: &storage::Member| {
             self.servers.get(member.id as usize - 1).is_none_or(|it| {
                 let line = self.servers[at].list.iter().find(|line| line.id == it.id);
@@ -382,8 +388,8 @@ impl Site<'_> {
         self.reset_on(at, history)
     }
 
-    /// Resets the members on a node with outdated ones. Its log names voters that have left long ago, so the node cannot
-    /// know that they are lost.
+    /// Resets the members on a node with outdated ones. Its log names voters that have left long
+    /// ago, so the node cannot know that they are lost.
     fn reset_outdated_members(&mut self) -> Applied {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
@@ -423,7 +429,8 @@ impl Site<'_> {
         self.empty_all(&stuck).map(|()| has_applied)
     }
 
-    /// A member refuses a leader whose directory was replaced by entries that the majority has lost.
+    /// A member refuses a leader whose directory was replaced by entries that the majority has
+    /// lost.
     fn empty_outsiders(&mut self) -> Applied {
         let is_served =
             |it: usize| self.histories[it].is_rolled_back && self.served.contains(&Some(it));
@@ -461,7 +468,8 @@ impl Site<'_> {
         self.remedy("remedy: members set", &[leader.id.0 as usize - 1]);
         let history = self.kept().map(|kept| kept.0);
         if !self.plan.follows && leader.members.index == 0 && leader.members.list == list {
-            // A founder was created with a wrong address. Any change puts the leader's members into the log.
+            // A founder was created with a wrong address. Any change puts the leader's members into
+            // the log.
             return self.toggle_priority(history, leader.id).map(|()| true);
         }
         // A change is refused while a member has the address of a new node.

@@ -1,4 +1,5 @@
-//! A server of a site: its configuration and its directory, which the operator changes, and its process.
+//! A server of a site: its configuration and its directory, which the operator changes, and its
+//! process.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ pub(super) struct Position {
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub(super) disk: Memory,
-    /// The values that the file `host` would record: the cluster, and whether that has a name. `None`: the directory is empty.
+    /// The values that the file `host` would record: the cluster, and whether that has a name.
+    /// `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
     pub(super) incarnation: u64,
     /// The history of which the directory's node has applied something last.
@@ -46,7 +48,8 @@ pub(super) struct Directory {
     pub(super) applied: u64,
     /// A rollback may have undone its states after this count.
     pub(super) safe_count: u64,
-    /// The directory is the volume of its server, which runs with another directory because it is not mounted.
+    /// The directory is the volume of its server, which runs with another directory because it is
+    /// not mounted.
     pub(super) is_unmounted: bool,
     /// The directory's first start has `GroupConfig::rejoin_with_empty_dir`.
     pub(super) rejoins: bool,
@@ -56,7 +59,8 @@ pub(super) struct Directory {
     pub(super) members: Arc<Membership>,
     /// The list of the last start.
     pub(super) list: Option<Vec<Member>>,
-    /// The lists that have differed from the one before, each with the time at which it has stopped to ask for a change.
+    /// The lists that have differed from the one before, each with the time at which it has stopped
+    /// to ask for a change.
     pub(super) desired_lists: Vec<(Vec<Member>, u64)>,
     /// The lists of the earlier starts, each with the time at which it was replaced.
     pub(super) earlier_lists: Vec<(Vec<Member>, u64)>,
@@ -368,7 +372,8 @@ impl Site<'_> {
         server.is_armed = true;
     }
 
-    /// Ends the process of a server, which stays down. Its disk keeps what was written, unless its power was about to fail.
+    /// Ends the process of a server, which stays down. Its disk keeps what was written, unless its
+    /// power was about to fail.
     pub(super) fn stop(&mut self, at: usize) -> CheckResult {
         if self.servers[at].is_armed {
             self.cut_power(at)?;
@@ -404,7 +409,8 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Replaces the directory of a stopped server by one that begins with a backup, as [`restore`](crate::restore) does with files.
+    /// Replaces the directory of a stopped server by one that begins with a backup, as
+    /// [`restore`](crate::restore) does with files.
     pub(super) fn restore(
         &mut self,
         at: usize,
@@ -439,7 +445,8 @@ impl Site<'_> {
         log.start_flush()?;
         log.wait_flush()?;
         log.close()?;
-        // The directory belongs to its history before its first start, and so does a copy that is made by then.
+        // The directory belongs to its history before its first start, and so does a copy that is
+        // made by then.
         dir.written = Position {
             term: meta.term,
             entry: (meta.term, meta.index),

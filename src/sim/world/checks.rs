@@ -1,7 +1,8 @@
 //! The checks after each poll.
 //!
-//! Each task has its own checks, which keeps them cheap. A write updates the model of the node's log; a commit is compared
-//! with all logs at that moment; a message is compared with the sender's disk when it is sent.
+//! Each task has its own checks, which keeps them cheap. A write updates the model of the node's
+//! log; a commit is compared with all logs at that moment; a message is compared with the sender's
+//! disk when it is sent.
 
 use storage::Dir;
 
@@ -126,7 +127,8 @@ impl World<'_> {
         node.known_peers = bits.fold(0, |known, peer| known | peer);
     }
 
-    /// A peer counts only once its incarnation is stored: later the node could not tell it from a wiped one.
+    /// A peer counts only once its incarnation is stored: later the node could not tell it from a
+    /// wiped one.
     fn check_known_peers(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
         let process = node.process.as_ref().expect("it runs");
@@ -231,7 +233,8 @@ impl World<'_> {
                 self.counts
                     .add("path: two leaders of different terms at once");
             }
-            // The poll may report the election so late that a later leader has already committed more.
+            // The poll may report the election so late that a later leader has already committed
+            // more.
             self.nodes[at].unchecked_leader = Some((term, start, committed_before));
         }
         self.check_completeness(at)?;
@@ -299,7 +302,8 @@ impl World<'_> {
         }
     }
 
-    /// A leader must not be elected while an older leader's lease is valid by that leader's own clock.
+    /// A leader must not be elected while an older leader's lease is valid by that leader's own
+    /// clock.
     fn check_leases(&mut self, at: Replica, term: u64) -> CheckResult {
         for (other, node) in self.nodes.of_group(at.group).enumerate() {
             let Some(process) = &node.process else {

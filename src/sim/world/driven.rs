@@ -1,7 +1,8 @@
 //! Driven hosts: an embedder polls the product's driver, and sleeps for as long as that says.
 //!
-//! The scheduler picks none of the stages that the driver runs. It only wakes the embedder, when the descriptor is readable or the
-//! sleep is over. A stage that has work or is due during that sleep has lost its wake-up.
+//! The scheduler picks none of the stages that the driver runs. It only wakes the embedder, when
+//! the descriptor is readable or the sleep is over. A stage that has work or is due during that
+//! sleep has lost its wake-up.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -72,7 +73,8 @@ impl World<'_> {
         self.hosts[host].driver_mut().expect("it is driven")
     }
 
-    /// Whether a socket or the end of a flush has something for a host: that makes the descriptor of a driver readable.
+    /// Whether a socket or the end of a flush has something for a host: that makes the descriptor
+    /// of a driver readable.
     pub(super) fn has_input(&self, host: usize) -> bool {
         let Some(process) = &self.hosts[host].process else {
             return false;
@@ -154,7 +156,8 @@ struct Lent<'w, 'a> {
 }
 
 impl<'a> Lent<'_, 'a> {
-    /// Runs a part of the simulation unless the host has ended. The worker would take a panic for a fault of its group.
+    /// Runs a part of the simulation unless the host has ended. The worker would take a panic for a
+    /// fault of its group.
     fn run<T: Default>(&mut self, run: impl FnOnce(&mut World<'a>) -> Result<T, Violation>) -> T {
         if self.outcome.is_err() || self.world.hosts[self.host].process.is_none() {
             return T::default();

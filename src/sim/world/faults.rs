@@ -242,15 +242,16 @@ impl World<'_> {
 
     /// Damages or wipes the disk of a node, as far as the cluster can recover from it.
     ///
-    /// A node that rejoins with an empty directory must hear from all others, so no other node may lose data until it is
-    /// done, unless that one rejoins too.
+    /// A node that rejoins with an empty directory must hear from all others, so no other node may
+    /// lose data until it is done, unless that one rejoins too.
     fn inject_data_loss(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         let some_rejoins = self.is_any_damaged(at.group, |how| how == Damage::Rejoining);
         match fault {
             FaultKind::BitRot | FaultKind::Misdirected if self.may_damage(at) && !some_rejoins => {
                 self.damage(at, fault)
             }
-            // A single node cannot recover: it must refuse to start, and its operator restores a backup.
+            // A single node cannot recover: it must refuse to start, and its operator restores a
+            // backup.
             FaultKind::BitRot | FaultKind::Misdirected if self.may_damage_single(at) => {
                 self.end_host(at.host, ProcessEnd::Killed)?;
                 // The backup of one group has no shared journal, so it has to be complete without.
@@ -417,8 +418,9 @@ impl World<'_> {
         self.hosts.len() == 1 && node.damaged.is_none() && node.starts > 0
     }
 
-    /// Whether the founders without their first directory stay a minority when this one loses its own. A majority would found the
-    /// group a second time, whoever its members are by now (`docs/operating.md`).
+    /// Whether the founders without their first directory stay a minority when this one loses its
+    /// own. A majority would found the group a second time, whoever its members are by now
+    /// (`docs/operating.md`).
     pub(super) fn may_lose_founder(&self, at: Replica) -> bool {
         let founders = self.nodes.of_group(at.group).take(self.plan.founders);
         let is_first = |node: &SimNode| !node.joins() && node.damaged != Some(Damage::Wiped);
@@ -442,8 +444,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Whether every node that may count this one as a voter has stored its incarnation. Only then is a wiped directory recognized
-    /// as another one.
+    /// Whether every node that may count this one as a voter has stored its incarnation. Only then
+    /// is a wiped directory recognized as another one.
     pub(crate) fn is_known_to_all_peers(&self, at: Replica) -> bool {
         let group = &self.groups[at.group];
         let members = &group.members;
@@ -463,8 +465,8 @@ impl World<'_> {
         damaged.any(|(host, _)| self.groups[group].may_be_member(host as u64 + 1))
     }
 
-    /// Lets the node restart with an empty directory. If `rejoin`, its operator declares the old one lost; otherwise the node
-    /// pretends nothing happened.
+    /// Lets the node restart with an empty directory. If `rejoin`, its operator declares the old
+    /// one lost; otherwise the node pretends nothing happened.
     pub(crate) fn wipe(&mut self, at: Replica, rejoin: bool) -> CheckResult {
         self.end_node(at)?;
         let disk = Memory::new(self.faults.rng.next());
@@ -494,8 +496,8 @@ impl World<'_> {
         let disk = &self.nodes[at].disk;
         let log = disk.list("log").unwrap_or_default();
         let mut names: Vec<String> = log.iter().map(|name| format!("log/{name}")).collect();
-        // Recovery reads the whole log and finds damage there at once. A single node gets no other damage: it could not
-        // recover from what shows up later.
+        // Recovery reads the whole log and finds damage there at once. A single node gets no other
+        // damage: it could not recover from what shows up later.
         if self.hosts.len() > 1 {
             let folder = disk.list("").unwrap_or_default();
             names.splice(0..0, folder);
@@ -561,7 +563,8 @@ impl World<'_> {
         let record = record.as_ref().to_vec();
         let log = node.disk.list("log").unwrap_or_default();
         let bit = rng.below(record.len() as u64 * 8) as usize;
-        // Keep length, index and count intact: readers need them to find the next record until this one is repaired.
+        // Keep length, index and count intact: readers need them to find the next record until this
+        // one is repaired.
         let byte = if (4..16).contains(&(bit / 8)) || is_run && (49..52).contains(&(bit / 8)) {
             0
         } else {
@@ -617,7 +620,8 @@ impl World<'_> {
             }
         }
         if !self.has_sound_disks(at) || self.hosts[at].disk.failed_groups != 0 {
-            // An armed fault would still fire: restart the process on a copy of its disk without the fault.
+            // An armed fault would still fire: restart the process on a copy of its disk without
+            // the fault.
             self.end_host(at, ProcessEnd::Killed)?;
             let own = &mut self.hosts[at].disk;
             (own.memory, own.armed) = (own.memory.power_cut(Loss::Nothing), Default::default());

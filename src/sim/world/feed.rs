@@ -1,4 +1,5 @@
-//! Moves a group's subscriber between the nodes, and checks that each node serves its stored position or has a reason not to.
+//! Moves a group's subscriber between the nodes, and checks that each node serves its stored
+//! position or has a reason not to.
 
 use ringraft_session::Position;
 
@@ -110,7 +111,8 @@ impl World<'_> {
                 // No fault costs a process the notes of the entries that it has applied itself.
                 let lacks_notes =
                     node.may_lack_notes && next <= process.shared.subscribers.first_applied;
-                // A state without checkpoints does not apply the entries again whose notes a crash has lost.
+                // A state without checkpoints does not apply the entries again whose notes a crash
+                // has lost.
                 lacks_log || lacks_notes || has_no_power || group.workload.own_disk
             }
             SubscribeError::Future { .. } => next > process.reader.written(),

@@ -1,7 +1,8 @@
 //! The journal of each host: its start, its steps, the faults of its disk, and its end.
 //!
-//! A single group has one disk with its journal. With several groups, each has a disk of its own, which is mounted on that of the journal.
-//! So a fault has one place, and the checks know which groups it may end: its own, or any if it is on the disk of the journal.
+//! A single group has one disk with its journal. With several groups, each has a disk of its own,
+//! which is mounted on that of the journal. So a fault has one place, and the checks know which
+//! groups it may end: its own, or any if it is on the disk of the journal.
 
 use ringbuf::Waker;
 use storage::journal::replay;
@@ -55,12 +56,14 @@ impl World<'_> {
         is_sound(own.armed, own.reads_fail) && self.nodes.on_host(host).iter().all(of_node)
     }
 
-    /// Completes the directories of a stopped host with its journal, as the tools of an operator do.
+    /// Completes the directories of a stopped host with its journal, as the tools of an operator
+    /// do.
     pub(super) fn replay_journal(&self, host: usize) -> Result<(), StorageError> {
         replay(&self.data_directory(host))
     }
 
-    /// The directory of a node that opens, and the callback for its flushes. The first node of a process starts the journal.
+    /// The directory of a node that opens, and the callback for its flushes. The first node of a
+    /// process starts the journal.
     pub(super) fn open_directory(
         &mut self,
         at: Replica,
@@ -79,7 +82,8 @@ impl World<'_> {
         Ok(journal.open(at.group, dir, append))
     }
 
-    /// An operator's copy leaves the journal of an earlier epoch beside newer files. The start has to lose nothing by it.
+    /// An operator's copy leaves the journal of an earlier epoch beside newer files. The start has
+    /// to lose nothing by it.
     pub(super) fn return_old_journal(&mut self, host: usize) {
         if self.fault_free || self.hosts[host].journal().is_some() || !self.has_sound_disks(host) {
             return;
@@ -90,7 +94,8 @@ impl World<'_> {
         }
     }
 
-    /// Lets the power fail during one of the next operations of a node that starts, or of the replay before that.
+    /// Lets the power fail during one of the next operations of a node that starts, or of the
+    /// replay before that.
     pub(super) fn arm_power_cut_during_recovery(&mut self, at: Replica) {
         let may_fail = !self.fault_free && self.plan.faults.contains(&FaultKind::PowerCutInside);
         if !may_fail || !self.rng.chance(200_000) {
@@ -107,7 +112,8 @@ impl World<'_> {
         armed.power = true;
     }
 
-    /// Makes one of the next operations on the disk of a shared journal fail. `false`: that is not possible now.
+    /// Makes one of the next operations on the disk of a shared journal fail. `false`: that is not
+    /// possible now.
     pub(super) fn arm_journal_fault(&mut self, host: usize, fault: Fault) -> bool {
         let has_journal = self.shares_journal() && self.hosts[host].journal().is_some();
         let (own, rng) = (&mut self.hosts[host].disk, &mut self.faults.rng);
@@ -137,8 +143,8 @@ impl World<'_> {
         }
     }
 
-    /// Takes the steps of a journal that are due, and lets the nodes be polled whose flush has ended. Call it after anything that may have
-    /// used the journal.
+    /// Takes the steps of a journal that are due, and lets the nodes be polled whose flush has
+    /// ended. Call it after anything that may have used the journal.
     pub(super) fn advance_journal(&mut self, host: usize) -> CheckResult {
         let speed = self.disk_speed(host);
         let Some(journal) = self.hosts[host].journal() else {
@@ -155,7 +161,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A host ends in order, and all its logs are closed. The journal is written back, unless a disk fails.
+    /// A host ends in order, and all its logs are closed. The journal is written back, unless a
+    /// disk fails.
     pub(super) fn close_journal(&mut self, host: usize, journal: &SimJournal) -> CheckResult {
         let may_fail = !self.has_sound_disks(host) || self.hosts[host].disk.failed_groups != 0;
         match journal.stepped().journal().close() {

@@ -1,7 +1,8 @@
 //! The fault-free phase at the end: the cluster must complete all work within a known time.
 //!
-//! Members with an intact disk have to take part. Wiped nodes are refused, and a node that rejoins with an empty directory must be able
-//! to return only if the members were never changed (`docs/operating.md`).
+//! Members with an intact disk have to take part. Wiped nodes are refused, and a node that rejoins
+//! with an empty directory must be able to return only if the members were never changed
+//! (`docs/operating.md`).
 
 use crate::raft::Membership;
 use crate::sim::invariants::members::is_same;
@@ -14,8 +15,8 @@ use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
 
 impl World<'_> {
-    /// Requires of each group that a leader exists, old requests end, a new one succeeds, and all nodes apply the same entries.
-    /// `most` is the number of polls so far.
+    /// Requires of each group that a leader exists, old requests end, a new one succeeds, and all
+    /// nodes apply the same entries. `most` is the number of polls so far.
     pub(crate) fn check_liveness(&mut self, most: u64) -> CheckResult {
         for group in &mut self.groups {
             group.clients.retire();
@@ -64,8 +65,9 @@ impl World<'_> {
         Ok(())
     }
 
-    /// An empty node that has met a member from before a reset first stays with that one. The operator stops the former member, as
-    /// `docs/operating.md` says, and the empty node has to join then.
+    /// An empty node that has met a member from before a reset first stays with that one. The
+    /// operator stops the former member, as `docs/operating.md` says, and the empty node has to
+    /// join then.
     fn stop_former_member(&mut self, group: usize) -> CheckResult {
         let is_empty = |node: &SimNode| node.joins() && node.model.last() == 0;
         let former = self.find(group, |_, node| {
@@ -87,7 +89,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Sends a group what it still has to answer: open session commands, and then a new command, `last`.
+    /// Sends a group what it still has to answer: open session commands, and then a new command,
+    /// `last`.
     fn push(&mut self, group: usize, last: &mut Option<u64>) {
         let clients = &self.groups[group].clients;
         let (open, unresolved) = (clients.open(), clients.unresolved());
@@ -108,8 +111,9 @@ impl World<'_> {
         }
     }
 
-    /// Retries open session commands on a random member, but not on a wiped one: its peers refuse it, so each attempt would run
-    /// into the timeout, and a short window allows only one attempt at a time.
+    /// Retries open session commands on a random member, but not on a wiped one: its peers refuse
+    /// it, so each attempt would run into the timeout, and a short window allows only one attempt
+    /// at a time.
     fn try_again(&mut self, leader: Replica) {
         let (count, group) = (self.hosts.len(), leader.group);
         let clients = &mut self.groups[group].clients;
@@ -142,7 +146,8 @@ impl World<'_> {
         group.members.committed(&group.leadership).1
     }
 
-    /// The members of a group with an intact disk of their own. They must take part; the others may.
+    /// The members of a group with an intact disk of their own. They must take part; the others
+    /// may.
     fn intact(&self, group: usize) -> impl Iterator<Item = &SimNode> {
         let members = self.members(group);
         let nodes = self.nodes.of_group(group).enumerate();
@@ -167,7 +172,8 @@ impl World<'_> {
         self.intact(group).all(follows).then_some(leader)
     }
 
-    /// How long priorities may have no effect: a leader pauses between two transfers because of them.
+    /// How long priorities may have no effect: a leader pauses between two transfers because of
+    /// them.
     fn longest_pause_us(&self) -> u64 {
         if self.plan.operator.is_none() {
             return 0;
@@ -234,7 +240,8 @@ impl World<'_> {
             && self.nodes.of_group(group).enumerate().all(is_told)
     }
 
-    /// No request is open, every rejoining node is healed, and all intact nodes are fit and have applied the same entries.
+    /// No request is open, every rejoining node is healed, and all intact nodes are fit and have
+    /// applied the same entries.
     fn is_settled(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.

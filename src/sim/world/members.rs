@@ -10,7 +10,8 @@ use crate::sim::world::World;
 use crate::status::Role;
 
 impl World<'_> {
-    /// Checks the members that a node has written, and that its core knows the same ones. `replaced`: a snapshot has replaced the log.
+    /// Checks the members that a node has written, and that its core knows the same ones.
+    /// `replaced`: a snapshot has replaced the log.
     pub(crate) fn check_members(&mut self, at: Replica, replaced: bool) -> CheckResult {
         self.check_new_members(at)?;
         let node = &mut self.nodes[at];
@@ -56,8 +57,9 @@ impl World<'_> {
         )
     }
 
-    /// Opens a gap between a state on disk and its log, with the members of entry `index` in it: slows the disk when the entry `is_new`,
-    /// and cuts the power when the state has it and the disk has not. Random faults seldom hit that moment.
+    /// Opens a gap between a state on disk and its log, with the members of entry `index` in it:
+    /// slows the disk when the entry `is_new`, and cuts the power when the state has it and the
+    /// disk has not. Random faults seldom hit that moment.
     fn aim_at_gap(&mut self, at: Replica, index: u64, is_new: bool) {
         let (node, workload) = (&self.nodes[at], &self.groups[at.group].workload);
         let is_on_disk = workload.own_disk || workload.has_checkpoints;
@@ -103,7 +105,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Only a voter campaigns: of the members in force, or of any since the last ones that it knows to be committed.
+    /// Only a voter campaigns: of the members in force, or of any since the last ones that it knows
+    /// to be committed.
     pub(crate) fn check_may_campaign(&mut self, at: Replica, role: Role) -> CheckResult {
         let group = &self.groups[at.group];
         if group.operator.is_none() || !matches!(role, Role::Candidate | Role::Leader) {

@@ -1,11 +1,13 @@
-//! The scheduler: polls one task of one node after another, and skips the time in which nothing can happen.
+//! The scheduler: polls one task of one node after another, and skips the time in which nothing can
+//! happen.
 //!
-//! A host runs a node of each group. Its nodes share a clock, the threads, the journal and the connections, so a crash, a pause or a
-//! descheduled thread affects all of them.
+//! A host runs a node of each group. Its nodes share a clock, the threads, the journal and the
+//! connections, so a crash, a pause or a descheduled thread affects all of them.
 //!
-//! It knows nothing about what a stage does. The seed determines the order of polls. A node sleeps when all of its tasks
-//! were polled without progress and no stage reports work, which is how the product's threads decide. While any node has
-//! work, time stands still, except for the small cost of some polls.
+//! It knows nothing about what a stage does. The seed determines the order of polls. A node sleeps
+//! when all of its tasks were polled without progress and no stage reports work, which is how the
+//! product's threads decide. While any node has work, time stands still, except for the small cost
+//! of some polls.
 
 mod checks;
 mod driven;
@@ -63,7 +65,8 @@ pub(crate) struct World<'a> {
     pub(crate) rng: Rng,
 }
 
-/// Writes a line of the trace if there is a listener. `replica => …`: the line begins with the name of that node.
+/// Writes a line of the trace if there is a listener. `replica => …`: the line begins with the name
+/// of that node.
 macro_rules! trace {
     ($world:expr, $at:expr => $($what:tt)*) => {
         if $world.trace.listens() {
@@ -132,7 +135,8 @@ impl<'a> World<'a> {
         Ok(false)
     }
 
-    /// Polls one task, or skips the time in which nothing happens. Returns whether nothing is left to do before `until_us`.
+    /// Polls one task, or skips the time in which nothing happens. Returns whether nothing is left
+    /// to do before `until_us`.
     pub(crate) fn turn(&mut self, until_us: u64) -> Result<bool, Violation> {
         if self.faults.is_due() {
             self.inject_fault()?;
@@ -195,7 +199,8 @@ impl<'a> World<'a> {
         None
     }
 
-    /// Lets these tasks of a node be polled. Those of a driver need a wake-up of its own, which is checked when the node sleeps again.
+    /// Lets these tasks of a node be polled. Those of a driver need a wake-up of its own, which is
+    /// checked when the node sleeps again.
     pub(crate) fn schedule(&mut self, at: Replica, mut tasks: u16) {
         if self.hosts[at.host].is_driven {
             tasks = tasks & UNDRIVEN | CLIENT;
@@ -347,7 +352,8 @@ impl<'a> World<'a> {
         self.receive_for(host).map(|(work, _)| work)
     }
 
-    /// Polls as `receive` does, and also returns the bits of the groups that have received something.
+    /// Polls as `receive` does, and also returns the bits of the groups that have received
+    /// something.
     fn receive_for(&mut self, host: usize) -> Result<(usize, u64), Violation> {
         let mut nodes = NodesOfHost {
             nodes: &mut self.nodes,

@@ -1,7 +1,8 @@
 //! The operators' actions on the groups, and the checks of their outcome.
 //!
-//! An operator asks for nothing that cannot end: of the voters after each step, a majority has an intact disk. Otherwise the group would
-//! have to wait for nodes that never return (`Node::change_members`).
+//! An operator asks for nothing that cannot end: of the voters after each step, a majority has an
+//! intact disk. Otherwise the group would have to wait for nodes that never return
+//! (`Node::change_members`).
 
 use crate::error::{ChangeError, TransferError};
 use crate::request::token::Reply;
@@ -206,7 +207,8 @@ impl World<'_> {
         self.schedule(at, Task::Consensus.bit());
     }
 
-    /// Asks the leader to let another node lead: any, or a certain one, which may be down or no voter.
+    /// Asks the leader to let another node lead: any, or a certain one, which may be down or no
+    /// voter.
     fn transfer_leadership(&mut self, group: usize) {
         let count = self.hosts.len() as u64;
         let Some(at) = self.newest_leader(group).filter(|at| self.runs(*at)) else {
@@ -398,7 +400,8 @@ impl World<'_> {
         )
     }
 
-    /// A change that has succeeded is committed, and has replaced the members that the operator had read.
+    /// A change that has succeeded is committed, and has replaced the members that the operator had
+    /// read.
     fn check_changed(
         &self,
         group: usize,

@@ -74,7 +74,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The leader and the term with which a follower is quiescent, if that node does not lead that term any more.
+    /// The leader and the term with which a follower is quiescent, if that node does not lead that
+    /// term any more.
     fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
         let process = self.nodes[at].process.as_ref()?;
         let core = process.stages.consensus.core();

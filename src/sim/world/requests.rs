@@ -68,8 +68,9 @@ impl World<'_> {
         Ok(())
     }
 
-    /// `newer` leads and has just committed or answered something. If an older leader has not stepped down yet, writes
-    /// through the new one and reads from the old one: a stale answer would violate linearizability.
+    /// `newer` leads and has just committed or answered something. If an older leader has not
+    /// stepped down yet, writes through the new one and reads from the old one: a stale answer
+    /// would violate linearizability.
     pub(crate) fn probe_deposed_leader(&mut self, newer: Replica) -> CheckResult {
         let (role, term) = self.nodes[newer].last_role;
         let older = self.find(newer.group, |at, node| {

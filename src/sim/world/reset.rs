@@ -1,8 +1,10 @@
-//! Simulates a reset of the members: one node continues alone after most voters were lost, and the checks continue from its log.
+//! Simulates a reset of the members: one node continues alone after most voters were lost, and the
+//! checks continue from its log.
 //!
-//! A reset may lose the committed entries that only the lost nodes had, and may commit entries that were never acknowledged, also those
-//! whose clients were told that they never would be. All checks begin anew with the last entry that both histories have. Nodes from before
-//! the reset may return with their directories: nobody in the group may hear them.
+//! A reset may lose the committed entries that only the lost nodes had, and may commit entries that
+//! were never acknowledged, also those whose clients were told that they never would be. All checks
+//! begin anew with the last entry that both histories have. Nodes from before the reset may return
+//! with their directories: nobody in the group may hear them.
 //!
 //! Groups with sessions, or whose state machines have disks of their own, are not reset.
 
@@ -203,8 +205,8 @@ impl World<'_> {
         self.begin_history(at, (entry, term), &terms)
     }
 
-    /// A node has made itself the only member, by an entry that follows entries of these terms; `None`: it is compacted. All checks go on
-    /// with its log.
+    /// A node has made itself the only member, by an entry that follows entries of these terms;
+    /// `None`: it is compacted. All checks go on with its log.
     fn begin_history(&mut self, at: Replica, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
         let group = &mut self.groups[at.group];
         let committed = group.leadership.committed();
@@ -255,7 +257,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A node from before the reset returns with its directory. Several could elect a leader among themselves.
+    /// A node from before the reset returns with its directory. Several could elect a leader among
+    /// themselves.
     fn let_one_return(&mut self, group: usize) {
         let hosts = self.hosts.len() as u64;
         let rng = &mut self.operator(group).rng;
@@ -283,7 +286,9 @@ impl World<'_> {
             _ => {}
         }
         if self.plan.deletes_group {
-            return Ok(()); // Late frames of its former leader may still arrive. `check_generations` looks at the other side.
+            // Late frames of its former leader may still arrive. `check_generations` looks at the
+            // other side.
+            return Ok(());
         }
         let node = &mut self.nodes[at];
         let known = node.known_leader();

@@ -35,7 +35,8 @@ use crate::types::NodeId;
 pub(crate) enum ProcessEnd {
     /// The process dies. What it wrote stays in the page cache.
     Killed,
-    /// The process ends as with `Killed`, but after the journal was closed, if no node runs any more.
+    /// The process ends as with `Killed`, but after the journal was closed, if no node runs any
+    /// more.
     Closed,
     /// The machine loses power.
     PowerCut(Loss),
@@ -52,7 +53,8 @@ impl World<'_> {
         self.advance_journal(at.host)
     }
 
-    /// Whether a host ends with its node, as after [`Node::start`](crate::Node::start). With several groups it continues.
+    /// Whether a host ends with its node, as after [`Node::start`](crate::Node::start). With
+    /// several groups it continues.
     fn ends_with_its_node(&self) -> bool {
         self.groups.len() == 1
     }
@@ -149,7 +151,8 @@ impl World<'_> {
         })
     }
 
-    /// Recovery may neither ignore lost records nor find a snapshot that was named before it was complete.
+    /// Recovery may neither ignore lost records nor find a snapshot that was named before it was
+    /// complete.
     fn check_recovery_decisions(&mut self, at: Replica, recovered: &Recovered) -> CheckResult {
         let node = &self.nodes[at];
         for decision in &recovered.decisions {
@@ -196,7 +199,8 @@ impl World<'_> {
         )
     }
 
-    /// A snapshot names the members as of its last entry. A node that joined does not know those that founded the group.
+    /// A snapshot names the members as of its last entry. A node that joined does not know those
+    /// that founded the group.
     fn check_snapshot_members(&self, at: Replica, recovered: &Recovered) -> CheckResult {
         let group = &self.groups[at.group];
         let Some((id, meta)) = &recovered.snapshot else {
@@ -218,8 +222,8 @@ impl World<'_> {
         )
     }
 
-    /// Returns the state that the log must still hold, given what was durable when the last process ended. Nothing, if recovery reports
-    /// data loss; but that needs a cause.
+    /// Returns the state that the log must still hold, given what was durable when the last process
+    /// ended. Nothing, if recovery reports data loss; but that needs a cause.
     fn expect_after_restart(
         &mut self,
         at: Replica,
@@ -254,7 +258,8 @@ impl World<'_> {
         Ok(nothing)
     }
 
-    /// Compares the recovered log with `expected`. `None`: the damage went unnoticed, as it can, and the node was stopped.
+    /// Compares the recovered log with `expected`. `None`: the damage went unnoticed, as it can,
+    /// and the node was stopped.
     fn check_recovered_log(
         &mut self,
         at: Replica,
@@ -329,7 +334,8 @@ impl World<'_> {
             self.counts.add("path: power cut during recovery");
             return self.end_host(at.host, ProcessEnd::PowerCut(Loss::Random(seed)));
         }
-        // After a disk error, a group with entries in the journal opens only when its host has started again.
+        // After a disk error, a group with entries in the journal opens only when its host has
+        // started again.
         let needs_restart = of_host.armed.error || of_host.failed_groups >> at.group & 1 == 1;
         let is_unusable =
             node.armed.full || node.reads_fail || of_host.armed.full || of_host.reads_fail;
@@ -377,8 +383,8 @@ impl World<'_> {
     /// A stage has stopped the node with a fault, which must have a cause.
     pub(crate) fn on_fault(&mut self, at: Replica, fault: Fault) -> CheckResult {
         trace!(self, at => "stops: {fault}");
-        // Part of the last write may have reached the disk. A log that was about to be replaced by a snapshot has neither
-        // its old entries nor its new end; the next start checks that.
+        // Part of the last write may have reached the disk. A log that was about to be replaced by
+        // a snapshot has neither its old entries nor its new end; the next start checks that.
         let process = self.nodes[at].process.as_ref().expect("it ran");
         let replaced_to = process.shared.watermarks.restore.get();
         if process.stages.append.log().first() > replaced_to {
@@ -420,8 +426,8 @@ impl World<'_> {
         node.process.as_mut().expect("it ran").fail(fault.clone());
         self.drain_answers(at)?;
         self.check_neighbours(at, fault)?;
-        // After a failed write its bytes are in the page cache and marked clean, so the kernel never writes them again. Some
-        // operators restart only the process, others the machine.
+        // After a failed write its bytes are in the page cache and marked clean, so the kernel
+        // never writes them again. Some operators restart only the process, others the machine.
         if armed.error && self.rng.chance(500_000) {
             let seed = self.rng.next();
             return self.end_host(at.host, ProcessEnd::PowerCut(Loss::Random(seed)));
@@ -486,7 +492,8 @@ impl World<'_> {
         self.end_node_by(at, ProcessEnd::Closed)
     }
 
-    /// Removes the process of a node, and schedules its restart. The host and its other nodes continue, if there are any.
+    /// Removes the process of a node, and schedules its restart. The host and its other nodes
+    /// continue, if there are any.
     pub(crate) fn end_node(&mut self, at: Replica) -> CheckResult {
         self.end_node_by(at, ProcessEnd::Killed)
     }
@@ -576,7 +583,8 @@ impl World<'_> {
         node.machine_disk.file = node.machine_disk.file.after_end(power_cut);
         if let Some(process) = node.process.take() {
             if node.damaged == Some(Damage::CorruptInUse) {
-                node.damaged = Some(Damage::Corrupt); // The next start has to find the corrupt record.
+                // The next start has to find the corrupt record.
+                node.damaged = Some(Damage::Corrupt);
             }
             node.last_durable = Some(process.durable_state());
             self.count_paths_of(&process);

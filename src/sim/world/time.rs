@@ -1,4 +1,5 @@
-//! Gives the checks of time (`machine/true_time.rs`) the true time of each entry, and checks that no timer is late.
+//! Gives the checks of time (`machine/true_time.rs`) the true time of each entry, and checks that
+//! no timer is late.
 
 use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::{CheckResult, violation};
@@ -22,8 +23,9 @@ impl World<'_> {
             })
     }
 
-    /// Makes a wall clock wrong by years, for a moment, which the checks do not allow for. Only on a host that leads all groups, and
-    /// until a node starts there: a node that has nobody to ask can only believe its clock.
+    /// Makes a wall clock wrong by years, for a moment, which the checks do not allow for. Only on
+    /// a host that leads all groups, and until a node starts there: a node that has nobody to ask
+    /// can only believe its clock.
     pub(super) fn set_clock_wrong(&mut self, host: usize) -> bool {
         let leads = |at: Replica| {
             let process = self.nodes[at].process.as_ref();
@@ -99,7 +101,8 @@ impl World<'_> {
             for (number, group) in self.groups.iter().enumerate() {
                 let reference = group.reference.lock();
                 for timer in reference.timers.pending() {
-                    // Whatever the wall clocks show, log time has at least half the speed of a monotonic clock.
+                    // Whatever the wall clocks show, log time has at least half the speed of a
+                    // monotonic clock.
                     let latest_us = from_us + 3 * timer.delay_us;
                     let due_us = reference.true_times.due_us(timer).unwrap_or(latest_us);
                     let due_us = due_us + errors.of_duration(self.now_us);

@@ -28,12 +28,13 @@ struct Holdings {
     snapshots: Vec<(SnapshotId, Membership)>,
 }
 
-/// Writes a backup of a group to `to`: the state as of entry `upto`, or as of the last one. `path` is the directory of the
-/// group, which is read with what the journal of its host has for it. No process may use it meanwhile. Nothing is changed.
-/// Returns the last index in the backup.
+/// Writes a backup of a group to `to`: the state as of entry `upto`, or as of the last one. `path`
+/// is the directory of the group, which is read with what the journal of its host has for it. No
+/// process may use it meanwhile. Nothing is changed. Returns the last index in the backup.
 ///
 /// # Errors
-/// [`StorageError::Backup`] if the directory does not reach to `upto`, or is damaged before it; or the disk failed.
+/// [`StorageError::Backup`] if the directory does not reach to `upto`, or is damaged before it; or
+/// the disk failed.
 pub fn back_up(path: &Path, upto: Option<u64>, to: &mut dyn Write) -> Result<u64, StorageError> {
     let journal = JournalView::of_group(path)?;
     let found = holdings(path, &journal, upto)?;

@@ -8,7 +8,8 @@ use crate::error::StorageError;
 use crate::medium::Dir;
 use crate::snapshot::{SnapshotId, SnapshotSource, Snapshots};
 
-/// A snapshot that is being copied. It stays readable to its end, even if it is pruned or the node shuts down meanwhile.
+/// A snapshot that is being copied. It stays readable to its end, even if it is pruned or the node
+/// shuts down meanwhile.
 pub struct SnapshotExport {
     id: SnapshotId,
     part: PartReader<Box<dyn Read + Send>>,
@@ -48,7 +49,8 @@ impl SnapshotExport {
         self.id
     }
 
-    /// The next bytes of the file, at most a little more than 1 MiB, and all of them verified. `None` at the end.
+    /// The next bytes of the file, at most a little more than 1 MiB, and all of them verified.
+    /// `None` at the end.
     ///
     /// # Errors
     /// The file is damaged, or the disk failed.

@@ -1,10 +1,12 @@
 //! Creates the directory of a group that begins with a backup.
 //!
-//! The directory is made under another name, and gets its own once everything in it is durable. So an attempt that fails, or a
-//! process that ends in between, leaves nothing that a node would open. `tests/backup.rs` fills the disk on the way.
+//! The directory is made under another name, and gets its own once everything in it is durable. So
+//! an attempt that fails, or a process that ends in between, leaves nothing that a node would open.
+//! `tests/backup.rs` fills the disk on the way.
 //!
-//! The log continues the old one: the first new entry has the next index. But the group is another one. Its members are in the
-//! header of the snapshot, and entries of the old log that change the members are skipped.
+//! The log continues the old one: the first new entry has the next index. But the group is another
+//! one. Its members are in the header of the snapshot, and entries of the old log that change the
+//! members are skipped.
 
 use std::fs;
 use std::io::Write as _;
@@ -33,7 +35,8 @@ const BATCH_BYTES: usize = 4 << 20;
 pub struct NewGroup {
     /// The group's number in the new cluster.
     pub group_id: u32,
-    /// The group's members. Each of them has to begin with the same backup, so the number [`Membership::founding`] has to follow from
+    /// The group's members. Each of them has to begin with the same backup, so the number
+    /// [`Membership::founding`] has to follow from
     /// [`Backup::digest`]: it keeps out those that do not.
     pub founding: Membership,
     /// The options of its log.
@@ -44,8 +47,8 @@ impl Backup {
     /// Creates the directory of the group. Durable when it returns.
     ///
     /// # Errors
-    /// [`StorageError::Backup`] if there is a directory of this group, or the backup has changed since it was opened; or the disk
-    /// failed or is full. Nothing of the group is left then.
+    /// [`StorageError::Backup`] if there is a directory of this group, or the backup has changed
+    /// since it was opened; or the disk failed or is full. Nothing of the group is left then.
     pub fn found(&self, host: &HostDirectory, group: &NewGroup) -> Result<(), StorageError> {
         let path = host.group_path(group.group_id);
         if path.exists() {

@@ -35,7 +35,8 @@ impl Backup {
     /// Reads a backup and verifies all of it.
     ///
     /// # Errors
-    /// [`StorageError::Backup`] if the file is damaged, truncated, or no backup; or the disk failed.
+    /// [`StorageError::Backup`] if the file is damaged, truncated, or no backup; or the disk
+    /// failed.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         let mut next = first_part(path)?;
         let mut found: Option<Self> = None;
@@ -78,7 +79,8 @@ impl Backup {
         Ok(part.header().meta.machine)
     }
 
-    /// Checks that the records are of the same group, follow the snapshot, and end where the header says.
+    /// Checks that the records are of the same group, follow the snapshot, and end where the header
+    /// says.
     fn verify_records(&mut self, part: &mut PartReader<Source>) -> Result<(), StorageError> {
         let Header {
             cluster_id,

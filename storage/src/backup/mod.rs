@@ -1,12 +1,14 @@
-//! Backups: the state of a group in one file, from which a new group begins, with other members and another cluster.
+//! Backups: the state of a group in one file, from which a new group begins, with other members and
+//! another cluster.
 //!
 //! ```text
 //!  ├ snapshot: header ┼ chunks ┼ footer ┼ records: header ┼ chunks ┼ footer ┤
 //! ```
 //!
-//! The first part is a file of the folder `snap`, and a running node writes nothing else ([`SnapshotExport`]). The second part
-//! has the records after the snapshot, up to some index. Only a backup of a directory has it ([`back_up`]), and one of a log that
-//! reaches back to its beginning may lack the first part.
+//! The first part is a file of the folder `snap`, and a running node writes nothing else
+//! ([`SnapshotExport`]). The second part has the records after the snapshot, up to some index. Only
+//! a backup of a directory has it ([`back_up`]), and one of a log that reaches back to its
+//! beginning may lack the first part.
 //!
 //! - `part.rs`: reads and verifies a part, and writes one; `records.rs`: the records in it.
 //! - `intact.rs`: a backup that was read to its end.

@@ -1,9 +1,10 @@
-//! A part of a backup: a snapshot, or records in the same form with another magic number (`snapshot/format.rs`). A snapshot that
-//! records follow has a magic number of its own, so that a file which ends in between is not taken for a complete one.
+//! A part of a backup: a snapshot, or records in the same form with another magic number
+//! (`snapshot/format.rs`). A snapshot that records follow has a magic number of its own, so that a
+//! file which ends in between is not taken for a complete one.
 //!
-//! It is read and written from front to back, so it also passes through a connection. Every byte of a piece is verified before
-//! it is returned. The length of the part need not be known: a footer cannot be taken for a chunk, because its first four
-//! bytes are a length that no chunk has.
+//! It is read and written from front to back, so it also passes through a connection. Every byte of
+//! a piece is verified before it is returned. The length of the part need not be known: a footer
+//! cannot be taken for a chunk, because its first four bytes are a length that no chunk has.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -34,7 +35,8 @@ pub(super) fn first_part(path: &Path) -> Result<Option<PartReader<Source>>, Stor
 pub(super) enum Content {
     /// The state of the state machine.
     Snapshot {
-        /// A part with records has to follow. Without that, a file that ends between the two would look complete.
+        /// A part with records has to follow. Without that, a file that ends between the two would
+        /// look complete.
         has_records: bool,
     },
     /// Records of the log, one after the other.
@@ -145,7 +147,8 @@ impl<R: Read> PartReader<R> {
         &self.piece
     }
 
-    /// Reads the next chunk, or the footer, and returns all its bytes. `None`: the footer was the last one.
+    /// Reads the next chunk, or the footer, and returns all its bytes. `None`: the footer was the
+    /// last one.
     pub(super) fn next_piece(&mut self) -> Result<Option<&[u8]>, StorageError> {
         self.unread = 0..0;
         if self.is_done {

@@ -1,5 +1,5 @@
-//! Finds lost notes, for the scrub and for `log verify`: gaps after the beginning of the oldest file
-//! that no mark of a peer's snapshot explains.
+//! Finds lost notes, for the scrub and for `log verify`: gaps after the beginning of the oldest
+//! file that no mark of a peer's snapshot explains.
 
 use std::sync::Arc;
 
@@ -108,8 +108,8 @@ pub(super) fn lost_folder(folder: &dyn Folder, names: &[String]) -> Option<Strin
     })
 }
 
-/// Describes the lost notes of the entries from `log_first` up to the newest snapshot. A start writes
-/// the later ones again.
+/// Describes the lost notes of the entries from `log_first` up to the newest snapshot. A start
+/// writes the later ones again.
 pub(crate) fn lost_notes(
     dir: impl Dir,
     log_first: u64,

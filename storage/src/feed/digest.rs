@@ -1,11 +1,13 @@
 //! A running hash of the outputs, which nodes compare. It is part of the wire format.
 //!
-//! It is a sum, so two nodes that began at different entries keep their difference while their outputs are the same.
+//! It is a sum, so two nodes that began at different entries keep their difference while their
+//! outputs are the same.
 
 #[derive(Default)]
 pub(super) struct OutputSum {
     pub(super) sum: u64,
-    /// The entry and the hash of the last output. The next output of that entry continues the hash, so their order counts.
+    /// The entry and the hash of the last output. The next output of that entry continues the hash,
+    /// so their order counts.
     index: u64,
     hash: u64,
 }

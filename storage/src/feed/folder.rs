@@ -1,4 +1,5 @@
-//! The list of the feed's note files, shared by their writer and readers, and access to their folder on any medium.
+//! The list of the feed's note files, shared by their writer and readers, and access to their
+//! folder on any medium.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -14,7 +15,8 @@ use crate::medium::{Dir, File};
 pub(super) const FOLDER: &str = "feed";
 /// The extension of a file of notes.
 pub(super) const NOTES: &str = ".notes";
-/// The extension of an empty file which says that another directory has applied the entries before its index.
+/// The extension of an empty file which says that another directory has applied the entries before
+/// its index.
 pub(super) const BEGIN: &str = ".begin";
 /// An empty file beside the folder: the group has had an output, so the folder has a file of notes.
 pub(super) const OUTPUTS: &str = "outputs";
@@ -31,7 +33,8 @@ pub(super) fn indexes(names: &[String], extension: &str) -> impl Iterator<Item =
     })
 }
 
-/// The notes of a group, for any thread. They stay readable after the [`FeedWriter`](super::FeedWriter) is dropped.
+/// The notes of a group, for any thread. They stay readable after the
+/// [`FeedWriter`](super::FeedWriter) is dropped.
 pub struct FeedFiles {
     /// The writer locks it only to open a file, and not for each block.
     pub(super) state: Mutex<State>,
@@ -49,7 +52,8 @@ pub(super) struct State {
 pub(super) struct Written {
     /// The first entry of each file, in order.
     pub(super) files: Vec<u64>,
-    /// Where the last batches began and ended, so that a subscriber that subscribes anew for each batch needs no search either.
+    /// Where the last batches began and ended, so that a subscriber that subscribes anew for each
+    /// batch needs no search either.
     pub(super) recent: Vec<Cursor>,
     /// The files of a flush that has failed, for the next one.
     pub(super) unflushed: Vec<u64>,
@@ -119,7 +123,8 @@ impl FeedFiles {
         folder.flush_names()
     }
 
-    /// Removes the files that end before `first`, where the log begins. The caller holds the lock of the directory.
+    /// Removes the files that end before `first`, where the log begins. The caller holds the lock
+    /// of the directory.
     ///
     /// # Errors
     /// A file was not removed. The next process tries again.
@@ -149,7 +154,8 @@ pub(super) trait Folder: Send + Sync {
     fn flush_names(&self) -> Result<(), StorageError>;
     /// Creates the file [`OUTPUTS`].
     fn record_outputs(&self) -> Result<(), StorageError>;
-    /// Returns this folder without the journal and the threads of its host; `None` for a medium in memory.
+    /// Returns this folder without the journal and the threads of its host; `None` for a medium in
+    /// memory.
     fn detached(&self) -> Option<Arc<dyn Folder>>;
 }
 

@@ -8,7 +8,8 @@
 //!          ├ index ┼ kind ┼ length ┼─ payload ─┤
 //! ```
 //!
-//! The checksum of a header begins with the block's offset, so a block in another place, or inside an output, is not valid.
+//! The checksum of a header begins with the block's offset, so a block in another place, or inside
+//! an output, is not valid.
 
 use crate::record::{u32_at, u64_at};
 

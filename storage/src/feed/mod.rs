@@ -1,15 +1,19 @@
-//! The folder `feed`: the *notes* of applied entries, which are what a subscriber cannot read from the log. Examples are the outputs of a
-//! command, and that a command was a retry.
+//! The folder `feed`: the *notes* of applied entries, which are what a subscriber cannot read from
+//! the log. Examples are the outputs of a command, and that a command was a retry.
 //!
-//! Each block of a file has all notes of a range of entries (`format.rs`). An entry that no intact block covers is in a *gap*, and its
-//! reader gets an error. That one rule covers damage, an installed snapshot, and a release that wrote no notes. So the
-//! files need no recovery, and no flush before a snapshot lets a start skip their entries.
+//! Each block of a file has all notes of a range of entries (`format.rs`). An entry that no intact
+//! block covers is in a *gap*, and its reader gets an error. That one rule covers damage, an
+//! installed snapshot, and a release that wrote no notes. So the files need no recovery, and no
+//! flush before a snapshot lets a start skip their entries.
 //!
 //! Invariants:
-//! - A file is named after its first entry, and counts up to the entry before the next file. One process writes it.
-//! - The applied entries from `FeedFiles::unwritten` on have no notes, or are not published until those are written.
-//! - A directory without such files has never had an output: the first one creates a file durably, and compaction keeps the last file.
-//!   The empty file `outputs` beside the folder shows if they were removed.
+//! - A file is named after its first entry, and counts up to the entry before the next file. One
+//!   process writes it.
+//! - The applied entries from `FeedFiles::unwritten` on have no notes, or are not published until
+//!   those are written.
+//! - A directory without such files has never had an output: the first one creates a file durably,
+//!   and compaction keeps the last file. The empty file `outputs` beside the folder shows if they
+//!   were removed.
 
 mod check;
 mod digest;

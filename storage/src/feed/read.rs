@@ -20,7 +20,8 @@ pub struct NoteBatch {
     pub bytes: Vec<u8>,
     /// The last entry.
     pub last: u64,
-    /// Index and stamp of an entry. If the log has that entry, the notes are of its history. `None`: no block with a stamp was read.
+    /// Index and stamp of an entry. If the log has that entry, the notes are of its history.
+    /// `None`: no block with a stamp was read.
     pub proof: Option<(u64, u64)>,
 }
 
@@ -45,7 +46,8 @@ pub enum NotesError {
 }
 
 impl FeedFiles {
-    /// Reads the notes of the applied entries from `first` to at most `last`, where `0 < first <= last`.
+    /// Reads the notes of the applied entries from `first` to at most `last`, where
+    /// `0 < first <= last`.
     ///
     /// # Errors
     /// The notes of `first` are not available.
@@ -143,7 +145,8 @@ impl Scan {
         })
     }
 
-    /// Moves `offset` to the next intact block that does not end before the entry `first`. Passes over damage.
+    /// Moves `offset` to the next intact block that does not end before the entry `first`. Passes
+    /// over damage.
     fn find(&mut self, offset: &mut u64, first: u64) -> io::Result<Option<Block>> {
         const HEADER: u64 = HEADER_BYTES as u64;
         while let Some(room) = self.len.checked_sub(*offset + HEADER) {

@@ -14,7 +14,8 @@ use crate::medium::Dir;
 use crate::snapshot::Snapshots;
 use crate::warnings::{OrWarn, Survived};
 
-/// A block ends with the entry that takes it beyond this length. An entry with more has its own block.
+/// A block ends with the entry that takes it beyond this length. An entry with more has its own
+/// block.
 const BLOCK_BYTES: usize = 64 << 10;
 /// No further block is added to a file of this length. A new subscriber searches one file.
 const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -24,11 +25,13 @@ const MAX_FILE_BYTES: u64 = 8 << 20;
 pub struct FeedStart {
     /// The last entry in the state. Later ones are applied again, with the same notes.
     pub applied: u64,
-    /// Any command may have notes, so the absence of files proves nothing: an earlier release may have applied the entries.
+    /// Any command may have notes, so the absence of files proves nothing: an earlier release may
+    /// have applied the entries.
     pub has_sessions: bool,
     /// The state was applied from a directory that is lost.
     pub is_inherited: bool,
-    /// The length of a segment of the log. Files of notes are no longer, so that they are removed as promptly.
+    /// The length of a segment of the log. Files of notes are no longer, so that they are removed
+    /// as promptly.
     pub segment_bytes: u64,
 }
 
@@ -103,8 +106,9 @@ impl<D: Dir> Snapshots<D> {
         FeedWriter::open(dir.clone(), sync, start)
     }
 
-    /// Precedes the storing of a peer's snapshot up to `last`. The log may have these entries and keep them, and a start would skip
-    /// them although this node has never applied them. `log_first`: where the log begins.
+    /// Precedes the storing of a peer's snapshot up to `last`. The log may have these entries and
+    /// keep them, and a start would skip them although this node has never applied them.
+    /// `log_first`: where the log begins.
     #[doc(hidden)]
     pub fn begin_feed_after(&self, last: u64, log_first: u64) -> Result<(), StorageError> {
         let (dir, sync) = self.dir();
@@ -133,7 +137,8 @@ impl FeedWriter {
         let loss = lost_folder(&*folder, &names);
         let needs_blocks = start.has_sessions || !files.is_empty() || loss.is_some();
         while let Some(file) = files.pop_if(|file| *file >= next) {
-            // The next block replaces the file `next`. Until then that may be the only sign that the group has outputs.
+            // The next block replaces the file `next`. Until then that may be the only sign that
+            // the group has outputs.
             if file > next {
                 folder.remove(&name(file, NOTES))?;
             }
@@ -176,8 +181,9 @@ impl FeedWriter {
         &self.files
     }
 
-    /// Adds a note of the entry that is being applied. The first output waits for the disk: a state machine may store the entry's effect
-    /// at any time from now on, and the next start then has to know that notes may be missing.
+    /// Adds a note of the entry that is being applied. The first output waits for the disk: a state
+    /// machine may store the entry's effect at any time from now on, and the next start then has to
+    /// know that notes may be missing.
     pub fn note(&mut self, index: u64, note: Note<'_>) {
         if std::mem::take(&mut self.has_bare_entries) {
             // After a failure the next block covers them, like any entries without notes.
@@ -200,8 +206,9 @@ impl FeedWriter {
         }
     }
 
-    /// Records atomically that the entries before `next` have no notes. So far the absence of files has said that, so a first file that
-    /// lost its first block in a crash would put them into a gap.
+    /// Records atomically that the entries before `next` have no notes. So far the absence of files
+    /// has said that, so a first file that lost its first block in a crash would put them into a
+    /// gap.
     #[cold]
     fn cover_bare_entries(&mut self, next: u64) -> Result<(), StorageError> {
         let folder = self.files.folder();
@@ -230,7 +237,8 @@ impl FeedWriter {
         Ok(())
     }
 
-    /// The sum of the hashes of the outputs since the start, or since [`skip_through`](Self::skip_through); 0 without any.
+    /// The sum of the hashes of the outputs since the start, or since
+    /// [`skip_through`](Self::skip_through); 0 without any.
     #[inline]
     pub fn output_sum(&self) -> u64 {
         self.active.as_ref().map_or(0, |it| it.outputs.sum)
@@ -245,13 +253,15 @@ impl FeedWriter {
     /// Checks that the first output has made a file durable.
     ///
     /// # Errors
-    /// The file could not be made durable. The group has to stop, because a later start would not notice the gap.
+    /// The file could not be made durable. The group has to stop, because a later start would not
+    /// notice the gap.
     pub fn check(&self) -> Result<(), StorageError> {
         let first = self.active.as_ref().and_then(|it| it.first_output.clone());
         first.unwrap_or(Ok(()))
     }
 
-    /// Covers the entries up to `last` with blocks, unless the group has never had a note. `stamp_of` identifies an entry's history.
+    /// Covers the entries up to `last` with blocks, unless the group has never had a note.
+    /// `stamp_of` identifies an entry's history.
     ///
     /// # Errors
     /// The disk failed or is full. The notes that are not written are kept for the next call.

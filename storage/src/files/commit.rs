@@ -5,9 +5,9 @@
 //!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ index ┼ term ┤       zeros: nothing is known
 //! ```
 //!
-//! It is a lower bound, on which no acknowledgement depends. So it has one copy, no write waits for it,
-//! and unreadable or damaged bytes count as 0. It has the sector after the first slot: an entry of the
-//! journal that covers it and a slot does not cover the flag "needs the journal".
+//! It is a lower bound, on which no acknowledgement depends. So it has one copy, no write waits for
+//! it, and unreadable or damaged bytes count as 0. It has the sector after the first slot: an entry
+//! of the journal that covers it and a slot does not cover the flag "needs the journal".
 //!
 //! Invariants:
 //! - The entry was durable here when its index was written.
@@ -61,9 +61,9 @@ impl Commit {
         bytes
     }
 
-    /// The last of the records `first..=last` that this entry proves to be committed. `term_spans`: their
-    /// terms, each with its first index. Earlier entries of the same term are from the same leader, so
-    /// they precede it in every log (log matching).
+    /// The last of the records `first..=last` that this entry proves to be committed. `term_spans`:
+    /// their terms, each with its first index. Earlier entries of the same term are from the same
+    /// leader, so they precede it in every log (log matching).
     pub(crate) fn within(self, first: u64, last: u64, term_spans: &[(u64, u64)]) -> Self {
         if self.index < first {
             return self; // A snapshot covers it.

@@ -1,17 +1,20 @@
-//! The file `excluded`: a peer has refused this directory, or the directory holds another history than the peer's.
+//! The file `excluded`: a peer has refused this directory, or the directory holds another history
+//! than the peer's.
 //!
 //! ```text
 //!  0        8        12    14      16    24       32            40
 //!  ├ magic ─┼ crc32c ┼ ver ┼ cause ┼ by ─┼ known ─┼ incarnation ┤
 //! ```
 //!
-//! The danger: a node starts with an empty directory, because its volume is not mounted. A peer that remembers the lost
-//! one refuses it. But with other nodes that are as empty it can still win an election, and acknowledge entries that
-//! contradict the lost log. So the first refusal is written here, durably. While the file exists the node takes no part
-//! in elections and acknowledges nothing, even if the peer that refused it is down.
+//! The danger: a node starts with an empty directory, because its volume is not mounted. A peer
+//! that remembers the lost one refuses it. But with other nodes that are as empty it can still win
+//! an election, and acknowledge entries that contradict the lost log. So the first refusal is
+//! written here, durably. While the file exists the node takes no part in elections and
+//! acknowledges nothing, even if the peer that refused it is down.
 //!
-//! Only the operator removes the file: with the whole directory, to rejoin ([`Options::replaces`]) or to mount the
-//! right volume, or alone if the peer was wrong (`ringraft repair --resume`). A damaged file excludes the node too.
+//! Only the operator removes the file: with the whole directory, to rejoin ([`Options::replaces`])
+//! or to mount the right volume, or alone if the peer was wrong (`ringraft repair --resume`). A
+//! damaged file excludes the node too.
 //!
 //! [`Options::replaces`]: crate::Options::replaces
 
@@ -33,7 +36,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr excl\n");
 pub struct Exclusion {
     /// Node id of the peer; 0 if the file is damaged.
     pub by: u64,
-    /// The incarnation that the peer expects of this node; with [`ExclusionCause::Diverged`], the index of the conflict.
+    /// The incarnation that the peer expects of this node; with [`ExclusionCause::Diverged`], the
+    /// index of the conflict.
     pub known: u64,
     /// The incarnation that it refused.
     pub incarnation: u64,
@@ -48,8 +52,8 @@ pub enum ExclusionCause {
     OtherDirectory,
     /// The node's group was founded over the peer, which has commands of another history.
     FoundedOver,
-    /// An entry that is committed here conflicts with one that the peer has committed as its leader, or the two have different
-    /// entries with one index and one term.
+    /// An entry that is committed here conflicts with one that the peer has committed as its
+    /// leader, or the two have different entries with one index and one term.
     Diverged,
     /// The node's group has no commands, and shares a seat with the peer's.
     NoCommands,

@@ -1,4 +1,5 @@
-//! The file `founders`: the founding members of the group that this node has joined. Only nodes of the release f7023cfe use it.
+//! The file `founders`: the founding members of the group that this node has joined. Only nodes of
+//! the release f7023cfe use it.
 //!
 //! ```text
 //!  0        8        12    14      15      16         24
@@ -30,7 +31,8 @@ pub struct Founders {
 }
 
 impl Founders {
-    /// `None`: there is no file, or neither of its copies can be read. The peers have the same data.
+    /// `None`: there is no file, or neither of its copies can be read. The peers have the same
+    /// data.
     pub(crate) fn read<D: Dir>(dir: &D) -> Option<Self> {
         let decode = |bytes: &[u8; COPY_LEN]| {
             let slots = bytes[HEAD..].chunks_exact(SLOT_BYTES);

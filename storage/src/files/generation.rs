@@ -1,4 +1,5 @@
-//! The file `group-N.generation`, beside the directory of a group: how often its number was used before. It outlasts the directory.
+//! The file `group-N.generation`, beside the directory of a group: how often its number was used
+//! before. It outlasts the directory.
 //!
 //! ```text
 //!  0        8        12    14       16        17

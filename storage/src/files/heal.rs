@@ -5,14 +5,15 @@
 //!  ├ magic ─┼ crc32c ┼ ver┼flags ┼ 0 ─┼ upto ┼ term ┼ incarnation ┼ … zeros ┤
 //! ```
 //!
-//! The danger: a node acknowledges entry 100, its disk loses it, the node cuts its log back to 50 and votes as if
-//! nothing had happened. Together with a second node that never had entry 100 it elects a leader without it, and a
-//! committed entry is gone. So this file is durable before anything is cut off. Every start reads it, and while it
-//! exists the node does not campaign, and compares candidates with the log that it may have had. Only
-//! [`Log::healed`] removes it.
+//! The danger: a node acknowledges entry 100, its disk loses it, the node cuts its log back to 50
+//! and votes as if nothing had happened. Together with a second node that never had entry 100 it
+//! elects a leader without it, and a committed entry is gone. So this file is durable before
+//! anything is cut off. Every start reads it, and while it exists the node does not campaign, and
+//! compares candidates with the log that it may have had. Only [`Log::healed`] removes it.
 //!
-//! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows nothing of what the
-//! old one acknowledged. A damaged file still says that data is missing, but not how much.
+//! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows
+//! nothing of what the old one acknowledged. A damaged file still says that data is missing, but
+//! not how much.
 //!
 //! [`Log::healed`]: crate::Log::healed
 //! [`Options::replaces`]: crate::Options::replaces
@@ -32,7 +33,8 @@ const LEN: usize = 64;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr heal\n");
 const VOTE_LOST: u8 = 1;
-/// The damaged records may still be there: the start that recorded the loss has not finished cutting them off.
+/// The damaged records may still be there: the start that recorded the loss has not finished
+/// cutting them off.
 const CUTTING: u8 = 2;
 /// The directory replaces a lost one.
 const REPLACES: u8 = 4;
@@ -44,7 +46,8 @@ pub(crate) struct HealFile<D> {
     sync: bool,
     incarnation: u64,
     loss: Option<DataLoss>,
-    /// Damaged records are being cut off, and the recorded loss was measured while all of them were still there.
+    /// Damaged records are being cut off, and the recorded loss was measured while all of them were
+    /// still there.
     cutting: bool,
     /// The file exists and is damaged.
     pub(crate) damaged: bool,
@@ -85,8 +88,8 @@ impl<D: Dir> HealFile<D> {
 
     /// Records that durable records are missing from the log. Durable when it returns.
     pub(crate) fn record_loss(&mut self, lost: LostRecords, term: u64) -> Result<(), StorageError> {
-        // If an interrupted start has cut some of them off already, what is left shows too little: the file has the
-        // full loss.
+        // If an interrupted start has cut some of them off already, what is left shows too little:
+        // the file has the full loss.
         let upto = if self.cutting { 0 } else { lost.upto };
         self.cutting = true;
         self.add(upto, term, false, lost.damage)
@@ -109,7 +112,8 @@ impl<D: Dir> HealFile<D> {
         self.add(0, term, true, damage)
     }
 
-    /// Records that one copy of term and vote is damaged, and may have been the newer one. Durable when it returns.
+    /// Records that one copy of term and vote is damaged, and may have been the newer one. Durable
+    /// when it returns.
     pub(crate) fn record_slot_loss(&mut self) -> Result<(), StorageError> {
         let damage = Damage {
             file: META_NAME.into(),
@@ -122,7 +126,8 @@ impl<D: Dir> HealFile<D> {
         self.record_vote_loss(self.vote_term, damage)
     }
 
-    /// Records that the journal is lost, with any number of records and votes. Durable when it returns.
+    /// Records that the journal is lost, with any number of records and votes. Durable when it
+    /// returns.
     pub(crate) fn record_journal_loss(&mut self, detail: &str) -> Result<(), StorageError> {
         let damage = Damage {
             file: META_NAME.into(),
@@ -229,7 +234,8 @@ pub(crate) fn create_for_replacement<D: Dir>(
     publish(dir, &loss, false, incarnation, sync)
 }
 
-/// Writes the file of a running log that lacks acknowledged records, up to `upto` and of terms up to `term`. Durable when it returns.
+/// Writes the file of a running log that lacks acknowledged records, up to `upto` and of terms up
+/// to `term`. Durable when it returns.
 pub(crate) fn create_for_lost_records<D: Dir>(
     dir: &D,
     (upto, term): (u64, u64),
@@ -245,7 +251,8 @@ pub(crate) fn create_for_lost_records<D: Dir>(
     publish(dir, &loss, false, incarnation, sync)
 }
 
-/// Reads the recorded loss, and whether its records were still being cut off. `Ok(None)`: the file is damaged.
+/// Reads the recorded loss, and whether its records were still being cut off. `Ok(None)`: the file
+/// is damaged.
 pub(crate) fn read_file<D: Dir>(
     dir: &D,
     incarnation: u64,

@@ -5,7 +5,8 @@
 //!  ├ magic ─┼ crc32c ┼ ver ┼ count ┼─ for each: max_bytes: u64 │ length: u8 │ name ─┼─ … zeros to 4096        two copies
 //! ```
 //!
-//! It has no positions, so a subscriber's progress costs no write. After a start, each hold keeps as much as its bound allows.
+//! It has no positions, so a subscriber's progress costs no write. After a start, each hold keeps
+//! as much as its bound allows.
 
 use std::io;
 

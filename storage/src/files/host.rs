@@ -1,4 +1,5 @@
-//! The directory of a process, and the file `host` in it: which node of which cluster it belongs to.
+//! The directory of a process, and the file `host` in it: which node of which cluster it belongs
+//! to.
 //!
 //! ```text
 //!  <directory>            host: 0        8        12    14         16        24     32      96
@@ -7,9 +8,10 @@
 //!  └── group-N/           the directory of one group: its log, its snapshots, and the other small files
 //! ```
 //!
-//! The file is written first, before any group exists, and changes only with the cluster of its only group (`log/origin.rs`).
-//! So groups without it mean that it was lost, or that the groups were copied from elsewhere, and the directory is
-//! refused. Only groups of c85b340, which had no such file, get it before their migration. It holds two copies.
+//! The file is written first, before any group exists, and changes only with the cluster of its
+//! only group (`log/origin.rs`). So groups without it mean that it was lost, or that the groups
+//! were copied from elsewhere, and the directory is refused. Only groups of c85b340, which had no
+//! such file, get it before their migration. It holds two copies.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -71,7 +73,8 @@ impl HostIdentity {
         small_file::read_copies(dir, HOST_NAME, (MAGIC, VERSION), decode)
     }
 
-    /// Adds the name of this cluster to the refusal of its directory. Its number alone says little to an operator.
+    /// Adds the name of this cluster to the refusal of its directory. Its number alone says little
+    /// to an operator.
     fn explain(&self, mut error: StorageError) -> StorageError {
         if let StorageError::Foreign {
             kind: "cluster",
@@ -91,7 +94,8 @@ impl HostIdentity {
         error
     }
 
-    /// Whether there are groups, and all are still as c85b340 left them. Refuses those of another node.
+    /// Whether there are groups, and all are still as c85b340 left them. Refuses those of another
+    /// node.
     fn owns_only_old_groups<D: Dir>(&self, dir: &D, groups: &[u32]) -> Result<bool, StorageError> {
         for group in groups {
             let name = format!("{}/{IDENTITY_NAME}", group_name(*group));
@@ -103,8 +107,8 @@ impl HostIdentity {
         Ok(!groups.is_empty())
     }
 
-    /// Checks whose directory it is, and returns what it records. A directory without file and without groups becomes this
-    /// node's; that is durable when it returns.
+    /// Checks whose directory it is, and returns what it records. A directory without file and
+    /// without groups becomes this node's; that is durable when it returns.
     fn claim<D: Dir>(&self, dir: &D, groups: &[u32], sync: bool) -> Result<Self, StorageError> {
         let (root, path) = (dir.path(""), dir.path(HOST_NAME));
         let names = dir.list("").doing("list", &root)?;
@@ -164,13 +168,14 @@ impl HostDirectory {
         path.join(HOST_NAME).exists()
     }
 
-    /// Locks the directory and checks whose it is. An empty or missing one becomes `host`'s. With `sync`, that is
-    /// durable when it returns. If `host` has no cluster name, the cluster that the directory records is right.
+    /// Locks the directory and checks whose it is. An empty or missing one becomes `host`'s. With
+    /// `sync`, that is durable when it returns. If `host` has no cluster name, the cluster that the
+    /// directory records is right.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if another process uses it, [`StorageError::Foreign`] if it belongs to another cluster or
-    /// node, [`StorageError::Corrupt`] if the file `host` is damaged, or missing although there are groups; and `Config`,
-    /// `Version`, `Io`.
+    /// [`StorageError::Locked`] if another process uses it, [`StorageError::Foreign`] if it belongs
+    /// to another cluster or node, [`StorageError::Corrupt`] if the file `host` is damaged, or
+    /// missing although there are groups; and `Config`, `Version`, `Io`.
     pub fn open(disk: Disk, host: &HostIdentity, sync: bool) -> Result<Self, StorageError> {
         Self::claim(disk, host, sync, false)
     }
@@ -195,7 +200,8 @@ impl HostDirectory {
         journal::replay(&disk)?;
         finish_deletions(&root)?;
         let mut groups = groups_in(&root).doing("list", &root)?;
-        // Until the migration of a group is committed, a start with the wrong options must leave nothing that binds the next one.
+        // Until the migration of a group is committed, a start with the wrong options must leave
+        // nothing that binds the next one.
         let is_old = host.owns_only_old_groups(&disk, &groups)?;
         if is_old {
             groups.clear();
@@ -216,8 +222,9 @@ impl HostDirectory {
         })
     }
 
-    /// As [`open`](Self::open), for a group that is to begin here. A directory without groups becomes `host`'s, whatever it records: an
-    /// attempt that ended early may have left something else.
+    /// As [`open`](Self::open), for a group that is to begin here. A directory without groups
+    /// becomes `host`'s, whatever it records: an attempt that ended early may have left something
+    /// else.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -225,7 +232,8 @@ impl HostDirectory {
         Self::claim(disk, host, true, true)
     }
 
-    /// Removes what makes the directory this node's, if it has no groups. An error leaves it as it is.
+    /// Removes what makes the directory this node's, if it has no groups. An error leaves it as it
+    /// is.
     pub fn forget(self) {
         if self.groups().is_ok_and(|groups| groups.is_empty()) {
             let mut names = Disk::new(&self.root).list("").unwrap_or_default();
@@ -270,8 +278,9 @@ impl HostDirectory {
         generation.write(&Disk::new(&self.root), &generation_name(group))
     }
 
-    /// Deletes the directory of a group, which the journal has no entries of. A stop at any step leaves the whole group, or nothing that
-    /// opens: the directory gets another name first, and the next start removes what is left of it.
+    /// Deletes the directory of a group, which the journal has no entries of. A stop at any step
+    /// leaves the whole group, or nothing that opens: the directory gets another name first, and
+    /// the next start removes what is left of it.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if its log is open; or the disk failed.

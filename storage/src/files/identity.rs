@@ -1,12 +1,14 @@
-//! The file `identity`: which node of which cluster the directory belongs to, and how the group began.
+//! The file `identity`: which node of which cluster the directory belongs to, and how the group
+//! began.
 //!
 //! ```text
 //!  0        8        12    14     16        24      28     30        32     40            48
 //!  ├ magic ─┼ crc32c ┼ ver ┼ len ─┼ cluster ┼ group ┼ kind ┼ version ┼ node ┼ incarnation ┼ len bytes ┼ … zeros ┼ origin ┼ service ┤ 4096
 //! ```
 //!
-//! It is the last file written when a directory is created: a directory without it holds no log yet. It changes only while
-//! the log is empty (`log/origin.rs`). Nothing else on the disk has these ids, so the file holds two copies.
+//! It is the last file written when a directory is created: a directory without it holds no log
+//! yet. It changes only while the log is empty (`log/origin.rs`). Nothing else on the disk has
+//! these ids, so the file holds two copies.
 
 use std::path::Path;
 
@@ -39,8 +41,8 @@ pub struct Identity {
     pub group_id: u32,
     /// The node.
     pub node_id: u64,
-    /// A random number drawn when the directory was created. It tells a wiped and refilled directory from the one it
-    /// replaced.
+    /// A random number drawn when the directory was created. It tells a wiped and refilled
+    /// directory from the one it replaced.
     pub incarnation: u64,
     /// [`Options::machine`](crate::Options::machine) at creation.
     pub machine: MachineFormat,
@@ -142,7 +144,8 @@ impl IdentityFile {
     }
 }
 
-/// Whether the directory of the log in `folder`, which is empty or ends with `/`, is known to have changed its cluster.
+/// Whether the directory of the log in `folder`, which is empty or ends with `/`, is known to have
+/// changed its cluster.
 pub(crate) fn has_changed_cluster<D: Dir>(dir: &D, folder: &str) -> bool {
     IdentityFile::read_origin(dir, folder).is_ok_and(|origin| origin.has_changed_cluster)
 }

@@ -1,25 +1,31 @@
-//! The file `peers`: the incarnation of each peer's directory, and the group that this directory belongs to.
+//! The file `peers`: the incarnation of each peer's directory, and the group that this directory
+//! belongs to.
 //!
 //! ```text
 //!  0        8        12    14    16                                  4032        4088      4095
 //!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ membership, len bytes ─┼─ zeros ─┼ ancestors ┼─ zeros ─┼ level ┤
 //! ```
 //!
-//! A peer whose directory was wiped has forgotten its votes and the entries that it acknowledged. Under its old id it
-//! could vote twice, or be counted for entries that it no longer has. Its new incarnation gives it away, but only to a
-//! node that remembers the old one. So each incarnation is recorded here, durably, before anything that the peer says
-//! counts. A peer that declares its data lost, and heals, permanently replaces its old incarnation.
+//! A peer whose directory was wiped has forgotten its votes and the entries that it acknowledged.
+//! Under its old id it could vote twice, or be counted for entries that it no longer has. Its new
+//! incarnation gives it away, but only to a node that remembers the old one. So each incarnation is
+//! recorded here, durably, before anything that the peer says counts. A peer that declares its data
+//! lost, and heals, permanently replaces its old incarnation.
 //!
-//! The list cannot be rebuilt from anything else: with an empty one this node would accept a wiped peer, and the two
-//! could elect a leader that lacks entries which the peer had acknowledged. So the file holds two copies. One bad copy
-//! is restored from the other; without both the node does not start.
+//! The list cannot be rebuilt from anything else: with an empty one this node would accept a wiped
+//! peer, and the two could elect a leader that lacks entries which the peer had acknowledged. So
+//! the file holds two copies. One bad copy is restored from the other; without both the node does
+//! not start.
 //!
-//! The membership's `founding` number is 0 on a node that founded the group. A node that joins takes it from the first member
-//! that it hears, because the log that it receives may begin with members from before a reset. A node whose members were
-//! reset has the new number here before its log says so, and one that skips a command by order of an operator has the number
-//! that follows from it (`recovery/skip_command.rs`). The membership's `index` is that of the command skipped last.
+//! The membership's `founding` number is 0 on a node that founded the group. A node that joins
+//! takes it from the first member that it hears, because the log that it receives may begin with
+//! members from before a reset. A node whose members were reset has the new number here before its
+//! log says so, and one that skips a command by order of an operator has the number that follows
+//! from it (`recovery/skip_command.rs`). The membership's `index` is that of the command skipped
+//! last.
 //!
-//! The *ancestors* are the numbers of the histories from which this directory's members were reset, the parent first; 0 ends them.
+//! The *ancestors* are the numbers of the histories from which this directory's members were reset,
+//! the parent first; 0 ends them.
 
 use std::collections::BTreeMap;
 
@@ -115,18 +121,20 @@ impl<D: Dir> KnownPeers<D> {
         self.known.peers.to_vec()
     }
 
-    /// The group that this directory has joined, or that it is since its members were reset ([`Membership::founding`]); 0 if
-    /// neither has happened.
+    /// The group that this directory has joined, or that it is since its members were reset
+    /// ([`Membership::founding`]); 0 if neither has happened.
     pub fn founding(&self) -> u64 {
         self.known.founding
     }
 
-    /// A format level that each known peer had reached when it was recorded; 0 if an earlier release has written the file.
+    /// A format level that each known peer had reached when it was recorded; 0 if an earlier
+    /// release has written the file.
     pub fn level(&self) -> u8 {
         self.known.level
     }
 
-    /// The histories from which this directory's members were reset, the parent first. Earlier releases have recorded none.
+    /// The histories from which this directory's members were reset, the parent first. Earlier
+    /// releases have recorded none.
     #[doc(hidden)]
     pub fn ancestors(&self) -> &[u64] {
         &self.known.ancestors
@@ -148,16 +156,16 @@ impl<D: Dir> KnownPeers<D> {
         self.replace(known)
     }
 
-    /// Records that the command at `index` is skipped, so that this directory belongs to the group `founding` from now on. Durable when
-    /// it returns.
+    /// Records that the command at `index` is skipped, so that this directory belongs to the group
+    /// `founding` from now on. Durable when it returns.
     pub(crate) fn skip(&mut self, founding: u64, index: u64) -> Result<(), StorageError> {
         let mut known = self.known.clone();
         (known.founding, known.skipped) = (founding, index);
         self.replace(known)
     }
 
-    /// Records that this node goes on alone, as the group `founding`: it knows no peer any more, and refuses the members from
-    /// before. Durable when it returns.
+    /// Records that this node goes on alone, as the group `founding`: it knows no peer any more,
+    /// and refuses the members from before. Durable when it returns.
     ///
     /// # Errors
     /// The file could not be written. Nothing has changed.
@@ -168,7 +176,8 @@ impl<D: Dir> KnownPeers<D> {
         })
     }
 
-    /// Like [`reset`](Self::reset), for a history that continues `parent`: the number in the members before the reset.
+    /// Like [`reset`](Self::reset), for a history that continues `parent`: the number in the
+    /// members before the reset.
     ///
     /// # Errors
     /// As for `reset`.
@@ -181,11 +190,12 @@ impl<D: Dir> KnownPeers<D> {
         })
     }
 
-    /// Records peers, each with the incarnation of its directory, in place of the one that it was known by. Durable when
-    /// it returns. Writes nothing if all are known.
+    /// Records peers, each with the incarnation of its directory, in place of the one that it was
+    /// known by. Durable when it returns. Writes nothing if all are known.
     ///
     /// # Errors
-    /// The file could not be written. The known peers are those from before, and the new ones must not be counted.
+    /// The file could not be written. The known peers are those from before, and the new ones must
+    /// not be counted.
     pub fn record(&mut self, incarnations: &[(u64, u64)]) -> Result<(), StorageError> {
         self.record_with_level(incarnations, 0)
     }

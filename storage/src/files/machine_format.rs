@@ -1,4 +1,5 @@
-//! The machine format identifies which state machine wrote a directory or a snapshot, so that no other one reads it.
+//! The machine format identifies which state machine wrote a directory or a snapshot, so that no
+//! other one reads it.
 
 use std::fmt;
 use std::path::Path;
@@ -17,7 +18,8 @@ pub struct MachineFormat {
 }
 
 impl MachineFormat {
-    /// Checks that the state machine `own` can read what this one has written to `path`: it is no earlier version.
+    /// Checks that the state machine `own` can read what this one has written to `path`: it is no
+    /// earlier version.
     ///
     /// # Errors
     /// [`StorageError::Newer`].

@@ -9,11 +9,12 @@
 //! ```
 //!
 //! The slot with the higher sequence is in force. Invariants:
-//! - A slot is written only while the other one holds the last durable state, so a torn write loses nothing durable.
+//! - A slot is written only while the other one holds the last durable state, so a torn write loses
+//!   nothing durable.
 //! - No slot is written while its flush runs. States saved meanwhile wait for the next write.
 //!
-//! Once a state is durable in one slot, the next flush of any kind writes it to the other slot too. From then on either
-//! slot can go bad without a loss.
+//! Once a state is durable in one slot, the next flush of any kind writes it to the other slot too.
+//! From then on either slot can go bad without a loss.
 
 use std::path::Path;
 
@@ -52,8 +53,8 @@ pub(crate) struct MetaState {
     pub(crate) vote: Vote,
     /// The log is being truncated after this index. Recovery finishes it.
     pub(crate) truncate_after: Option<u64>,
-    /// The log is being replaced by an empty one after this index and term. Recovery finishes it. Excludes
-    /// `truncate_after`.
+    /// The log is being replaced by an empty one after this index and term. Recovery finishes it.
+    /// Excludes `truncate_after`.
     pub(crate) reset_to: Option<(u64, u64)>,
 }
 
@@ -238,8 +239,8 @@ impl<F: File> Meta<F> {
         self.is_unwritten() || self.sequence != self.durable
     }
 
-    /// Writes the slot in force again, unchanged. After a failed flush it may be in the page cache only, in pages that
-    /// the kernel considers clean.
+    /// Writes the slot in force again, unchanged. After a failed flush it may be in the page cache
+    /// only, in pages that the kernel considers clean.
     pub(crate) fn rewrite(&mut self) -> Result<(), StorageError> {
         let (sequence, incarnation) = (self.durable, self.incarnation);
         let slot = Slot {
@@ -253,12 +254,14 @@ impl<F: File> Meta<F> {
             .doing_at("write", self.file.path(), at)
     }
 
-    /// Whether a write would help although the state is durable: it would bring the second slot up to date.
+    /// Whether a write would help although the state is durable: it would bring the second slot up
+    /// to date.
     pub(crate) fn needs_second_copy(&self) -> bool {
         self.one_copy
     }
 
-    /// Writes the state to the slot that does not hold the last durable state. No flush may be running.
+    /// Writes the state to the slot that does not hold the last durable state. No flush may be
+    /// running.
     pub(crate) fn write(&mut self) -> Result<(), StorageError> {
         let (sequence, incarnation) = (self.durable + 1, self.incarnation);
         let at = sequence % 2 * SLOT_STEP;

@@ -1,4 +1,5 @@
-//! The small files beside the log. Each is replaced as a whole, or has two copies that are written in turn.
+//! The small files beside the log. Each is replaced as a whole, or has two copies that are written
+//! in turn.
 //!
 //! | file | module | content |
 //! |---|---|---|
@@ -16,8 +17,8 @@
 //! | `timers` | `timers` | nothing: it says that the state machine uses timers |
 //! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |
 //!
-//! `small_file` has what they share: header, checksum, version, atomic replacement. `machine_format` is also in snapshots.
-//! `patch` repairs bytes of any file in place.
+//! `small_file` has what they share: header, checksum, version, atomic replacement.
+//! `machine_format` is also in snapshots. `patch` repairs bytes of any file in place.
 
 pub(crate) mod commit;
 pub(crate) mod exclusion;

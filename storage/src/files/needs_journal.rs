@@ -1,16 +1,18 @@
-//! The flag "needs the journal" in the file `meta`: the directory may lack records or a vote that only its host's journal has.
+//! The flag "needs the journal" in the file `meta`: the directory may lack records or a vote that
+//! only its host's journal has.
 //!
 //! ```text
 //!  4608     +8       +12   +14 +16         +24      +32
 //!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ directory ┼ number ┤       zeros: the flag is clear
 //! ```
 //!
-//! It is in `meta`, and no file of its own, so that it is copied with the group and not removed with the journal. It has the sector after
-//! the second slot, which no entry of the journal covers.
+//! It is in `meta`, and no file of its own, so that it is copied with the group and not removed
+//! with the journal. It has the sector after the second slot, which no entry of the journal covers.
 //!
 //! Invariants:
 //! - The flag is durable before the journal takes a flush of the log.
-//! - It is cleared only when the files have everything, durably. So a log that finds it set has lost its journal.
+//! - It is cleared only when the files have everything, durably. So a log that finds it set has
+//!   lost its journal.
 
 use std::io;
 
@@ -49,7 +51,8 @@ pub(crate) fn set(meta: &impl File, epoch: Epoch) -> io::Result<()> {
     meta.write_at(AT, &bytes)
 }
 
-/// The journal that the log in `folder` needs. `folder` is empty, or ends with `/`. Recovery reports a missing or damaged `meta`.
+/// The journal that the log in `folder` needs. `folder` is empty, or ends with `/`. Recovery
+/// reports a missing or damaged `meta`.
 pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Epoch>, StorageError> {
     let bytes = read_bytes(dir, folder)?;
     let Some(bytes) = bytes.filter(|bytes| small_file::is_intact(bytes, MAGIC)) else {
@@ -79,8 +82,9 @@ fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, Storag
     }
 }
 
-/// Clears the flag of the log in `folder`, durably, if it names a journal that is no longer needed. A flag that reads as clear is
-/// written again: after a failed flush or a killed process, only the page cache may have the zeros.
+/// Clears the flag of the log in `folder`, durably, if it names a journal that is no longer needed.
+/// A flag that reads as clear is written again: after a failed flush or a killed process, only the
+/// page cache may have the zeros.
 pub(crate) fn clear_if<D: Dir>(
     dir: &D,
     folder: &str,
@@ -97,7 +101,8 @@ pub(crate) fn clear_if<D: Dir>(
     file.sync().doing("flush", &path)
 }
 
-/// Whether the log in `dir` lacks its journal, after any replay. Without peers to `heal` from, that is an error.
+/// Whether the log in `dir` lacks its journal, after any replay. Without peers to `heal` from, that
+/// is an error.
 pub(crate) fn is_missing<D: Dir>(dir: &D, heal: bool) -> Result<bool, StorageError> {
     let is_missing = read(dir, "")?.is_some();
     if is_missing && !heal {

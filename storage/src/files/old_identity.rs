@@ -1,11 +1,13 @@
-//! The file `identity` as c85b340 wrote it, by which a directory is known to need its migration (`migration/`).
+//! The file `identity` as c85b340 wrote it, by which a directory is known to need its migration
+//! (`migration/`).
 //!
 //! ```text
 //!  0        8        12    14     16        24      28     32     40            48
 //!  ├ magic ─┼ crc32c ┼ ver ┼ zero ┼ cluster ┼ group ┼ zero ┼ node ┼ incarnation ┤      at 0, and at 4096
 //! ```
 //!
-//! The checksum covers these 48 bytes, and that of the present file covers 4096, so neither passes for the other.
+//! The checksum covers these 48 bytes, and that of the present file covers 4096, so neither passes
+//! for the other.
 
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};

@@ -1,4 +1,5 @@
-//! The origin records how a directory began, in 16 bytes of the file `identity`. `log/origin.rs` changes them.
+//! The origin records how a directory began, in 16 bytes of the file `identity`. `log/origin.rs`
+//! changes them.
 //!
 //! ```text
 //!  0         8      12      13      16
@@ -15,15 +16,17 @@ const REPLACES: u8 = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Origin {
-    /// [`Options::created_us`](crate::Options::created_us), or the time of [`OriginFiles::backdate`](crate::OriginFiles::backdate); 0 in
-    /// the directories of versions that did not record it.
+    /// [`Options::created_us`](crate::Options::created_us), or the time of
+    /// [`OriginFiles::backdate`](crate::OriginFiles::backdate); 0 in the directories of versions
+    /// that did not record it.
     pub created_us: u64,
-    /// The directory was created to found a group, and has given that up. The number stands for the list of members with which the
-    /// node ran then.
+    /// The directory was created to found a group, and has given that up. The number stands for the
+    /// list of members with which the node ran then.
     pub gave_up_with: Option<u32>,
     /// The directory was created with another cluster id.
     pub has_changed_cluster: bool,
-    /// The directory was created with [`Options::replaces`](crate::Options::replaces), and has given up founding.
+    /// The directory was created with [`Options::replaces`](crate::Options::replaces), and has
+    /// given up founding.
     #[doc(hidden)]
     pub replaces: bool,
 }

@@ -1,14 +1,14 @@
 //! Writes to a place that the disk may be unable to read.
 //!
-//! The kernel can write part of a folio only if it can read the rest. So a place in an unreadable folio is overwritten
-//! in whole pages, past the page cache (`medium/bad_sector.rs`).
+//! The kernel can write part of a folio only if it can read the rest. So a place in an unreadable
+//! folio is overwritten in whole pages, past the page cache (`medium/bad_sector.rs`).
 
 use crate::error::{Doing, StorageError};
 use crate::medium::bad_sector::{BesideBadSector, is_cacheable};
 use crate::medium::{File, PAGE, is_medium_error};
 
-/// Writes `bytes` at `offset` in a place that may be unreadable. If it is, this writes whole pages in one write, with
-/// zeros for the bytes that were lost.
+/// Writes `bytes` at `offset` in a place that may be unreadable. If it is, this writes whole pages
+/// in one write, with zeros for the bytes that were lost.
 pub(crate) fn patch<F: File>(file: &F, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
     let path = file.path();
     let len = file.length().doing("read the length of", path)?;
@@ -24,7 +24,8 @@ pub(crate) fn patch<F: File>(file: &F, offset: u64, bytes: &[u8]) -> Result<(), 
             read => read.map(|()| rest).doing_at("read", path, from),
         }
     };
-    // Pages in the middle are overwritten as a whole anyway. Only the pages at the edges need their other bytes.
+    // Pages in the middle are overwritten as a whole anyway. Only the pages at the edges need their
+    // other bytes.
     let (before, after) = (read(pages.start, offset)?, read(end, pages.end)?);
     file.write_pages(pages.start, &[&before, bytes, &after].concat())
         .doing_at("write", path, pages.start)

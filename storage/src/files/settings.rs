@@ -1,11 +1,13 @@
-//! The file `settings`: the configuration of this node's state machine, so that a start notices a change.
+//! The file `settings`: the configuration of this node's state machine, so that a start notices a
+//! change.
 //!
 //! ```text
 //!  0        8        12    14    16
 //!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ first, len bytes ─┼─ known, to the end ─┤
 //! ```
 //!
-//! The settings that are in force are in the log. A start that finds a damaged file asks for no change.
+//! The settings that are in force are in the log. A start that finds a damaged file asks for no
+//! change.
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
@@ -23,7 +25,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr sett\n");
 pub struct Settings {
     /// The settings of the first start that had any.
     pub first: Vec<u8>,
-    /// The settings that need not be proposed: they are unchanged since the first start, or were applied.
+    /// The settings that need not be proposed: they are unchanged since the first start, or were
+    /// applied.
     pub known: Vec<u8>,
 }
 

@@ -1,12 +1,13 @@
-//! The file `skipped`: the entries of the log that the state machine did not get, such as the retries of a session.
+//! The file `skipped`: the entries of the log that the state machine did not get, such as the
+//! retries of a session.
 //!
 //! ```text
 //!  0        8        12    14  16      24     32
 //!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ first ┼ last ┼─ indexes, 8 bytes each, to the end ─┤
 //! ```
 //!
-//! Releases without the folder `feed` wrote it with a snapshot. A node reads it for the entries that those have applied. A damaged file
-//! counts as none.
+//! Releases without the folder `feed` wrote it with a snapshot. A node reads it for the entries
+//! that those have applied. A damaged file counts as none.
 
 use crate::error::StorageError;
 use crate::files::small_file;

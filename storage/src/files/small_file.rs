@@ -1,4 +1,5 @@
-//! The code that the small files of a directory share: their header, their two copies, and the replacement of a file.
+//! The code that the small files of a directory share: their header, their two copies, and the
+//! replacement of a file.
 //!
 //! ```text
 //!  0       8        12        14
@@ -15,7 +16,8 @@ use crate::medium::{Dir, File, is_medium_error};
 use crate::membership::MembershipError;
 use crate::record::{u32_at, u64_at};
 
-/// Length of each copy in a file with two copies. The second one follows the first, in a block of its own.
+/// Length of each copy in a file with two copies. The second one follows the first, in a block of
+/// its own.
 pub(crate) const COPY_LEN: usize = 4096;
 
 /// Writes magic number and version, then the checksum of everything from byte 12 on.
@@ -49,7 +51,8 @@ pub(crate) fn check_version(bytes: &[u8], supported: u16, path: &Path) -> Result
     })
 }
 
-/// Refuses a file of another cluster, group or node. `ids` are triples of name, found id and expected id.
+/// Refuses a file of another cluster, group or node. `ids` are triples of name, found id and
+/// expected id.
 pub(crate) fn check_owner<const N: usize>(
     path: &Path,
     ids: [(&'static str, u64, u64); N],
@@ -115,7 +118,8 @@ pub(crate) fn replace_copies<D: Dir>(
     replace_file(dir, name, 2 * len, copy, &[0, len], sync)
 }
 
-/// Chooses between the two copies in a file. They are written together, so two intact copies that differ are an error.
+/// Chooses between the two copies in a file. They are written together, so two intact copies that
+/// differ are an error.
 fn choose_copy<T: PartialEq>(
     path: &Path,
     first: Result<T, StorageError>,
@@ -133,10 +137,11 @@ fn choose_copy<T: PartialEq>(
     }
 }
 
-/// Replaces the file `name` atomically: `bytes` at each of `offsets`, in a file of `len` bytes. Durable when it returns.
+/// Replaces the file `name` atomically: `bytes` at each of `offsets`, in a file of `len` bytes.
+/// Durable when it returns.
 ///
-/// The steps are: write `name.tmp`, flush it, rename it, flush the directory. A stop at any of them leaves the old file or the
-/// new one.
+/// The steps are: write `name.tmp`, flush it, rename it, flush the directory. A stop at any of them
+/// leaves the old file or the new one.
 pub(crate) fn replace_file<D: Dir>(
     dir: &D,
     name: &str,

@@ -1,12 +1,13 @@
-//! The file `list`: the list of members with which the node was last started, if its members follow that list.
+//! The file `list`: the list of members with which the node was last started, if its members follow
+//! that list.
 //!
 //! ```text
 //!  0        8        12    14      15  16         18
 //!  ├ magic ─┼ crc32c ┼ ver ┼ flags ┼ 0 ┼ list len ┼─ the list ─┼─ the members ─┤
 //! ```
 //!
-//! Both are memberships. Nothing that was acknowledged depends on the file, so it has one copy: a node without it takes its list as
-//! unchanged.
+//! Both are memberships. Nothing that was acknowledged depends on the file, so it has one copy: a
+//! node without it takes its list as unchanged.
 
 use std::path::Path;
 
@@ -56,7 +57,8 @@ impl StartList {
         })
     }
 
-    /// Reads the file in the directory of a group that is not open. `None`: there is none, or it is damaged.
+    /// Reads the file in the directory of a group that is not open. `None`: there is none, or it is
+    /// damaged.
     pub fn of_group(path: &Path) -> Option<Self> {
         Self::read(&Disk::new(path), &[LIST_NAME.into()]).ok()?
     }

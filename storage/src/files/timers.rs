@@ -1,6 +1,8 @@
-//! The empty file `timers`: the state machine of this directory has set a timer, or has got one with a snapshot.
+//! The empty file `timers`: the state machine of this directory has set a timer, or has got one
+//! with a snapshot.
 //!
-//! A state on disk without checkpoints does not have its timers. The file lets a start know that it would lose some.
+//! A state on disk without checkpoints does not have its timers. The file lets a start know that it
+//! would lose some.
 
 use std::path::PathBuf;
 
@@ -32,7 +34,8 @@ impl<D: Dir> TimersFile<D> {
         Ok(names.iter().any(|name| name == TIMERS_NAME))
     }
 
-    /// Creates the file. Durable when it returns, also if an earlier process has created it and then ended.
+    /// Creates the file. Durable when it returns, also if an earlier process has created it and
+    /// then ended.
     ///
     /// # Errors
     /// The file could not be created or flushed.

@@ -31,9 +31,9 @@ pub enum Dumped<'a> {
     Damage(Damage),
 }
 
-/// Passes all records with these indexes to `visit`, in the order of the files. `visit` may stop the dump. After a
-/// damaged place, the rest of the file is searched for intact records. Each command of a run is passed as a record of its own, with
-/// the offset of the run.
+/// Passes all records with these indexes to `visit`, in the order of the files. `visit` may stop
+/// the dump. After a damaged place, the rest of the file is searched for intact records. Each
+/// command of a run is passed as a record of its own, with the offset of the run.
 ///
 /// # Errors
 /// An error of the operating system.
@@ -100,7 +100,8 @@ pub(super) fn dump_as_stored<D: Dir>(
     Ok(())
 }
 
-/// Dumps one segment. `base` is its first index, or offset and description of the damage in its header.
+/// Dumps one segment. `base` is its first index, or offset and description of the damage in its
+/// header.
 fn segment<F: File>(
     file: &str,
     source: &mut SegmentReader<F>,
@@ -150,8 +151,8 @@ fn segment<F: File>(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Dumps the records from the front of a segment. Returns the damage that ends them and the index that is missing there,
-/// or `None` if they end without damage.
+/// Dumps the records from the front of a segment. Returns the damage that ends them and the index
+/// that is missing there, or `None` if they end without damage.
 fn intact_front<F: File>(
     file: &str,
     source: &mut SegmentReader<F>,

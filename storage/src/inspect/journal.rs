@@ -1,4 +1,5 @@
-//! A view of a host's groups as its next start finds them, including the data that only the journal has.
+//! A view of a host's groups as its next start finds them, including the data that only the journal
+//! has.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,8 @@ pub fn host_of(group: &Path) -> Result<Option<PathBuf>, StorageError> {
     Ok(parents.find(is_host).map(Path::to_owned))
 }
 
-/// The entries that a host's journal has for its groups. The journal is read once, for any number of groups.
+/// The entries that a host's journal has for its groups. The journal is read once, for any number
+/// of groups.
 #[derive(Debug)]
 pub struct JournalView {
     pending: Pending,
@@ -39,8 +41,9 @@ pub struct JournalView {
 }
 
 impl JournalView {
-    /// Reads the journal in the directory of a process. That of a running host counts as empty: its groups have all entries, at
-    /// least in the page cache, and are ahead of the journal a moment after it is read.
+    /// Reads the journal in the directory of a process. That of a running host counts as empty: its
+    /// groups have all entries, at least in the page cache, and are ahead of the journal a moment
+    /// after it is read.
     ///
     /// # Errors
     /// The operating system refuses to read it. Damage is part of the result.
@@ -78,8 +81,8 @@ impl JournalView {
         !self.pending.is_empty()
     }
 
-    /// The directory of a group as a replay would leave it. If the entries cannot be replayed, it is the directory as it is, and the
-    /// error is the one of a start.
+    /// The directory of a group as a replay would leave it. If the entries cannot be replayed, it
+    /// is the directory as it is, and the error is the one of a start.
     pub fn replayed(&self, group: &Path) -> (Replayed, Option<StorageError>) {
         let dir = ReadOnly::new(group);
         // Another host may run it, through a link.

@@ -1,9 +1,10 @@
-//! Shows what a directory holds without changing anything: of a running node, of a crashed one, or of a copy.
+//! Shows what a directory holds without changing anything: of a running node, of a crashed one, or
+//! of a copy.
 //!
-//! Nothing is created, and no file is opened for writing. The files are read with what the journal has for them (`journal.rs`), and
-//! the decisions shown for the next start come from the code that makes them (`recovery/plan.rs`).
-//! While a node is running, its files are read at different moments, so
-//! its last records may look torn.
+//! Nothing is created, and no file is opened for writing. The files are read with what the journal
+//! has for them (`journal.rs`), and the decisions shown for the next start come from the code that
+//! makes them (`recovery/plan.rs`). While a node is running, its files are read at different
+//! moments, so its last records may look torn.
 //!
 //! Damage of any kind is part of the result. Errors are only those of the operating system.
 
@@ -50,11 +51,13 @@ pub struct Inspection {
     pub path: PathBuf,
     /// The process id in the lock file. That process may have ended.
     pub last_opened_by: Option<u32>,
-    /// The number of entries that the host's journal has for this group. All other fields include them.
+    /// The number of entries that the host's journal has for this group. All other fields include
+    /// them.
     pub journal_entries: usize,
     /// The file `identity`.
     pub identity: SmallFile<IdentityFile>,
-    /// The newest membership outside of the log: that of the newest intact snapshot, or the founding one.
+    /// The newest membership outside of the log: that of the newest intact snapshot, or the
+    /// founding one.
     pub membership: Option<Membership>,
     /// The file `meta`: term, vote, and unfinished operations.
     pub meta: MetaReport,
@@ -70,11 +73,13 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
     /// The files in `snap/`, with the finding and the action of the next start.
     pub snapshots: Vec<Decision>,
-    /// The outcome of opening the log on a node without peers. A damaged file `peers` prevents the start in any case.
+    /// The outcome of opening the log on a node without peers. A damaged file `peers` prevents the
+    /// start in any case.
     pub alone: Outcome,
     /// The outcome of opening the log on a node that can heal from its peers.
     pub with_peers: Outcome,
-    /// The notes of the feed that are lost, one line each. The log and the state do not depend on them.
+    /// The notes of the feed that are lost, one line each. The log and the state do not depend on
+    /// them.
     #[doc(hidden)]
     pub lost_notes: Vec<String>,
 }
@@ -88,8 +93,8 @@ pub enum Outcome {
         first: u64,
         /// Index of the last record.
         last: u64,
-        /// Durable records up to this index are lost, because the log is cut first; `u64::MAX` if it is unknown how
-        /// many.
+        /// Durable records up to this index are lost, because the log is cut first; `u64::MAX` if
+        /// it is unknown how many.
         lost: Option<u64>,
         /// The last membership in the records, if they have one.
         membership: Option<Membership>,
@@ -103,9 +108,9 @@ pub enum Outcome {
 }
 
 impl Inspection {
-    /// Everything that is damaged or lost, one line each; empty for an intact directory. A torn tail is not damage,
-    /// because the records cut off there were never acknowledged. Neither is a snapshot that was set aside earlier: see
-    /// [`Inspection::notes`].
+    /// Everything that is damaged or lost, one line each; empty for an intact directory. A torn
+    /// tail is not damage, because the records cut off there were never acknowledged. Neither is a
+    /// snapshot that was set aside earlier: see [`Inspection::notes`].
     pub fn damage(&self) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.identity.problem("identity"));
@@ -168,8 +173,8 @@ impl Inspection {
         lines
     }
 
-    /// Findings that are not damage but worth knowing, one line each: snapshots that were found damaged earlier and set
-    /// aside.
+    /// Findings that are not damage but worth knowing, one line each: snapshots that were found
+    /// damaged earlier and set aside.
     pub fn notes(&self) -> Vec<String> {
         let aside = |decision: &&Decision| {
             matches!(decision.found, Found::Snapshot(SnapshotFound::SetAside))
@@ -178,8 +183,8 @@ impl Inspection {
         aside.map(|decision| set_aside(&decision.file)).collect()
     }
 
-    /// Returns the outcome of opening the log at the next start. Whether the node has peers to heal from follows from
-    /// [`Inspection::membership`].
+    /// Returns the outcome of opening the log at the next start. Whether the node has peers to heal
+    /// from follows from [`Inspection::membership`].
     pub fn next_start(&self) -> &Outcome {
         let own = self.identity.value().map(|file| &file.identity);
         match (&self.membership, own) {
@@ -190,7 +195,8 @@ impl Inspection {
         }
     }
 
-    /// The membership in force after the next start: the last one in the log, committed or not, or the newest outside of it.
+    /// The membership in force after the next start: the last one in the log, committed or not, or
+    /// the newest outside of it.
     pub fn membership_in_force(&self) -> Option<&Membership> {
         match self.next_start() {
             Outcome::Opens {
@@ -259,9 +265,11 @@ pub struct HostInspection {
     pub host: SmallFile<HostIdentity>,
     /// The groups that have a directory.
     pub groups: Vec<u32>,
-    /// The journal has entries, or is damaged: the files of the groups may lack what is durable there. The next start writes it back.
+    /// The journal has entries, or is damaged: the files of the groups may lack what is durable
+    /// there. The next start writes it back.
     pub has_journal: bool,
-    /// The problems with the file `host`, and the groups that belong to another node; one line each.
+    /// The problems with the file `host`, and the groups that belong to another node; one line
+    /// each.
     pub damage: Vec<String>,
 }
 

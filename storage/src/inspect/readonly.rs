@@ -28,7 +28,8 @@ impl ReadOnly {
             },
             list: |disk, folder| {
                 if folder.is_empty() {
-                    // `Disk` treats a missing folder as an empty one. Here a missing directory is an error.
+                    // `Disk` treats a missing folder as an empty one. Here a missing directory is
+                    // an error.
                     fs::read_dir(disk.path(""))?;
                 }
                 disk.list(folder)

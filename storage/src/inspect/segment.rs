@@ -62,9 +62,11 @@ pub struct SegmentReport {
     pub end_offset: u64,
     /// The marker after them.
     pub marker: Option<MarkerReport>,
-    /// Whether there are nonzero bytes after the end: from an earlier use of the file, or cut off by damage.
+    /// Whether there are nonzero bytes after the end: from an earlier use of the file, or cut off
+    /// by damage.
     pub leftovers: bool,
-    /// The first damaged place: the header, or the end of the records if the right marker is missing.
+    /// The first damaged place: the header, or the end of the records if the right marker is
+    /// missing.
     pub damage: Option<Damage>,
     /// The highest index of an intact record after the damaged place; 0 if there is none.
     pub intact_after: u64,

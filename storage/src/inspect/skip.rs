@@ -1,4 +1,5 @@
-//! Finds a command or a timer's entry that an operator wants all nodes to skip, and checks that this node has not applied it.
+//! Finds a command or a timer's entry that an operator wants all nodes to skip, and checks that
+//! this node has not applied it.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -34,7 +35,8 @@ pub enum Skippable {
     Skipped,
 }
 
-/// A command that this node has not received is at most so far beyond the end of its log; more is taken for a mistake.
+/// A command that this node has not received is at most so far beyond the end of its log; more is
+/// taken for a mistake.
 const MAX_AHEAD: u64 = 100_000;
 
 /// Why a command cannot be skipped.
@@ -93,7 +95,8 @@ impl From<StorageError> for NotSkippable {
     }
 }
 
-/// Looks up the command at `index`, and what is to be changed so that no node applies it. Changes nothing.
+/// Looks up the command at `index`, and what is to be changed so that no node applies it. Changes
+/// nothing.
 ///
 /// # Errors
 /// [`NotSkippable`].

@@ -31,7 +31,8 @@ pub struct Journaled<D: Dir> {
 }
 
 impl<D: Dir> Journaled<D> {
-    /// `dir` has to be the journal's own directory, or below it. Without a journal, this is the same as `dir`.
+    /// `dir` has to be the journal's own directory, or below it. Without a journal, this is the
+    /// same as `dir`.
     pub fn new(dir: D, journal: Option<Arc<Journal<D>>>) -> Self {
         if let Some(journal) = &journal {
             let (root, own) = (journal.0.root.path(""), dir.path(""));
@@ -160,7 +161,8 @@ impl<D: Dir> Dir for Journaled<D> {
         let Some(journal) = &self.journal else {
             return Ok(());
         };
-        // After a failed flush, only the journal may have the header of a segment. Recovery would remove that segment as a spare.
+        // After a failed flush, only the journal may have the header of a segment. Recovery would
+        // remove that segment as a spare.
         journal.0.leave(&self.dir.path(""))?;
         replay_set_aside(&journal.0.root, &self.dir).map_err(io::Error::other)
     }
@@ -203,7 +205,8 @@ impl<D: Dir> Dir for Journaled<D> {
     const BACKGROUND: bool = D::BACKGROUND;
 }
 
-/// A file of a [`Journaled`] directory. A flush of a log covers what was written through this handle and its clones.
+/// A file of a [`Journaled`] directory. A flush of a log covers what was written through this
+/// handle and its clones.
 pub struct JournaledFile<D: Dir> {
     inner: D::File,
     tracked: Option<Arc<Tracked<D>>>,
@@ -211,7 +214,8 @@ pub struct JournaledFile<D: Dir> {
 
 struct Tracked<D: Dir> {
     journal: Arc<Journal<D>>,
-    /// The sectors written since the last flush of the log: the first one in the high half, the one after them in the low half.
+    /// The sectors written since the last flush of the log: the first one in the high half, the one
+    /// after them in the low half.
     written: AtomicU64,
     /// The map of a segment. The journal copies from it without a system call.
     map: OnceLock<Map>,

@@ -4,12 +4,14 @@
 //!  Journal::submit ── start ──▶ disk ── Env::reap ──▶ the logs' callbacks, and the start of the next round
 //! ```
 //!
-//! A round that needs more than this write goes to the journal's thread: one that flushes files or forgets entries, one that is too
-//! long, and one that has to wait for a write-back. The thread also repeats a direct write that was not made completely.
+//! A round that needs more than this write goes to the journal's thread: one that flushes files or
+//! forgets entries, one that is too long, and one that has to wait for a write-back. The thread
+//! also repeats a direct write that was not made completely.
 //!
 //! Invariants:
 //! - Nothing here waits for the disk, or for a lock that is held during a system call.
-//! - No round without entries follows a direct one. So the entries that it declares void stay until the next round is durable.
+//! - No round without entries follows a direct one. So the entries that it declares void stay until
+//!   the next round is durable.
 
 use std::io;
 use std::sync::{Arc, MutexGuard};
@@ -32,7 +34,8 @@ const AMPLE_DESCRIPTORS: u64 = 1024;
 pub(super) type GatheredLock<'a, D> = MutexGuard<'a, Gathered<<D as Dir>::File>>;
 
 impl<D: Dir> Core<D> {
-    /// Whether to create the files only for short flushes. The logs work well without them, and must not run short because of them.
+    /// Whether to create the files only for short flushes. The logs work well without them, and
+    /// must not run short because of them.
     pub(super) fn is_worth_creating(&self) -> bool {
         let needed = 2 * self.options.file_bytes * PART_OF_FREE_SPACE;
         let has_space = self.root.free_bytes().is_none_or(|free| free >= needed);
@@ -48,7 +51,8 @@ impl<D: Dir> Core<D> {
         })
     }
 
-    /// Begins the gathered round as a direct write. Returns the lock if that is not possible. No round is being written.
+    /// Begins the gathered round as a direct write. Returns the lock if that is not possible. No
+    /// round is being written.
     pub(super) fn start_direct<'a>(
         &self,
         mut gathered: GatheredLock<'a, D>,
@@ -87,7 +91,8 @@ impl<D: Dir> Core<D> {
         None
     }
 
-    /// Whether the gathered round takes nothing but one write. `Core::write` has the steps that others take.
+    /// Whether the gathered round takes nothing but one write. `Core::write` has the steps that
+    /// others take.
     fn fits(&self, writer: &Writer<D>, gathered: &Gathered<D::File>) -> bool {
         let (len, in_other) = (gathered.round.bytes.len(), writer.end_of_other());
         let has_place = if writer.has_room(len) {
@@ -113,7 +118,8 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// Writes the bytes of an incomplete direct write again, through the page cache, and waits for the disk.
+    /// Writes the bytes of an incomplete direct write again, through the page cache, and waits for
+    /// the disk.
     pub(super) fn repeat_direct(&self) {
         let repeated = match locked(&self.writer).as_ref() {
             Some(writer) => writer.repeat(),
@@ -144,7 +150,8 @@ impl<D: Dir> Core<D> {
         let direct = self.direct.as_ref().expect("a direct write runs");
         direct.poll(wait);
         if D::BACKGROUND && wait && self.gathered().writing == Writing::Direct {
-            std::thread::yield_now(); // Another thread may be about to start the write, or to finish the round.
+            // Another thread may be about to start the write, or to finish the round.
+            std::thread::yield_now();
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The file `journal-run`: identifies the journal that belongs to this directory.
 //!
-//! An *epoch* is the life of one journal, from the creation of its files to their removal. A copy of a directory may mix the files of
-//! several moments. This file stays when the journal goes, so each copy brings it up to date. Whether a journal is missing is
-//! for each log to say (`files/needs_journal.rs`).
+//! An *epoch* is the life of one journal, from the creation of its files to their removal. A copy
+//! of a directory may mix the files of several moments. This file stays when the journal goes, so
+//! each copy brings it up to date. Whether a journal is missing is for each log to say
+//! (`files/needs_journal.rs`).
 //!
 //! ```text
 //!  0        8        12    14      15      16          24       32     40
@@ -10,9 +11,11 @@
 //! ```
 //!
 //! Invariants:
-//! - An epoch is recorded as live after the header of its journal is durable, and before the first round is written.
+//! - An epoch is recorded as live after the header of its journal is durable, and before the first
+//!   round is written.
 //! - It is recorded as ended after all its entries are written back, and before the header says so.
-//! - The record only advances, so of two intact copies the later one counts. It is written in place, which needs no free space.
+//! - The record only advances, so of two intact copies the later one counts. It is written in
+//!   place, which needs no free space.
 
 use std::io;
 
@@ -38,7 +41,8 @@ pub(super) struct LastEpoch {
     pub(super) salt: u64,
     /// The groups have all its entries.
     pub(super) has_ended: bool,
-    /// The groups that need it have the flag that says so. f7023cfe neither sets nor clears these flags.
+    /// The groups that need it have the flag that says so. f7023cfe neither sets nor clears these
+    /// flags.
     pub(super) has_flags: bool,
 }
 
@@ -47,7 +51,8 @@ pub(super) struct LastEpoch {
 pub(super) enum Provenance {
     /// The journal's entries are needed.
     Current,
-    /// The journal's epoch has ended, or a later one. A replay would bring old bytes back to a log that has gone on.
+    /// The journal's epoch has ended, or a later one. A replay would bring old bytes back to a log
+    /// that has gone on.
     Earlier,
     /// The journal's epoch has not begun here, so the journal must have no entries.
     Unknown,
@@ -133,7 +138,8 @@ pub(super) fn next<D: Dir>(root: &D) -> Result<Epoch, StorageError> {
     })
 }
 
-/// Records, durably, that no entry is needed any more. `found` is the epoch in the header of the journal.
+/// Records, durably, that no entry is needed any more. `found` is the epoch in the header of the
+/// journal.
 pub(super) fn end<D: Dir>(root: &D, found: Option<Epoch>) -> Result<(), StorageError> {
     let Some(mut last) = LastEpoch::read(root)? else {
         return Ok(());
@@ -147,7 +153,8 @@ pub(super) fn end<D: Dir>(root: &D, found: Option<Epoch>) -> Result<(), StorageE
     last.write(root)
 }
 
-/// Whether f7023cfe has written this epoch back, after a return to that release. It has left the flags of the groups set.
+/// Whether f7023cfe has written this epoch back, after a return to that release. It has left the
+/// flags of the groups set.
 pub(super) fn was_replayed_without_flags(last: Option<LastEpoch>, epoch: Epoch) -> bool {
     last.is_some_and(|last| {
         !last.has_flags
@@ -156,8 +163,8 @@ pub(super) fn was_replayed_without_flags(last: Option<LastEpoch>, epoch: Epoch) 
     })
 }
 
-/// Compares a journal with the last epoch of its directory. `found` are salt and epoch of the journal, if one is in use. A journal of
-/// version 1 names no epoch.
+/// Compares a journal with the last epoch of its directory. `found` are salt and epoch of the
+/// journal, if one is in use. A journal of version 1 names no epoch.
 ///
 /// # Errors
 /// Another journal is in the place of a live epoch's, or that of an epoch without flags is missing.

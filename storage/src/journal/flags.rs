@@ -1,4 +1,5 @@
-//! Sets and clears the flag "needs the journal" (`files/needs_journal.rs`) of the logs of a running journal.
+//! Sets and clears the flag "needs the journal" (`files/needs_journal.rs`) of the logs of a running
+//! journal.
 //!
 //! ```text
 //!              a flush of its own files, with the flag
@@ -26,7 +27,8 @@ use crate::medium::{Dir, File};
 pub(super) struct Flags {
     /// Known once the journal is in use.
     pub(super) epoch: OnceLock<Epoch>,
-    /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares [`Flag::is_set`].
+    /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares
+    /// [`Flag::is_set`].
     logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
 }
 
@@ -45,7 +47,8 @@ impl Flag {
         Self { is_set, is_due }
     }
 
-    /// Whether the journal may take a flush that it wants. Called with the lock of what is gathered.
+    /// Whether the journal may take a flush that it wants. Called with the lock of what is
+    /// gathered.
     #[inline]
     pub(super) fn admits(&mut self) -> bool {
         self.is_due = !self.is_set.load(Ordering::Relaxed);
@@ -61,7 +64,8 @@ impl Default for Flag {
 }
 
 impl<D: Dir> Core<D> {
-    /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that succeeds.
+    /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that
+    /// succeeds.
     pub(super) fn set_flag(&self, flag: &mut Flag, meta: &D::File) -> io::Result<()> {
         let epoch = *self.flags.epoch.get().expect("the journal is in use");
         locked(&self.flags.logs).insert(self.folder_of(meta.path()), flag.is_set.clone());

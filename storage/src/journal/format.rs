@@ -11,11 +11,12 @@
 //!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ incarnation ┼ name ┼ bytes ┤
 //! ```
 //!
-//! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries are numbered in the order in which
-//! they are written; `first` is the number of the first one. Those below `live_from` are not needed any more.
+//! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries
+//! are numbered in the order in which they are written; `first` is the number of the first one.
+//! Those below `live_from` are not needed any more.
 //!
-//! The salt is a random number that never leaves the journal. Entries hold the commands of clients, and without it a command could
-//! pass for a round.
+//! The salt is a random number that never leaves the journal. Entries hold the commands of clients,
+//! and without it a command could pass for a round.
 
 use std::path::Path;
 
@@ -30,7 +31,8 @@ pub(super) const NAMES: [&str; 2] = ["journal-0", "journal-1"];
 /// Offset of the first round, and the multiple at which each one begins.
 pub(super) const STEP: u64 = 4096;
 
-/// Length of a header of version 1. Version 2 begins with the same fields, so that a build that lacks it names the version.
+/// Length of a header of version 1. Version 2 begins with the same fields, so that a build that
+/// lacks it names the version.
 pub(super) const HEADER_LEN: usize = 24;
 /// Length of a header with its epoch.
 pub(super) const LONG_HEADER_LEN: usize = 44;
@@ -116,7 +118,8 @@ pub(super) struct Entry<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// Appends the head of an entry, and returns its offset in `out`. The caller appends the `len` bytes.
+/// Appends the head of an entry, and returns its offset in `out`. The caller appends the `len`
+/// bytes.
 pub(super) fn put_entry(
     out: &mut Vec<u8>,
     kind: Kind,

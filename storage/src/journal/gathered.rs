@@ -1,4 +1,5 @@
-//! The journal's shared state: the logs' requests since the last round began, and the files for which the journal has entries.
+//! The journal's shared state: the logs' requests since the last round began, and the files for
+//! which the journal has entries.
 
 use std::collections::HashMap;
 use std::io;
@@ -42,8 +43,8 @@ pub(super) enum Phase {
     /// The journal's files are being created.
     Creating,
     InUse,
-    /// A file could not be written back, so its entries have to stay, or the host is ending. Logs with entries in it leave it
-    /// with their next flush.
+    /// A file could not be written back, so its entries have to stay, or the host is ending. Logs
+    /// with entries in it leave it with their next flush.
     Leaving,
     /// The journal could not be written. Logs with entries in it cannot flush any more.
     Failed(Arc<io::Error>),
@@ -61,8 +62,8 @@ impl<F: File> Written<'_, F> {
     fn append_to(&self, out: &mut Vec<u8>) -> io::Result<()> {
         let range = self.range.start as usize..self.range.end as usize;
         if let Some(map) = self.map.filter(|map| range.end <= map.len()) {
-            // SAFETY: the owner of the log has written the range, and is here to flush it, with the directory locked. So it neither
-            // appends nor truncates meanwhile.
+            // SAFETY: the owner of the log has written the range, and is here to flush it, with the
+            // directory locked. So it neither appends nor truncates meanwhile.
             out.extend_from_slice(unsafe { map.in_place(range) });
             return Ok(());
         }
@@ -104,7 +105,8 @@ pub(super) struct Gathered<F> {
     pub(super) names: Arc<NameFilter>,
     /// The files with entries below this number have yet to be listed for a write-back.
     pub(super) write_back_due: u64,
-    /// Files have everything from entries below this number, durably. Updated whenever this is locked.
+    /// Files have everything from entries below this number, durably. Updated whenever this is
+    /// locked.
     pub(super) written_back: u64,
     /// A durable round says so for this number: a replay leaves out entries below it.
     pub(super) void_below: u64,
@@ -112,14 +114,16 @@ pub(super) struct Gathered<F> {
     declared_void: u64,
     /// Bytes that were gathered since the last write-back for short flushes.
     pub(super) unwritten_bytes: u64,
-    /// Files whose entries are void. The thread closes them: that may free a removed segment, which takes long.
+    /// Files whose entries are void. The thread closes them: that may free a removed segment, which
+    /// takes long.
     pub(super) to_close: Vec<F>,
     /// A round was submitted.
     pub(super) is_due: bool,
     pub(super) writing: Writing,
     /// Direct writes are possible, as far as is known.
     pub(super) takes_direct: bool,
-    /// The owner of the logs submits rounds. One with few logs need not, and they do without the journal then.
+    /// The owner of the logs submits rounds. One with few logs need not, and they do without the
+    /// journal then.
     pub(super) has_submitter: bool,
     /// The thread sleeps without a time limit.
     pub(super) is_asleep: bool,
@@ -191,7 +195,8 @@ impl<F: File> Gathered<F> {
         true
     }
 
-    /// The attempt to create the files has ended. A journal that was stopped meanwhile stays unused.
+    /// The attempt to create the files has ended. A journal that was stopped meanwhile stays
+    /// unused.
     pub(super) fn created(&mut self, has_files: bool) {
         if matches!(self.phase, Phase::Creating) {
             self.phase = if has_files {
@@ -228,7 +233,8 @@ impl<F: File> Gathered<F> {
         }
     }
 
-    /// Adds what was written to a file. If that is too much, or if few logs flush now, the file is flushed beside the round.
+    /// Adds what was written to a file. If that is too much, or if few logs flush now, the file is
+    /// flushed beside the round.
     pub(super) fn add(
         &mut self,
         name: &[u8],
@@ -367,7 +373,8 @@ struct SeparateFlush<F> {
     file: F,
     /// The log that asked for it, as an index.
     ticket: usize,
-    /// The entry which says that the journal is not needed for it any more, as an index, and the health of the file.
+    /// The entry which says that the journal is not needed for it any more, as an index, and the
+    /// health of the file.
     forgotten: Option<(usize, Arc<Health>)>,
 }
 

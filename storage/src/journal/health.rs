@@ -1,11 +1,12 @@
 //! Tracks whether the disk has failed to write a file of which the journal has entries.
 //!
-//! The log and the journal both flush such a file. The kernel reports a failed write to one flush only, and drops the data. If the
-//! other flush counted as a success, the journal would void the only copy of acknowledged records. So the flushes of a file take turns,
-//! and all fail after the first failure.
+//! The log and the journal both flush such a file. The kernel reports a failed write to one flush
+//! only, and drops the data. If the other flush counted as a success, the journal would void the
+//! only copy of acknowledged records. So the flushes of a file take turns, and all fail after the
+//! first failure.
 //!
-//! A file may leave the journal while it waits for its write-back. Its flushes no longer take turns then, so the write-back must
-//! leave it alone.
+//! A file may leave the journal while it waits for its write-back. Its flushes no longer take turns
+//! then, so the write-back must leave it alone.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,8 @@ use crate::medium::File;
 
 #[derive(Default)]
 pub(super) struct Health {
-    /// The file is durable without its entries below this number. Locked from the start of a flush until its outcome is recorded.
+    /// The file is durable without its entries below this number. Locked from the start of a flush
+    /// until its outcome is recorded.
     flushed_below: Mutex<u64>,
     has_failed: AtomicBool,
 }
@@ -32,7 +34,8 @@ impl Health {
         }
     }
 
-    /// Flushes the file through one of its handles. All entries below this number were gathered before.
+    /// Flushes the file through one of its handles. All entries below this number were gathered
+    /// before.
     pub(super) fn sync(&self, file: &impl File, below: u64) -> io::Result<()> {
         self.flush(&mut self.lock(), file, below)
     }

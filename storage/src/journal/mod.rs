@@ -1,11 +1,14 @@
-//! The journal: a redo log that the logs of a host share, for short flushes and for the flushes of many logs at the same time.
+//! The journal: a redo log that the logs of a host share, for short flushes and for the flushes of
+//! many logs at the same time.
 //!
-//! The segments of 64 logs are 64 files, and each is a request of its own to the disk. So a flush copies what was written to them
-//! since their last one into the journal: one write and one flush, however many logs there are. The segments themselves reach the
-//! disk later, when the kernel writes them back. After a stop, [`replay`] restores them before any log opens.
+//! The segments of 64 logs are 64 files, and each is a request of its own to the disk. So a flush
+//! copies what was written to them since their last one into the journal: one write and one flush,
+//! however many logs there are. The segments themselves reach the disk later, when the kernel
+//! writes them back. After a stop, [`replay`] restores them before any log opens.
 //!
-//! A *round* is one such write and flush. It can be one direct write on the caller's thread (`direct.rs`). That is quicker than flushing a
-//! segment, so a busy log uses the journal for short flushes even if it is alone (`pace.rs`). A thread writes the other rounds (`thread.rs`).
+//! A *round* is one such write and flush. It can be one direct write on the caller's thread
+//! (`direct.rs`). That is quicker than flushing a segment, so a busy log uses the journal for short
+//! flushes even if it is alone (`pace.rs`). A thread writes the other rounds (`thread.rs`).
 //!
 //! ```text
 //!  append ─▶ segment, in the page cache ───────────────────── kernel, write_back ──▶ segment, on the disk
@@ -14,17 +17,23 @@
 //! ```
 //!
 //! Invariants:
-//! - An entry has whole sectors of a file, as they were when its log started the flush. So a replay leaves what a power failure could
-//!   have left without a journal: each sector as flushed, or newer.
-//! - There is one round at a time. The next one is written when it is durable. So an invalid round before a valid one is damage,
-//!   and not the torn end of the journal.
-//! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal has entries also makes it forget them,
-//!   before it reports success.
-//! - A round that makes entries void counts when another durable one follows it, because damage to the last round goes unnoticed.
-//! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
-//! - A journal of another epoch or directory is not replayed (`epoch.rs`), and no replay overwrites newer data (`newer.rs`).
-//! - An entry is replayed only into the directory that it came from, and that directory knows that it needs it (`flags.rs`).
-//! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
+//! - An entry has whole sectors of a file, as they were when its log started the flush. So a replay
+//!   leaves what a power failure could have left without a journal: each sector as flushed, or
+//!   newer.
+//! - There is one round at a time. The next one is written when it is durable. So an invalid round
+//!   before a valid one is damage, and not the torn end of the journal.
+//! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal
+//!   has entries also makes it forget them, before it reports success.
+//! - A round that makes entries void counts when another durable one follows it, because damage to
+//!   the last round goes unnoticed.
+//! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a
+//!   durable round says so.
+//! - A journal of another epoch or directory is not replayed (`epoch.rs`), and no replay overwrites
+//!   newer data (`newer.rs`).
+//! - An entry is replayed only into the directory that it came from, and that directory knows that
+//!   it needs it (`flags.rs`).
+//! - The entries of a file whose flush has failed stay until the next start. The other logs go on
+//!   without the journal.
 //!
 //! Few logs with long flushes do without: they flush their own files, in parallel.
 
@@ -81,16 +90,18 @@ use crate::medium::{Dir, File, FlushError};
 /// The most zeros that are written ahead of a log's records, in bytes: see [`Core::zeros_end`].
 const LONGEST_PIECE: usize = 64 << 10;
 
-/// The most bytes of short flushes in one write-back. Few enough that no round waits long behind them at the disk.
+/// The most bytes of short flushes in one write-back. Few enough that no round waits long behind
+/// them at the disk.
 const MAX_DIRTY_BYTES: u64 = 128 << 10;
 
 /// How a journal is used.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalOptions {
-    /// Length of each of its two files, in bytes: a multiple of 4096, and at least 32 KiB if they are to take turns. Longer
-    /// ones are written back less often.
+    /// Length of each of its two files, in bytes: a multiple of 4096, and at least 32 KiB if they
+    /// are to take turns. Longer ones are written back less often.
     pub file_bytes: u64,
-    /// How many logs have to flush at the same time. Fewer use the journal only for short flushes, and only with direct writes.
+    /// How many logs have to flush at the same time. Fewer use the journal only for short flushes,
+    /// and only with direct writes.
     pub from_logs: usize,
 }
 
@@ -104,17 +115,20 @@ impl Default for JournalOptions {
 }
 
 impl JournalOptions {
-    /// The most bytes of one log in a round. One that has written more is flushed by itself, and does not delay the others.
+    /// The most bytes of one log in a round. One that has written more is flushed by itself, and
+    /// does not delay the others.
     fn most_of_log(&self) -> u64 {
         (self.file_bytes / 128).max(16 << 10)
     }
 
-    /// The bytes of short flushes after which their files are written back, so that a file of the journal is free when its turn comes.
+    /// The bytes of short flushes after which their files are written back, so that a file of the
+    /// journal is free when its turn comes.
     fn write_back_bytes(&self) -> u64 {
         (self.file_bytes / 32).max(16 << 10)
     }
 
-    /// The share of a flush in those. It is raised so that at most [`MAX_DIRTY_BYTES`] are new in the files.
+    /// The share of a flush in those. It is raised so that at most [`MAX_DIRTY_BYTES`] are new in
+    /// the files.
     fn write_back_share(&self, bytes: u64) -> u64 {
         // A flush begins in the sector in which the last one has ended.
         let new_bytes = bytes.saturating_sub(dir::SECTOR);
@@ -137,15 +151,18 @@ struct Core<D: Dir> {
     is_closing: AtomicBool,
     /// Ends the zeros of files that are being created.
     is_stopping: AtomicBool,
-    /// Never held during a write or flush. Threads of low priority take it only for a file in `names`.
+    /// Never held during a write or flush. Threads of low priority take it only for a file in
+    /// `names`.
     gathered: Mutex<Gathered<D::File>>,
     /// The thread waits for a round, others for the end of one.
     changed: Condvar,
     /// Held while a round is written. `None` while there are no files.
     writer: Mutex<Option<Writer<D>>>,
-    /// `None` if the medium has no direct writes. It holds no state that a panic could leave half changed, nor does the work below.
+    /// `None` if the medium has no direct writes. It holds no state that a panic could leave half
+    /// changed, nor does the work below.
     direct: AssertUnwindSafe<Option<Box<dyn DirectWriter<D::File>>>>,
-    /// The round of the running direct write, or the memory for the next one. Locked after `gathered`, for moments.
+    /// The round of the running direct write, or the memory for the next one. Locked after
+    /// `gathered`, for moments.
     direct_round: Mutex<Round<D::File>>,
     names: Arc<NameFilter>,
     write_back: WriteBack<D::File>,
@@ -168,8 +185,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<D: Dir> Journal<D> {
-    /// Starts the journal in `root`. Its files are created when enough logs flush at the same time, or short flushes are frequent.
-    /// Call [`replay`] before.
+    /// Starts the journal in `root`. Its files are created when enough logs flush at the same time,
+    /// or short flushes are frequent. Call [`replay`] before.
     ///
     /// # Errors
     /// The journal's thread cannot be started.
@@ -211,7 +228,8 @@ impl<D: Dir> Journal<D> {
         Ok(Arc::new(Self(core)))
     }
 
-    /// Lets the logs that close from now on leave their entries to [`Journal::close`], which needs no round for each file.
+    /// Lets the logs that close from now on leave their entries to [`Journal::close`], which needs
+    /// no round for each file.
     pub(crate) fn begin_close(&self) {
         self.0.is_closing.store(true, Ordering::Relaxed);
     }
@@ -224,7 +242,8 @@ impl<D: Dir> Journal<D> {
         self.0.close()
     }
 
-    /// Begins a round with what the logs have asked for, unless one runs: then it is the next one. Never waits.
+    /// Begins a round with what the logs have asked for, unless one runs: then it is the next one.
+    /// Never waits.
     pub(crate) fn submit(&self) {
         self.0.submit();
     }
@@ -284,7 +303,8 @@ impl<D: Dir> Core<D> {
         &path.as_os_str().as_bytes()[self.prefix..]
     }
 
-    /// Takes the flush of a log, which ends with its ticket. `false`: it is better made without the journal.
+    /// Takes the flush of a log, which ends with its ticket. `false`: it is better made without the
+    /// journal.
     fn gather(
         self: &Arc<Self>,
         (incarnation, pace): (u64, &mut Pace),
@@ -366,9 +386,10 @@ impl<D: Dir> Core<D> {
 
     /// The offset up to which zeros follow a write at the end of a log.
     ///
-    /// The kernel caches a file in the pieces in which it was first written. It allocates, maps and writes back a long piece several
-    /// times as fast as single pages. So a write that begins a piece fills it. A file that is flushed by itself gets no zeros: its
-    /// next flush would wait for them.  This is padding in the cache; `medium/zeros.rs` has the zeros that prepare a file.
+    /// The kernel caches a file in the pieces in which it was first written. It allocates, maps and
+    /// writes back a long piece several times as fast as single pages. So a write that begins a
+    /// piece fills it. A file that is flushed by itself gets no zeros: its next flush would wait
+    /// for them. This is padding in the cache; `medium/zeros.rs` has the zeros that prepare a file.
     fn zeros_end(&self, path: &Path, write: Range<usize>) -> usize {
         let piece = (self.options.most_of_log() as usize / 4).min(LONGEST_PIECE);
         let begins_piece = write.start.next_multiple_of(piece) < write.end;
@@ -389,12 +410,14 @@ impl<D: Dir> Core<D> {
             return;
         }
         gathered.is_due = true;
-        // The thread sees to the end of the direct write before its own round, in case no other thread reaps.
+        // The thread sees to the end of the direct write before its own round, in case no other
+        // thread reaps.
         let wakes = gathered.writing == Writing::Direct && !gathered.round.has_only_writes();
         self.begin_due(gathered, wakes);
     }
 
-    /// Begins the round that is due, or has the thread do that, unless one is being written. With `wakes`, wakes all threads anyway.
+    /// Begins the round that is due, or has the thread do that, unless one is being written. With
+    /// `wakes`, wakes all threads anyway.
     fn begin_due(&self, gathered: GatheredLock<'_, D>, mut wakes: bool) {
         if gathered.is_due && gathered.writing == Writing::Nothing {
             wakes |= self.start_direct(gathered).is_some();
@@ -406,8 +429,8 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// Waits until the ticket is complete. Only a caller that `reaps` waits for a direct write itself: other flushes end through it
-    /// meanwhile, which a thread of low priority would delay.
+    /// Waits until the ticket is complete. Only a caller that `reaps` waits for a direct write
+    /// itself: other flushes end through it meanwhile, which a thread of low priority would delay.
     fn wait(self: &Arc<Self>, ticket: &Ticket, reaps: bool) {
         if self.is_run_by_logs() {
             while !ticket.is_complete() {
@@ -434,7 +457,8 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// Makes a file durable without the journal. When it returns, no replay brings back old bytes of the file.
+    /// Makes a file durable without the journal. When it returns, no replay brings back old bytes
+    /// of the file.
     fn sync(self: &Arc<Self>, file: &D::File) -> io::Result<()> {
         let name = self.name_of(file.path());
         if !self.names.may_contain(name) {

@@ -1,8 +1,9 @@
 //! Keeps a replay from overwriting data that is newer than the journal.
 //!
-//! A file may be ahead of its last entry by the writes since its last flush. These bytes stay: nothing tells them from those of a
-//! flush that an older copy of the journal lacks. If the file shows that a later flush was complete, the journal is such a copy, and
-//! is refused. Every flush of a file with entries adds an entry or makes them void, so the right journal knows of all.
+//! A file may be ahead of its last entry by the writes since its last flush. These bytes stay:
+//! nothing tells them from those of a flush that an older copy of the journal lacks. If the file
+//! shows that a later flush was complete, the journal is such a copy, and is refused. Every flush
+//! of a file with entries adds an entry or makes them void, so the right journal knows of all.
 //!
 //! | file | stays | proves a later flush |
 //! |---|---|---|

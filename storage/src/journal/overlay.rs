@@ -1,4 +1,5 @@
-//! The directory of a log as a replay would leave it. Nothing is written: reads get the bytes of the journal in place of the file's.
+//! The directory of a log as a replay would leave it. Nothing is written: reads get the bytes of
+//! the journal in place of the file's.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,10 +27,12 @@ impl Patch {
     }
 }
 
-/// The patches of a log by file, each in the order in which they apply. Names are relative to the log's directory.
+/// The patches of a log by file, each in the order in which they apply. Names are relative to the
+/// log's directory.
 pub(super) type Patches = BTreeMap<String, Arc<Vec<Patch>>>;
 
-/// The directory of a log with what its host's journal has for it. Operations that would change it fail with `ReadOnlyFilesystem`.
+/// The directory of a log with what its host's journal has for it. Operations that would change it
+/// fail with `ReadOnlyFilesystem`.
 #[derive(Clone, Debug)]
 pub struct Overlay<D> {
     dir: D,
@@ -190,7 +193,8 @@ impl<F: File> File for OverlayFile<F> {
         self.file.drop_cache();
     }
 
-    /// A file with patches is copied into memory. Pages that cannot be read are zeros there, as they are for a replay.
+    /// A file with patches is copied into memory. Pages that cannot be read are zeros there, as
+    /// they are for a replay.
     fn map(&self) -> io::Result<Map> {
         const PIECE: usize = 4096;
         if self.patches.is_empty() {

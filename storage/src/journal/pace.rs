@@ -1,7 +1,9 @@
-//! Decides which logs use the journal although few flush at the same time: those whose flushes are short.
+//! Decides which logs use the journal although few flush at the same time: those whose flushes are
+//! short.
 //!
-//! A short flush is quickest as one direct write of the journal. A long one is better made in the segment, which writes its bytes
-//! only once. Leaving the journal takes three flushes in a row, so a log must not change its way often:
+//! A short flush is quickest as one direct write of the journal. A long one is better made in the
+//! segment, which writes its bytes only once. Leaving the journal takes three flushes in a row, so
+//! a log must not change its way often:
 //!
 //! ```text
 //!                          its credit is full
@@ -10,7 +12,8 @@
 //!                           its credit is gone
 //! ```
 //!
-//! The limits are those of the default journal. They shrink with its files, so that tests reach them.
+//! The limits are those of the default journal. They shrink with its files, so that tests reach
+//! them.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +24,8 @@ use crate::journal::flags::Flag;
 const SHORT_BYTES: u64 = 16 << 10;
 const FULL_CREDIT: u64 = 128;
 
-/// The number of short flushes within [`DEMAND_TIME`] that justifies creating the files of a journal.
+/// The number of short flushes within [`DEMAND_TIME`] that justifies creating the files of a
+/// journal.
 const DEMAND: u64 = 1024;
 const DEMAND_TIME: Duration = Duration::from_secs(10);
 
@@ -35,7 +39,8 @@ fn scaled(options: &JournalOptions, most: u64) -> u32 {
 pub(super) struct Pace {
     credit: u32,
     is_short: bool,
-    /// The journal keeps a full segment of the log open until the entries below this number are void.
+    /// The journal keeps a full segment of the log open until the entries below this number are
+    /// void.
     pub(super) sealed_below: u64,
     pub(super) flag: Flag,
 }
@@ -67,7 +72,8 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// Counts one. Returns whether they come often enough. Without a clock, only their number decides.
+    /// Counts one. Returns whether they come often enough. Without a clock, only their number
+    /// decides.
     pub(super) fn count(&mut self, options: &JournalOptions, now: Option<Instant>) -> bool {
         if self.count == 0 {
             self.since = now;

@@ -1,7 +1,9 @@
-//! Replays a journal at a start: brings the files to the state of the last flush, clears the logs' flags, and removes the journal.
+//! Replays a journal at a start: brings the files to the state of the last flush, clears the logs'
+//! flags, and removes the journal.
 //!
-//! A log whose directory is missing, exchanged or cannot be written must not keep the others from starting. Its entries are set aside
-//! in a file named after its incarnation: a header and one round. The log does not open before they are replayed.
+//! A log whose directory is missing, exchanged or cannot be written must not keep the others from
+//! starting. Its entries are set aside in a file named after its incarnation: a header and one
+//! round. The log does not open before they are replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,13 +33,14 @@ const IN_PART: &str = "with acknowledged records that may be nowhere else; put t
 /// How many folders below the journal a log is searched for its flag.
 const MAX_DEPTH: usize = 4;
 
-/// Writes what a journal in `root` has to the files below, and removes it. Call it while the directory is locked, before anything
-/// else uses the files. If it ends early, it can be repeated.
+/// Writes what a journal in `root` has to the files below, and removes it. Call it while the
+/// directory is locked, before anything else uses the files. If it ends early, it can be repeated.
 ///
 /// # Errors
-/// [`StorageError::Corrupt`] if the journal is damaged, or not the one that belongs to the files: the right one may have been the only
-/// place of acknowledged records. A log that needs a missing journal says so when it opens.
-/// [`StorageError::Locked`] if a log is in use, by way of a link. And `Version`, `Io`.
+/// [`StorageError::Corrupt`] if the journal is damaged, or not the one that belongs to the files:
+/// the right one may have been the only place of acknowledged records. A log that needs a missing
+/// journal says so when it opens. [`StorageError::Locked`] if a log is in use, by way of a link.
+/// And `Version`, `Io`.
 pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     let (mut logs, covered) = needed(root)?;
     let has_files =
@@ -45,7 +48,8 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     if covered.may_contain_any() {
         add_flagged(root, &covered, &mut logs)?;
     }
-    // Nothing is written before all logs are checked. They are locked one at a time, because there may be thousands.
+    // Nothing is written before all logs are checked. They are locked one at a time, because there
+    // may be thousands.
     for log in logs.iter_mut().filter(|log| log.is_in(root)) {
         let _lock = log.lock(root)?;
         log.spare_newer(root)?;
@@ -71,12 +75,13 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     }
 }
 
-/// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if there are any. Call it while `log` is
-/// locked. [`Log::open`](crate::Log::open) does that for a [`Journaled`](crate::journal::Journaled) directory.
+/// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if
+/// there are any. Call it while `log` is locked. [`Log::open`](crate::Log::open) does that for a
+/// [`Journaled`](crate::journal::Journaled) directory.
 ///
 /// # Errors
-/// The directory has no identity, or the entries cannot be read or written, or are older than the log. The log may lack acknowledged
-/// records, and must not be used.
+/// The directory has no identity, or the entries cannot be read or written, or are older than the
+/// log. The log may lack acknowledged records, and must not be used.
 pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
     let incarnation = incarnation_in(log, "")?;
     let name = set_aside_name(incarnation);
@@ -125,7 +130,8 @@ impl Pending {
         Ok(pending)
     }
 
-    /// Reads only the entries that were set aside. For a running host, whose journal has what the flags of its logs ask for.
+    /// Reads only the entries that were set aside. For a running host, whose journal has what the
+    /// flags of its logs ask for.
     pub(crate) fn read_set_aside<D: Dir>(root: &D) -> Result<Self, StorageError> {
         let mut logs = BTreeMap::new();
         for name in root.list("").doing("list", &root.path(""))? {
@@ -206,7 +212,8 @@ impl Covered {
     }
 }
 
-/// Adds the logs whose flags may name a covered epoch, and which have no entries: all were written back.
+/// Adds the logs whose flags may name a covered epoch, and which have no entries: all were written
+/// back.
 fn add_flagged<D: Dir>(
     root: &D,
     covered: &Covered,
@@ -227,7 +234,8 @@ fn add_flagged<D: Dir>(
     Ok(())
 }
 
-/// The logs in and below `folder`, without those whose entries were set aside. What cannot be read is not found, and keeps its flag.
+/// The logs in and below `folder`, without those whose entries were set aside. What cannot be read
+/// is not found, and keeps its flag.
 fn find_logs<D: Dir>(root: &D, (folder, depth): (&str, usize)) -> Result<Vec<OfLog>, StorageError> {
     let mut logs = Vec::new();
     let incarnation = incarnation_in(root, folder).ok();
@@ -270,7 +278,8 @@ impl OfLog {
         incarnation_in(root, &self.folder).is_ok_and(|found| found == self.incarnation)
     }
 
-    /// Locks the directory, unless it is that of the journal. Only a lock that is held is an error of the whole replay.
+    /// Locks the directory, unless it is that of the journal. Only a lock that is held is an error
+    /// of the whole replay.
     fn lock<D: Dir>(&self, root: &D) -> Result<io::Result<Option<D::Lock>>, StorageError> {
         if self.folder.is_empty() {
             return Ok(Ok(None));
@@ -321,7 +330,8 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
     Ok((logs.into_iter().map(of_log).collect(), covered))
 }
 
-/// The journal of an earlier epoch is only for the logs whose flags still name it: it was away while the others went on.
+/// The journal of an earlier epoch is only for the logs whose flags still name it: it was away
+/// while the others went on.
 fn needed_of_earlier<D: Dir>(
     root: &D,
     salt: u64,
@@ -346,7 +356,8 @@ fn needed_of_earlier<D: Dir>(
     Ok((logs, covered))
 }
 
-/// Whether the journal has entries of this file of any log that are not void, whatever the file holds.
+/// Whether the journal has entries of this file of any log that are not void, whatever the file
+/// holds.
 #[cfg(test)]
 pub(super) fn has_entries<D: Dir>(root: &D, file: &str) -> bool {
     needed(root).is_ok_and(|(logs, _)| logs.iter().any(|log| log.patches.contains_key(file)))
@@ -362,7 +373,8 @@ fn patches_of<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Patches {
     patches
 }
 
-/// The state in the header. A journal without one must never have been used: its creation ends with the header.
+/// The state in the header. A journal without one must never have been used: its creation ends with
+/// the header.
 pub(super) fn state<D: Dir>(root: &D) -> Result<State, StorageError> {
     let path = root.path(NAMES[0]);
     if let Some(header) = writer::read_header(root).doing("read", &path)? {
@@ -447,8 +459,8 @@ fn chain(bytes: &[u8], salt: u64) -> (Vec<Round<'_>>, usize) {
     (rounds, at)
 }
 
-/// All rounds that count, in order. The last one may be torn: nothing was acknowledged for it. If any other is missing, returns the
-/// number of the file, and the offset.
+/// All rounds that count, in order. The last one may be torn: nothing was acknowledged for it. If
+/// any other is missing, returns the number of the file, and the offset.
 fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usize, u64)> {
     let [first, second] = [chain(&files[0], salt), chain(&files[1], salt)];
     let end = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.last().map(Round::end);
@@ -466,7 +478,8 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
             Ok(Vec::new())
         };
     };
-    // A valid round that is newer than the last of the chain: the one between them was durable, too.
+    // A valid round that is newer than the last of the chain: the one between them was durable,
+    // too.
     if has_later_round(files, salt, last.progress()) {
         return Err((newest, new_ends_at as u64));
     }
@@ -492,7 +505,8 @@ fn has_later_round(files: &[Vec<u8>; 2], salt: u64, progress: (u64, u64)) -> boo
     })
 }
 
-/// The entries that are not void, by folder and incarnation of their logs. Their names are relative to the folder.
+/// The entries that are not void, by folder and incarnation of their logs. Their names are relative
+/// to the folder.
 fn needed_entries<'a>(rounds: &[Round<'a>]) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
     let live_from = rounds.last().map_or(0, |last| last.live_from);
     let entries = || rounds.iter().flat_map(Round::entries);
@@ -527,7 +541,8 @@ fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<u64, StorageError> {
     Ok(IdentityFile::read_in(dir, folder)?.0.identity.incarnation)
 }
 
-/// Writes the patches of the log in `folder` to their files, and flushes these. Then clears its flag, if that names their epoch.
+/// Writes the patches of the log in `folder` to their files, and flushes these. Then clears its
+/// flag, if that names their epoch.
 fn restore<D: Dir>(
     dir: &D,
     folder: &str,

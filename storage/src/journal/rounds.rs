@@ -1,4 +1,5 @@
-//! The journal's work on its files: creating them, writing a round, settling, and closing. `thread.rs` decides when.
+//! The journal's work on its files: creating them, writing a round, settling, and closing.
+//! `thread.rs` decides when.
 
 use std::io;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ impl<D: Dir> Core<D> {
         let writer = writer.as_mut().ok_or_else(writer::closed)?;
         let in_other = writer.end_of_other();
         if !writer.has_room(round.bytes.len() + self.most_bytes()) && self.gathered().is_in_use() {
-            // If this fails, the other file cannot be reused. The logs need the rest of this one to leave the journal.
+            // If this fails, the other file cannot be reused. The logs need the rest of this one to
+            // leave the journal.
             drop(self.write_back(in_other));
         }
         round.live_from = self.gathered().written_back;
@@ -93,8 +95,8 @@ impl<D: Dir> Core<D> {
         self.wake_all();
     }
 
-    /// For idle moments, called again and again: writes everything back, and then records that. The next start has nothing to do
-    /// then, and no file stays open here.
+    /// For idle moments, called again and again: writes everything back, and then records that. The
+    /// next start has nothing to do then, and no file stays open here.
     pub(super) fn settle(self: &Arc<Self>) {
         let gathered = self.gathered();
         let next = gathered.next;
@@ -107,7 +109,8 @@ impl<D: Dir> Core<D> {
         }
         drop(gathered);
         let mut writer = locked(&self.writer);
-        // A direct write may have begun, or failed, meanwhile. None begins while the writer is locked.
+        // A direct write may have begun, or failed, meanwhile. None begins while the writer is
+        // locked.
         let is_free = |gathered: GatheredLock<'_, D>| {
             gathered.writing == Writing::Nothing && gathered.is_in_use()
         };
@@ -156,7 +159,8 @@ impl<D: Dir> Core<D> {
         self.wake_all();
         self.is_stopping.store(true, Ordering::Relaxed);
         let thread = locked(&self.thread).take();
-        // A callback of a log may drop the last user. Then this is the thread itself, and it ends next.
+        // A callback of a log may drop the last user. Then this is the thread itself, and it ends
+        // next.
         if let Some(thread) =
             thread.filter(|held| held.thread().id() != std::thread::current().id())
         {

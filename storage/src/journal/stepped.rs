@@ -1,7 +1,9 @@
-//! A journal on a medium without threads. Callers take the steps of its thread (`thread.rs`), and of its write-back.
+//! A journal on a medium without threads. Callers take the steps of its thread (`thread.rs`), and
+//! of its write-back.
 //!
-//! After [`Journal::start`], the logs do that whenever they flush or poll. A [`SteppedJournal`] leaves it to its owner, such as a
-//! simulator. In both cases the thread takes no step while it would sleep, so a lost wake-up shows.
+//! After [`Journal::start`], the logs do that whenever they flush or poll. A [`SteppedJournal`]
+//! leaves it to its owner, such as a simulator. In both cases the thread takes no step while it
+//! would sleep, so a lost wake-up shows.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -79,8 +81,9 @@ impl<F> StandIn<F> {
     }
 }
 
-/// A journal whose owner decides when its thread, its write-back and its direct writes advance. A log that blocks on the journal takes
-/// the steps that it needs, and panics if it would sleep forever.
+/// A journal whose owner decides when its thread, its write-back and its direct writes advance. A
+/// log that blocks on the journal takes the steps that it needs, and panics if it would sleep
+/// forever.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct SteppedJournal<D: Dir>(Arc<Journal<D>>);
@@ -122,7 +125,8 @@ impl<D: Dir> SteppedJournal<D> {
         self.core().gathered().writing == Writing::Direct
     }
 
-    /// Ends the direct write that is in flight, and reports that as [`Env::reap`](crate::Env::reap) does.
+    /// Ends the direct write that is in flight, and reports that as [`Env::reap`](crate::Env::reap)
+    /// does.
     pub fn end_direct_write(&self) {
         if self.is_writing_directly() {
             self.core().poll_direct(true);
@@ -189,7 +193,8 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// For a log that takes the steps: ends the direct write if it is over, and begins the next round. With `wait`, waits for the former.
+    /// For a log that takes the steps: ends the direct write if it is over, and begins the next
+    /// round. With `wait`, waits for the former.
     pub(super) fn turn(self: &Arc<Self>, wait: bool) {
         if self.gathered().writing == Writing::Direct {
             self.poll_direct(wait);

@@ -1,4 +1,5 @@
-//! Tests of several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` adds random sessions.
+//! Tests of several logs with one journal, on a disk whose power can fail at any moment.
+//! `src/tests/model.rs` adds random sessions.
 
 mod copies;
 mod missing;
@@ -98,7 +99,8 @@ fn open_with(memory: &Memory, options: JournalOptions) -> Result<Vec<Group>, Sto
         .collect()
 }
 
-/// Flushes of all three in one round or two, flushes beside the journal, truncations, purges and idle moments.
+/// Flushes of all three in one round or two, flushes beside the journal, truncations, purges and
+/// idle moments.
 fn story(groups: &mut [Group]) -> Result<(), StorageError> {
     for round in 1..=10 {
         for (at, group) in (1..).zip(&mut *groups) {
@@ -241,7 +243,8 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
             Err(error) => panic!("{error}"),
         }
     }
-    // The last round may be torn, and there is nothing after it. The header and all other rounds are needed.
+    // The last round may be torn, and there is nothing after it. The header and all other rounds
+    // are needed.
     assert_eq!((refused, torn), (11, 5));
 }
 
@@ -636,7 +639,8 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
     assert_eq!(found[0].log.contents(), group.acknowledged);
 }
 
-/// Damage to the last round passes for a torn write. So no log may rely on that round to keep old bytes away.
+/// Damage to the last round passes for a torn write. So no log may rely on that round to keep old
+/// bytes away.
 #[test]
 fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
     type Leave = fn(&Arc<Core<Memory>>, &mut [Group]);

@@ -1,7 +1,8 @@
 //! The thread of the journal, as a sequence of steps.
 //!
-//! It writes the rounds that are no direct write. Between them it creates the files, looks after direct writes, and settles an idle
-//! journal. A step holds no lock when it ends, so a caller can take the steps in place of the thread (`stepped.rs`).
+//! It writes the rounds that are no direct write. Between them it creates the files, looks after
+//! direct writes, and settles an idle journal. A step holds no lock when it ends, so a caller can
+//! take the steps in place of the thread (`stepped.rs`).
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,7 +33,8 @@ enum Stage<F> {
     Ended(io::Result<()>),
 }
 
-/// The thread's next action after a step. A sleep begins with the lock held, so that no wake-up comes in between.
+/// The thread's next action after a step. A sleep begins with the lock held, so that no wake-up
+/// comes in between.
 pub(super) enum Next<'a, D: Dir> {
     Step,
     /// Waits for the end of the direct write.
@@ -136,7 +138,8 @@ impl<D: Dir> Core<D> {
         Next::Step
     }
 
-    /// The thread has slept for [`IDLE_TIMEOUT`]. `next` was the number of the next entry before that.
+    /// The thread has slept for [`IDLE_TIMEOUT`]. `next` was the number of the next entry before
+    /// that.
     pub(super) fn on_timeout(self: &Arc<Self>, gathered: GatheredLock<'_, D>, next: u64) {
         let (is_idle, writing, is_due) = (gathered.next == next, gathered.writing, gathered.is_due);
         drop(gathered);

@@ -128,7 +128,8 @@ impl<D: Dir> Core<D> {
         self.flush_next(listed).is_ok() && !listed.files.is_empty()
     }
 
-    /// Flushes the files with entries below this number on this thread, after those that are listed.
+    /// Flushes the files with entries below this number on this thread, after those that are
+    /// listed.
     pub(super) fn write_back(&self, wanted: u64) -> io::Result<()> {
         let is_done = || self.write_back.done_below.load(Ordering::Acquire) >= wanted;
         // Checked before the lock too, which a write-back of later entries may hold.

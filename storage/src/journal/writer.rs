@@ -2,7 +2,8 @@
 //!
 //! Invariants, by which a start tells a lost file from a creation or removal that ended early:
 //! - The second file exists only while the first one has its full length.
-//! - The header says "in use" only while both have their full length. Until it is written, they hold only zeros.
+//! - The header says "in use" only while both have their full length. Until it is written, they
+//!   hold only zeros.
 
 use std::io;
 use std::sync::Arc;
@@ -39,13 +40,14 @@ pub(super) struct Writer<D: Dir> {
     next: u64,
     /// The value of `next` at the end of each file.
     ends: [u64; 2],
-    /// The buffer of all writes, if the files take direct ones. They all bypass the page cache then: the kernel hands a direct write to
-    /// a worker thread if it meets a cached page.
+    /// The buffer of all writes, if the files take direct ones. They all bypass the page cache
+    /// then: the kernel hands a direct write to a worker thread if it meets a cached page.
     pages: Option<Arc<Pages>>,
 }
 
 impl<D: Dir> Writer<D> {
-    /// Creates the files, durably. With `is_stopping` their zeros have pauses, and end when it is set: no round may follow then.
+    /// Creates the files, durably. With `is_stopping` their zeros have pauses, and end when it is
+    /// set: no round may follow then.
     pub(super) fn create(root: &D, len: u64, is_stopping: Option<&AtomicBool>) -> io::Result<Self> {
         let salt = root.random();
         let create = |name| {
@@ -180,8 +182,8 @@ impl<D: Dir> Writer<D> {
         self.put(&bytes)
     }
 
-    /// Flushes the last round and writes an empty one after it, whose file it returns. Once that is flushed, damage to the
-    /// former does not pass for a torn write.
+    /// Flushes the last round and writes an empty one after it, whose file it returns. Once that is
+    /// flushed, damage to the former does not pass for a torn write.
     pub(super) fn confirm(&mut self, live_from: u64) -> io::Result<D::File> {
         self.files[self.at].sync()?;
         self.write_empty(live_from)

@@ -1,7 +1,7 @@
 //! Stores the commit index beside the log (`files/commit.rs`).
 //!
-//! Saving it is a write without a flush, so it outlasts the process at once. It is durable when the log
-//! has settled or closed.
+//! Saving it is a write without a flush, so it outlasts the process at once. It is durable when the
+//! log has settled or closed.
 
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
@@ -12,15 +12,15 @@ use crate::medium::{Dir, File};
 const TERM_AT: usize = 16;
 
 impl<D: Dir> Log<D> {
-    /// The stored commit index, which is at most [`Log::durable`]; 0 if none is known. A snapshot may
-    /// cover more.
+    /// The stored commit index, which is at most [`Log::durable`]; 0 if none is known. A snapshot
+    /// may cover more.
     #[doc(hidden)]
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// Stores that the records up to `index` are committed, as far as they are durable. Makes no flush
-    /// due. Returns whether [`Log::committed`] has risen.
+    /// Stores that the records up to `index` are committed, as far as they are durable. Makes no
+    /// flush due. Returns whether [`Log::committed`] has risen.
     ///
     /// # Errors
     /// The write failed, or the log failed earlier.
@@ -39,8 +39,8 @@ impl<D: Dir> Log<D> {
         Ok(true)
     }
 
-    /// Lowers the stored commit index to the end of a log that has become shorter. The caller flushes the
-    /// meta file before it appends.
+    /// Lowers the stored commit index to the end of a log that has become shorter. The caller
+    /// flushes the meta file before it appends.
     pub(crate) fn lower_commit(&mut self) -> Result<(), StorageError> {
         if self.committed <= self.last {
             return Ok(());

@@ -19,16 +19,17 @@ use crate::log::{FlushState, GroupFlush, Log};
 use crate::medium::{Dir, File, Flusher};
 
 impl<D: Dir> Log<D> {
-    /// Starts to make everything durable that was appended, truncated and saved so far. Returns `false` if there is
-    /// nothing to do, or if the last flush is not reported yet ([`Log::poll_flush`]). The next flush covers what has
-    /// arrived since.
+    /// Starts to make everything durable that was appended, truncated and saved so far. Returns
+    /// `false` if there is nothing to do, or if the last flush is not reported yet
+    /// ([`Log::poll_flush`]). The next flush covers what has arrived since.
     ///
     /// # Errors
     /// The flush could not be started, or the log failed earlier.
     pub fn start_flush(&mut self) -> Result<bool, StorageError> {
         self.check()?;
         if self.group_flush.is_some() || self.completion_unreported || !self.is_dirty() {
-            // An unreported completion must not be mistaken for that of this flush, which covers more.
+            // An unreported completion must not be mistaken for that of this flush, which covers
+            // more.
             return Ok(false);
         }
         self.report_due = false;
@@ -49,8 +50,8 @@ impl<D: Dir> Log<D> {
             self.to_flush.push(self.meta.file.clone());
             self.is_commit_dirty = false;
         }
-        // The newest segments are the dirty ones. Flush the oldest first, because io_uring may take them in several
-        // rounds.
+        // The newest segments are the dirty ones. Flush the oldest first, because io_uring may take
+        // them in several rounds.
         let first_dirty = self
             .segments
             .iter()
@@ -130,12 +131,14 @@ impl<D: Dir> Log<D> {
             self.submit_flush()?;
             self.finish_flush(true)?;
         }
-        // The caller counts writes by the flushes that cover them, so the next flush has to report this one.
+        // The caller counts writes by the flushes that cover them, so the next flush has to report
+        // this one.
         self.report_due = true;
         Ok(())
     }
 
-    /// The number of flushes since the log was opened that were one direct write of its journal. The others took `fdatasync`.
+    /// The number of flushes since the log was opened that were one direct write of its journal.
+    /// The others took `fdatasync`.
     pub fn direct_flushes(&self) -> u64 {
         self.flusher.direct_flushes()
     }
@@ -152,11 +155,13 @@ impl<D: Dir> Log<D> {
         self.segments.back().is_some_and(|segment| segment.dirty)
     }
 
-    /// For idle moments: records in the marker at the end of the log that everything is durable, so that recovery can
-    /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file, and flushes the
-    /// stored commit index. Afterwards the directory is complete without the journal of its host, unless that is closing, too.
+    /// For idle moments: records in the marker at the end of the log that everything is durable, so
+    /// that recovery can tell later damage from a torn write. Also writes term and vote to the
+    /// second slot of the meta file, and flushes the stored commit index. Afterwards the directory
+    /// is complete without the journal of its host, unless that is closing, too.
     ///
-    /// Waits for the disk, once for each. Does nothing if they are up to date, or if something still has to be flushed.
+    /// Waits for the disk, once for each. Does nothing if they are up to date, or if something
+    /// still has to be flushed.
     ///
     /// # Errors
     /// A write or flush failed, or the log failed earlier.
@@ -184,8 +189,8 @@ impl<D: Dir> Log<D> {
         self.poison_on_error(result)
     }
 
-    /// Like [`Log::settle`], without waiting for the disk: starts a flush, which [`Log::poll_flush`] reports. Returns `false` if
-    /// there is nothing to do.
+    /// Like [`Log::settle`], without waiting for the disk: starts a flush, which
+    /// [`Log::poll_flush`] reports. Returns `false` if there is nothing to do.
     ///
     /// # Errors
     /// A write failed, or the flush could not be started, or the log failed earlier.
@@ -225,8 +230,8 @@ impl<D: Dir> Log<D> {
             .doing("flush", segment.file.path())
     }
 
-    /// Flushes, settles and closes the log, and unlocks the directory. Dropping the log instead loses only what was not
-    /// flushed.
+    /// Flushes, settles and closes the log, and unlocks the directory. Dropping the log instead
+    /// loses only what was not flushed.
     ///
     /// # Errors
     /// A write or flush failed, now or earlier.

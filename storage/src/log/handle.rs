@@ -1,7 +1,8 @@
 //! A segment file that is open only while it is written or flushed.
 //!
-//! A closed segment stays mapped, so reading it needs no descriptor. To change it, the file is reopened by name, and
-//! its identity is checked. So the number of open segment files is bounded, whatever the length of the log.
+//! A closed segment stays mapped, so reading it needs no descriptor. To change it, the file is
+//! reopened by name, and its identity is checked. So the number of open segment files is bounded,
+//! whatever the length of the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,8 @@ impl<F: File> Handle<F> {
         }
     }
 
-    /// Closes the file, which is called `name` in `dir`. All of it must be flushed, or in the running flush.
+    /// Closes the file, which is called `name` in `dir`. All of it must be flushed, or in the
+    /// running flush.
     pub(crate) fn close<D: Dir<File = F>>(&mut self, dir: &D, name: String) {
         if let Handle::Open(file) = self
             // Without an identity the file stays open, because it could not be recognized later.
@@ -62,8 +64,8 @@ impl<F: File> Handle<F> {
         }
     }
 
-    /// The file for a single operation. A closed file is reopened for that, and closed again when the result is
-    /// dropped.
+    /// The file for a single operation. A closed file is reopened for that, and closed again when
+    /// the result is dropped.
     pub(crate) fn get(&self) -> Result<F, StorageError> {
         let (path, id, open) = match self {
             Handle::Open(file) => return Ok(file.clone()),

@@ -7,13 +7,16 @@
 //! ```
 //!
 //! Invariants:
-//! - `first - 1 <= durable <= last`. Every record up to `last` is readable at once; every record up to `durable`
-//!   survives any stop.
-//! - A flush covers all dirty segments, oldest first. So no record is durable before the ones that precede it.
-//! - One write per batch (one more at each segment border), and one flush for everything written since the last flush.
+//! - `first - 1 <= durable <= last`. Every record up to `last` is readable at once; every record up
+//!   to `durable` survives any stop.
+//! - A flush covers all dirty segments, oldest first. So no record is durable before the ones that
+//!   precede it.
+//! - One write per batch (one more at each segment border), and one flush for everything written
+//!   since the last flush.
 //!
-//! An I/O error is final. After a failed write or flush the content of the file is unknown, and a second flush may
-//! succeed although the kernel has dropped the data. From then on every call returns the same error.
+//! An I/O error is final. After a failed write or flush the content of the file is unknown, and a
+//! second flush may succeed although the kernel has dropped the data. From then on every call
+//! returns the same error.
 
 mod commit;
 mod flush;
@@ -53,7 +56,8 @@ use crate::snapshot::Snapshots;
 /// The most segments with open files: the one in use, and those before it that are not flushed yet.
 pub(crate) const MAX_OPEN: usize = 8;
 
-/// The next segment is allocated when the current one is half full, at the latest when it has so many bytes.
+/// The next segment is allocated when the current one is half full, at the latest when it has so
+/// many bytes.
 const SPARE_AT: u64 = 4 << 20;
 
 /// Zeros in a new segment pay for flushes of at most so many bytes.
@@ -62,7 +66,8 @@ const SHORT_FLUSH: u64 = 16 << 10;
 /// Fills the first block of a new segment, after its header.
 static ZEROS: [u8; RECORDS_AT as usize] = [0; RECORDS_AT as usize];
 
-/// The open log of a directory. One owner writes it; any thread can read it through [`Log::reader`].
+/// The open log of a directory. One owner writes it; any thread can read it through
+/// [`Log::reader`].
 pub struct Log<D: Dir> {
     pub(crate) dir: D,
     pub(crate) identity: Identity,
@@ -178,10 +183,11 @@ impl<D: Dir> Log<D> {
         log
     }
 
-    /// Appends a batch. `records` holds the encoded records `first..=last`, and `first` follows [`Log::last`]. They are
-    /// readable at once, and durable after the next flush.
+    /// Appends a batch. `records` holds the encoded records `first..=last`, and `first` follows
+    /// [`Log::last`]. They are readable at once, and durable after the next flush.
     ///
-    /// Does not verify checksums. Verify records from other nodes first ([`crate::record::Records`]).
+    /// Does not verify checksums. Verify records from other nodes first
+    /// ([`crate::record::Records`]).
     ///
     /// # Errors
     /// A write failed; see [`StorageError::Io`].
@@ -254,7 +260,8 @@ impl<D: Dir> Log<D> {
         self.has_short_flushes() && !self.flusher.has_journal()
     }
 
-    /// Whether the flushes of the last segment were short on average. Without any, nothing is known against that.
+    /// Whether the flushes of the last segment were short on average. Without any, nothing is known
+    /// against that.
     fn has_short_flushes(&self) -> bool {
         let flushes = self.flushes - self.flushes_before_segment;
         self.flushes == 0 || self.tail <= (flushes + 1) * SHORT_FLUSH
@@ -267,8 +274,8 @@ impl<D: Dir> Log<D> {
         before == last && lengths.next().is_some_and(|first| Some(first) < last)
     }
 
-    /// Notes the positions of the records at the front of `records` that fit into `room` bytes at the tail. Returns their length,
-    /// the index after them, and the last term.
+    /// Notes the positions of the records at the front of `records` that fit into `room` bytes at
+    /// the tail. Returns their length, the index after them, and the last term.
     fn index_records(&self, records: &[u8], room: usize) -> (usize, u64, u64) {
         let (segment, base) = self.active();
         let positions = &segment.view.index;
@@ -295,7 +302,8 @@ impl<D: Dir> Log<D> {
         (taken, index, term)
     }
 
-    /// Writes the segment's first block if the segment is new, the records, and a marker after them, in one call.
+    /// Writes the segment's first block if the segment is new, the records, and a marker after
+    /// them, in one call.
     pub(crate) fn write_tail(
         &mut self,
         is_new: bool,
@@ -335,8 +343,8 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
-    /// Closes the files of full segments. Those that are not flushed yet stay open, up to a limit: beyond it the oldest
-    /// ones are flushed here.
+    /// Closes the files of full segments. Those that are not flushed yet stay open, up to a limit:
+    /// beyond it the oldest ones are flushed here.
     pub(crate) fn close_full_segments(&mut self) -> Result<(), StorageError> {
         let count = self.segments.len();
         let closed = self.segments.iter().rposition(|s| !s.file.is_open());
@@ -400,15 +408,15 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
-    /// Purges all whole segments whose records are below `index` and durable. Returns the new first index. The segment
-    /// in use stays. Purged segments are reused once no reader holds them.
+    /// Purges all whole segments whose records are below `index` and durable. Returns the new first
+    /// index. The segment in use stays. Purged segments are reused once no reader holds them.
     ///
     /// # Errors
     /// The log failed earlier. If purging itself fails, the next request for a segment reports it.
     pub fn purge_before(&mut self, index: u64) -> Result<u64, StorageError> {
         self.check()?;
-        // The first record of the new front segment must be durable, because the header "in use" is written with it.
-        // Otherwise a power failure could leave no segment in use at all.
+        // The first record of the new front segment must be durable, because the header "in use" is
+        // written with it. Otherwise a power failure could leave no segment in use at all.
         let bound = index.min(self.durable);
         let count = self
             .segments
@@ -421,7 +429,8 @@ impl<D: Dir> Log<D> {
             self.publish_list();
             while let Some(segment) = purged.pop_front() {
                 if let Err(segment) = self.preallocator.retire(segment) {
-                    // The queue is full. This segment and the remaining ones stay for the next purge.
+                    // The queue is full. This segment and the remaining ones stay for the next
+                    // purge.
                     purged.push_front(segment);
                     purged.append(&mut self.segments);
                     self.segments = purged;
@@ -438,7 +447,8 @@ impl<D: Dir> Log<D> {
         self.segments[0].view.base
     }
 
-    /// Gives back memory: unmaps what was read of the log, which stays in the page cache until the kernel needs the memory.
+    /// Gives back memory: unmaps what was read of the log, which stays in the page cache until the
+    /// kernel needs the memory.
     pub fn unload(&mut self) {
         self.to_flush.shrink_to_fit();
         for segment in &self.segments {
@@ -451,8 +461,8 @@ impl<D: Dir> Log<D> {
         self.last
     }
 
-    /// Index of the last durable record. With `sync: false`: of the last one covered by a flush, which promises
-    /// nothing.
+    /// Index of the last durable record. With `sync: false`: of the last one covered by a flush,
+    /// which promises nothing.
     pub fn durable(&self) -> u64 {
         self.durable
     }
@@ -488,8 +498,8 @@ impl<D: Dir> Log<D> {
         self.identity
     }
 
-    /// The peers known when the log was opened, with the incarnations of their directories. Use one clone from then on:
-    /// clones do not see each other's changes.
+    /// The peers known when the log was opened, with the incarnations of their directories. Use one
+    /// clone from then on: clones do not see each other's changes.
     pub fn known_peers(&self) -> KnownPeers<D> {
         self.known_peers.clone()
     }
@@ -509,7 +519,8 @@ impl<D: Dir> Log<D> {
         }
     }
 
-    /// The snapshots beside the log. The directory stays locked while the result or a clone of it lives.
+    /// The snapshots beside the log. The directory stays locked while the result or a clone of it
+    /// lives.
     pub fn snapshots(&self) -> Snapshots<D> {
         self.snapshots.clone()
     }
@@ -519,7 +530,8 @@ impl<D: Dir> Log<D> {
         self.flushes
     }
 
-    /// How long the last completed flush took, from its start until its completion was seen. Returned once.
+    /// How long the last completed flush took, from its start until its completion was seen.
+    /// Returned once.
     pub fn take_flush_time(&mut self) -> Option<Duration> {
         self.flush_time.take()
     }
@@ -529,14 +541,16 @@ impl<D: Dir> Log<D> {
         self.flusher.backend()
     }
 
-    /// A descriptor that becomes readable when a flush completes, for epoll or poll. [`Log::poll_flush`] resets it. It
-    /// lives as long as the log. `None` if [`on_complete`](crate::Options::on_complete) is called instead.
+    /// A descriptor that becomes readable when a flush completes, for epoll or poll.
+    /// [`Log::poll_flush`] resets it. It lives as long as the log. `None` if
+    /// [`on_complete`](crate::Options::on_complete) is called instead.
     pub fn completion_fd(&self) -> Option<RawFd> {
         self.flusher.completion_fd()
     }
 
-    /// Why the next segment could not be preallocated, usually because the disk is full. Not fatal yet: the log still
-    /// has room in the current segment, and tries again when it needs the next one.
+    /// Why the next segment could not be preallocated, usually because the disk is full. Not fatal
+    /// yet: the log still has room in the current segment, and tries again when it needs the next
+    /// one.
     pub fn preallocation_error(&mut self) -> Option<&StorageError> {
         self.preallocator.error()
     }

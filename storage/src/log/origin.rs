@@ -1,8 +1,10 @@
-//! Changes the group that a directory was created for. While its log is empty, a directory can give up founding a group and wait to
-//! join one, or go back to founding. There is no other such change. Both replace the file `identity`, and keep the incarnation.
+//! Changes the group that a directory was created for. While its log is empty, a directory can give
+//! up founding a group and wait to join one, or go back to founding. There is no other such change.
+//! Both replace the file `identity`, and keep the incarnation.
 //!
-//! A directory that changes its cluster keeps the earlier id in its segments, and in the file `host` until the next start. So both are
-//! checked against the cluster only if [`Origin::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.
+//! A directory that changes its cluster keeps the earlier id in its segments, and in the file
+//! `host` until the next start. So both are checked against the cluster only if
+//! [`Origin::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.
 
 use crate::error::{Doing, StorageError};
 use crate::files::exclusion::{Exclusion, ExclusionCause};
@@ -15,7 +17,8 @@ use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::snapshot::Snapshots;
 
-/// The files that say which group a directory belongs to, and why. Any thread may use them while the log is open.
+/// The files that say which group a directory belongs to, and why. Any thread may use them while
+/// the log is open.
 #[derive(Clone, Debug)]
 pub struct OriginFiles<D: Dir> {
     pub(super) snapshots: Snapshots<D>,
@@ -30,8 +33,9 @@ impl<D: Dir> OriginFiles<D> {
         IdentityFile::read_origin(self.snapshots.dir().0, "")
     }
 
-    /// Makes this the directory of a node that waits to join a group of `cluster_id`. `list` stands for its list of members. The log
-    /// must be empty, and stay so until this returns; forget the known peers before. Durable when it returns.
+    /// Makes this the directory of a node that waits to join a group of `cluster_id`. `list` stands
+    /// for its list of members. The log must be empty, and stay so until this returns; forget the
+    /// known peers before. Durable when it returns.
     ///
     /// # Errors
     /// A file could not be written. The directory is as before, or as after.
@@ -42,8 +46,8 @@ impl<D: Dir> OriginFiles<D> {
         heal::remove(dir, sync)
     }
 
-    /// Makes this the directory of a founder of another group. The log must be empty, and has to be opened again; forget the known
-    /// peers before. Durable when it returns.
+    /// Makes this the directory of a founder of another group. The log must be empty, and has to be
+    /// opened again; forget the known peers before. Durable when it returns.
     ///
     /// # Errors
     /// The file could not be written. The directory is as before, or as after.
@@ -51,8 +55,8 @@ impl<D: Dir> OriginFiles<D> {
         self.rewrite(cluster_id, Some(founding), None)
     }
 
-    /// Makes the directory count as created at this time, in µs since 1970. No rule of this version reads that time.
-    /// Durable when it returns.
+    /// Makes the directory count as created at this time, in µs since 1970. No rule of this version
+    /// reads that time. Durable when it returns.
     ///
     /// # Errors
     /// The file `identity` could not be written. The directory is as before, or as after.
@@ -63,7 +67,8 @@ impl<D: Dir> OriginFiles<D> {
         file.publish(dir, origin, sync)
     }
 
-    /// Reads who has founded the group that the node has joined. `None`: that was not saved, or cannot be read.
+    /// Reads who has founded the group that the node has joined. `None`: that was not saved, or
+    /// cannot be read.
     pub fn founders(&self) -> Option<Founders> {
         Founders::read(self.snapshots.dir().0)
     }
@@ -132,7 +137,8 @@ impl<D: Dir> OriginFiles<D> {
         exclusion.publish(dir, cause, sync)
     }
 
-    /// Why the node is excluded, if [`Recovered::excluded`](crate::Recovered::excluded) says that it is.
+    /// Why the node is excluded, if [`Recovered::excluded`](crate::Recovered::excluded) says that
+    /// it is.
     pub fn exclusion_cause(&self) -> ExclusionCause {
         ExclusionCause::read(self.snapshots.dir().0)
     }

@@ -1,17 +1,19 @@
 //! Preallocates the next segment, and reuses purged ones.
 //!
-//! A background thread allocates a segment while the log fills the one before. Segments purged from the front of the log
-//! (`purge.rs`) are reused once no reader holds them.
+//! A background thread allocates a segment while the log fills the one before. Segments purged from
+//! the front of the log (`purge.rs`) are reused once no reader holds them.
 //!
-//! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
-//! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
+//! The first segments of a log are too short for that, so its first purge frees less than the later
+//! ones. A log that has a snapshot, and will be purged, keeps one more file in reserve until then.
+//! So it reuses files from its first purge on.
 //!
-//! The zeros in a new file (`medium/zeros.rs`) take seconds, so they end when the log needs the file.
+//! The zeros in a new file (`medium/zeros.rs`) take seconds, so they end when the log needs the
+//! file.
 //!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
-//! - The jobs of a log are done in order. All logs share the thread, but none depends on the jobs of another: what the
-//!   thread has not begun when the log needs it, the log does itself.
+//! - The jobs of a log are done in order. All logs share the thread, but none depends on the jobs
+//!   of another: what the thread has not begun when the log needs it, the log does itself.
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,10 +33,12 @@ use crate::medium::{Dir, File, Map};
 use crate::snapshot::id::FOLDER;
 use crate::warnings::{OrWarn, Survived, if_present, warn};
 
-/// A file in reserve is created only if the disk has room for so many of them. Snapshots need the space more.
+/// A file in reserve is created only if the disk has room for so many of them. Snapshots need the
+/// space more.
 const RESERVE_MARGIN: u64 = 16;
 
-/// The most jobs of a log that wait. Beyond that, the log keeps its purged segments a little longer.
+/// The most jobs of a log that wait. Beyond that, the log keeps its purged segments a little
+/// longer.
 const MAX_JOBS: usize = 64;
 
 /// Length of the first segment of a log, in bytes. An idle log stays that small.
@@ -95,10 +99,11 @@ pub(crate) struct SegmentFactory<D: Dir> {
     /// Length of the last segment that was requested. Shorter ones are not reused.
     pub(crate) wanted_bytes: u64,
     pub(crate) idle: VecDeque<Segment<D::File>>,
-    /// Purged segments that could not be reopened because no descriptor was free. They are retired first.
+    /// Purged segments that could not be reopened because no descriptor was free. They are retired
+    /// first.
     pub(crate) retiring: VecDeque<Segment<D::File>>,
-    /// A purge failed. No later one may happen, because it would leave a gap. The log gets the error with its next
-    /// request for a segment.
+    /// A purge failed. No later one may happen, because it would leave a gap. The log gets the
+    /// error with its next request for a segment.
     pub(crate) failed: Option<Box<StorageError>>,
 }
 
@@ -147,8 +152,9 @@ impl<D: Dir> SegmentFactory<D> {
         Ok(())
     }
 
-    /// Prepares a segment of `len` bytes: a purged one that no reader holds, or else a new file. It is longer than
-    /// `segment_bytes` only if its first record needs that: it has at least `least` bytes.
+    /// Prepares a segment of `len` bytes: a purged one that no reader holds, or else a new file. It
+    /// is longer than `segment_bytes` only if its first record needs that: it has at least `least`
+    /// bytes.
     fn preallocate(
         &mut self,
         len: u64,
@@ -176,7 +182,8 @@ impl<D: Dir> SegmentFactory<D> {
         self.publish(&segment_name(view.seq), seq, view.map)
     }
 
-    /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected, and the disk has room.
+    /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected,
+    /// and the disk has room.
     fn reserve(&mut self, is_hurried: &AtomicBool) {
         let len = self.wanted_bytes;
         let has_snapshot = || {
@@ -201,7 +208,8 @@ impl<D: Dir> SegmentFactory<D> {
         }
     }
 
-    /// Creates the next segment file, of `len` bytes. What `parts` put into it is durable before it has its name.
+    /// Creates the next segment file, of `len` bytes. What `parts` put into it is durable before it
+    /// has its name.
     fn create(
         &mut self,
         len: u64,
@@ -216,8 +224,8 @@ impl<D: Dir> SegmentFactory<D> {
             .dir
             .create_until(&temporary, len, is_hurried)
             .map_err(|e| {
-                // Free the part that was allocated, since the disk may be full. If that fails too, the next start removes
-                // the file.
+                // Free the part that was allocated, since the disk may be full. If that fails too,
+                // the next start removes the file.
                 if_present(self.dir.remove(&temporary), Survived::Cleanup, &path);
                 StorageError::io("allocate segment", &path, e)
             })?;
@@ -245,7 +253,8 @@ impl<D: Dir> SegmentFactory<D> {
         })
     }
 
-    /// Creates the first segment of an empty log, with its header and marker. Its first record will be `base`.
+    /// Creates the first segment of an empty log, with its header and marker. Its first record will
+    /// be `base`.
     pub(crate) fn begin_log(
         &mut self,
         incarnation: u64,
@@ -328,7 +337,8 @@ impl<D: Dir> Jobs<D> {
     /// Does all waiting jobs, after those that another thread has begun.
     fn work(&self) {
         loop {
-            // Locked anew for each job, so that a log that waits for one need not wait for the others.
+            // Locked anew for each job, so that a log that waits for one need not wait for the
+            // others.
             let Executor { factory, jobs } = &mut *self.executor();
             if jobs.is_empty() {
                 *jobs = self.added.take().map(|added| *added).unwrap_or_default();
@@ -425,8 +435,8 @@ impl<D: Dir> Preallocator<D> {
         self.dir.in_background(&self.work);
     }
 
-    /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and must have at least
-    /// `least` bytes.
+    /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and
+    /// must have at least `least` bytes.
     pub(crate) fn request(&mut self, before: u64, least: u64, wants_zeros: bool) {
         if std::mem::replace(&mut self.is_requested, true) {
             return;
@@ -455,10 +465,11 @@ impl<D: Dir> Preallocator<D> {
         self.add(Job::Reserve);
     }
 
-    /// Takes the next segment, and waits for it if it is not ready. For the arguments see [`Preallocator::request`].
+    /// Takes the next segment, and waits for it if it is not ready. For the arguments see
+    /// [`Preallocator::request`].
     ///
-    /// If preallocation failed earlier, it is tried again now: the disk may have space by now, and the failed file held
-    /// nothing durable. A second failure is returned.
+    /// If preallocation failed earlier, it is tried again now: the disk may have space by now, and
+    /// the failed file held nothing durable. A second failure is returned.
     pub(crate) fn take(&mut self, before: u64, least: u64) -> SpareResult<D::File> {
         match self.receive(before, least) {
             Ok(spare) if spare.map.len() as u64 >= least => return Ok(spare),
@@ -501,7 +512,8 @@ impl<D: Dir> Preallocator<D> {
 
     /// Frees the memory that reading a segment took, at low priority.
     pub(crate) fn unload(&self, map: Map) {
-        // If too much is waiting, leave the pages to the kernel: it frees them when it needs memory.
+        // If too much is waiting, leave the pages to the kernel: it frees them when it needs
+        // memory.
         if self.jobs.waiting.load(Ordering::Relaxed) < MAX_JOBS {
             self.add(Job::Unload(map));
         }
@@ -516,8 +528,8 @@ impl<D: Dir> Preallocator<D> {
         Ok(())
     }
 
-    /// Removes a whole log, and waits until it is gone. Segments that were purged before ([`Preallocator::retire`]) go
-    /// first.
+    /// Removes a whole log, and waits until it is gone. Segments that were purged before
+    /// ([`Preallocator::retire`]) go first.
     pub(crate) fn clear(
         &mut self,
         segments: VecDeque<Segment<D::File>>,
@@ -538,7 +550,8 @@ impl<D: Dir> std::fmt::Debug for Preallocator<D> {
 
 impl<D: Dir> Drop for Preallocator<D> {
     fn drop(&mut self) {
-        // Nobody needs another segment. But the directory is unlocked next, so purges have to end before.
+        // Nobody needs another segment. But the directory is unlocked next, so purges have to end
+        // before.
         self.jobs.is_hurried.store(true, Ordering::Relaxed);
         self.jobs.is_closing.store(true, Ordering::Relaxed);
         self.jobs.work();

@@ -1,6 +1,8 @@
-//! Purges segments from the front of the log, and keeps some of their files for reuse (`preallocate.rs`).
+//! Purges segments from the front of the log, and keeps some of their files for reuse
+//! (`preallocate.rs`).
 //!
-//! Invariant: purged segments leave the log one by one, each durably before the next, so that a crash leaves no gap.
+//! Invariant: purged segments leave the log one by one, each durably before the next, so that a
+//! crash leaves no gap.
 
 use std::collections::VecDeque;
 
@@ -10,8 +12,8 @@ use crate::log::segment::segment_name;
 use crate::medium::Dir;
 use crate::warnings::{Survived, warn};
 
-/// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a log under steady
-/// load creates no new files.
+/// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a
+/// log under steady load creates no new files.
 const MAX_IDLE: usize = 4;
 
 impl<D: Dir> SegmentFactory<D> {
@@ -92,8 +94,8 @@ impl<D: Dir> SegmentFactory<D> {
             .doing("remove", &self.dir.path(&name))
     }
 
-    /// Removes the files of a whole log, durably. They are not reused: they may hold records above the index at which
-    /// the new log begins, and one of those could return after a new record.
+    /// Removes the files of a whole log, durably. They are not reused: they may hold records above
+    /// the index at which the new log begins, and one of those could return after a new record.
     pub(super) fn clear(&self, segments: &VecDeque<Segment<D::File>>) -> Result<(), StorageError> {
         if let Some(failed) = &self.failed {
             return Err((**failed).clone());

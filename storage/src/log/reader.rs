@@ -1,12 +1,14 @@
 //! Reads the log while it grows, from any thread.
 //!
-//! The log publishes a batch in this order: write the bytes, note the positions in the index, replace the list of
-//! segments and raise its generation (only when a segment begins), store `written` with Release. A reader loads
-//! `written` with Acquire first, so it finds everything up to there. A reader fetches the list only if the generation
-//! has changed. Generations alternate between two slots, so the log does not write the one that readers use.
+//! The log publishes a batch in this order: write the bytes, note the positions in the index,
+//! replace the list of segments and raise its generation (only when a segment begins), store
+//! `written` with Release. A reader loads `written` with Acquire first, so it finds everything up
+//! to there. A reader fetches the list only if the generation has changed. Generations alternate
+//! between two slots, so the log does not write the one that readers use.
 //!
-//! The bytes of a segment change when it is truncated, repaired or reused, also by a later opening of the directory that knows nothing of
-//! this one. So [`Reader::slice`] copies them. Only the `unsafe` [`Reader::slice_in_place`] does not.
+//! The bytes of a segment change when it is truncated, repaired or reused, also by a later opening
+//! of the directory that knows nothing of this one. So [`Reader::slice`] copies them. Only the
+//! `unsafe` [`Reader::slice_in_place`] does not.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -18,9 +20,11 @@ use crate::log::segment::{COLD_BLOCK, View};
 use crate::medium::PAGE;
 use crate::record::{self, Records};
 
-/// Segments at the end of the log that stay in memory: the one in use, and the one that peers which keep up still read.
+/// Segments at the end of the log that stay in memory: the one in use, and the one that peers which
+/// keep up still read.
 pub(super) const WARM_SEGMENTS: usize = 2;
-/// Bytes at the end of those segments that count as being in memory. The kernel may have evicted older ones.
+/// Bytes at the end of those segments that count as being in memory. The kernel may have evicted
+/// older ones.
 const WARM_BYTES: u64 = 4 << 20;
 
 type List = Arc<[Arc<View>]>;
@@ -60,8 +64,8 @@ impl Published {
         self.closed_in_term.store(last_term, Ordering::SeqCst);
     }
 
-    /// Whether a copy that has just been made is of this log. A later opening writes higher indexes into a file that it reuses, and
-    /// a leader after the closing writes higher terms.
+    /// Whether a copy that has just been made is of this log. A later opening writes higher indexes
+    /// into a file that it reuses, and a leader after the closing writes higher terms.
     fn has_written(&self, copy: &Slice) -> bool {
         fence(Ordering::Acquire);
         let last_term = self.closed_in_term.load(Ordering::SeqCst);
@@ -75,7 +79,8 @@ impl Published {
             || Records::new(copy.as_ref()).try_fold(copy.first, follow) > Some(copy.last)
     }
 
-    /// Publishes the records up to `index`. After a truncation, the records after `index` are no longer readable.
+    /// Publishes the records up to `index`. After a truncation, the records after `index` are no
+    /// longer readable.
     pub(crate) fn set_written(&self, index: u64) {
         if index < self.written.load(Ordering::Relaxed) {
             self.truncations.fetch_add(1, Ordering::AcqRel);
@@ -108,8 +113,8 @@ impl Published {
     }
 }
 
-/// Reads the log. Use one per thread; clones read the same log. It may outlive the log, and then finds the records that no later opening
-/// of the directory has overwritten.
+/// Reads the log. Use one per thread; clones read the same log. It may outlive the log, and then
+/// finds the records that no later opening of the directory has overwritten.
 ///
 /// Never waits for a lock.
 #[derive(Clone, Debug)]
@@ -118,8 +123,8 @@ pub struct Reader {
     cached: RefCell<CachedList>,
 }
 
-/// The list of segments that a reader has used last. It keeps none of them: the space of purged segments has to be free although a
-/// reader is idle.
+/// The list of segments that a reader has used last. It keeps none of them: the space of purged
+/// segments has to be free although a reader is idle.
 #[derive(Clone, Debug)]
 struct CachedList {
     generation: u64,
@@ -162,8 +167,8 @@ impl Slice {
         self.as_ref().is_empty()
     }
 
-    /// The records. They were verified when they were written here. If they were truncated while they were read, the
-    /// iterator may end early, or return records that fail their checksums.
+    /// The records. They were verified when they were written here. If they were truncated while
+    /// they were read, the iterator may end early, or return records that fail their checksums.
     pub fn records(&self) -> crate::record::Walk<'_> {
         record::walk(self.as_ref())
     }
@@ -174,8 +179,8 @@ impl Slice {
         EntryReader::new(self.as_ref(), self.first, self.last)
     }
 
-    /// Returns the entries with a record for each, as many as fit into `max_bytes`. A damaged record stays as it is, so that it gets no
-    /// valid checksum.
+    /// Returns the entries with a record for each, as many as fit into `max_bytes`. A damaged
+    /// record stays as it is, so that it gets no valid checksum.
     fn without_runs(self, max_bytes: u64) -> Slice {
         if self
             .records()
@@ -246,13 +251,14 @@ impl Reader {
         Extent::new(self.published.clone())
     }
 
-    /// Number of truncations begun. If it is the same before and after reading, the bytes were not overwritten in
-    /// between.
+    /// Number of truncations begun. If it is the same before and after reading, the bytes were not
+    /// overwritten in between.
     pub(crate) fn truncations(&self) -> u64 {
         self.published.truncations.load(Ordering::Acquire)
     }
 
-    /// The segment that holds record `index`, or would, and the one after it. `None` before the first segment.
+    /// The segment that holds record `index`, or would, and the one after it. `None` before the
+    /// first segment.
     pub(crate) fn segment_of(&self, index: u64) -> Option<(Arc<View>, Option<Arc<View>>)> {
         let list = self.list();
         let at = list.partition_point(|view| view.base <= index);
@@ -260,15 +266,16 @@ impl Reader {
         Some((view, list.get(at).cloned()))
     }
 
-    /// Index of the first readable record, or of the next one if the log is empty. `None` while the log is being
-    /// replaced.
+    /// Index of the first readable record, or of the next one if the log is empty. `None` while the
+    /// log is being replaced.
     pub(crate) fn first(&self) -> Option<u64> {
         self.list().first().map(|view| view.base)
     }
 
-    /// A copy of the records from `first` to at most `last`: as many as fit into `max_bytes` and are in one segment, but at least
-    /// one. `None` if `first` is not written yet, was purged, or is after `last`; after the log was closed, also if they are damaged or
-    /// overwritten. Each entry is a record of its own, also where the log stores a run of commands as one.
+    /// A copy of the records from `first` to at most `last`: as many as fit into `max_bytes` and
+    /// are in one segment, but at least one. `None` if `first` is not written yet, was purged, or
+    /// is after `last`; after the log was closed, also if they are damaged or overwritten. Each
+    /// entry is a record of its own, also where the log stores a run of commands as one.
     pub fn slice(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
         Some(
             self.slice_as_stored(first, last, max_bytes)?
@@ -276,7 +283,8 @@ impl Reader {
         )
     }
 
-    /// Like [`Reader::slice`], with the records as they are stored. The first and the last one may be runs with further commands.
+    /// Like [`Reader::slice`], with the records as they are stored. The first and the last one may
+    /// be runs with further commands.
     #[doc(hidden)]
     pub fn slice_as_stored(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
         let copy = self.find_span(first, last, max_bytes, |span| {
@@ -291,11 +299,12 @@ impl Reader {
         copy.filter(|copy| self.published.has_written(copy))
     }
 
-    /// Like [`Reader::slice_as_stored`], without a copy or an allocation. Drop the result soon: it keeps the segment's file from being reused.
+    /// Like [`Reader::slice_as_stored`], without a copy or an allocation. Drop the result soon: it
+    /// keeps the segment's file from being reused.
     ///
     /// # Safety
-    /// While a reference to the bytes of the result lives, the records are neither truncated nor repaired, and the directory is not
-    /// opened again.
+    /// While a reference to the bytes of the result lives, the records are neither truncated nor
+    /// repaired, and the directory is not opened again.
     #[doc(hidden)]
     pub unsafe fn slice_in_place(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
         self.find_span(first, last, max_bytes, |span| {
@@ -308,8 +317,9 @@ impl Reader {
         })
     }
 
-    /// The end of the [`Reader::slice`] with the same arguments: its last index and its length in bytes. `(first - 1,
-    /// 0)` if there is none. A run of commands counts with the bytes that it takes in the log, so more of them fit here.
+    /// The end of the [`Reader::slice`] with the same arguments: its last index and its length in
+    /// bytes. `(first - 1, 0)` if there is none. A run of commands counts with the bytes that it
+    /// takes in the log, so more of them fit here.
     pub fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64) {
         self.find_span(first, last, max_bytes, |span| {
             (span.last, span.range.end - span.range.start)
@@ -327,7 +337,8 @@ impl Reader {
         border.is_some_and(|(first, _)| first < index)
     }
 
-    /// Whether entry `index` is so far from the end of the log that reading it may wait for the disk. Reads no record.
+    /// Whether entry `index` is so far from the end of the log that reading it may wait for the
+    /// disk. Reads no record.
     #[doc(hidden)]
     pub fn is_cold(&self, index: u64) -> bool {
         let list = self.list();
@@ -349,8 +360,8 @@ impl Reader {
         list[at..].iter().map(bytes).sum()
     }
 
-    /// Reads the records of [`Reader::fit`] into the map, and waits for the disk. Returns their last
-    /// entry; `None` if the log lacks `first`.
+    /// Reads the records of [`Reader::fit`] into the map, and waits for the disk. Returns their
+    /// last entry; `None` if the log lacks `first`.
     #[doc(hidden)]
     pub fn load(&self, first: u64, max_bytes: u64) -> Option<u64> {
         let (view, _) = self.segment_of(first)?;
@@ -392,7 +403,8 @@ impl Reader {
             return None;
         }
         let list = self.list();
-        // Nearly all reads are in the last segment. A search would load other views into the processor's cache.
+        // Nearly all reads are in the last segment. A search would load other views into the
+        // processor's cache.
         let at = if list.last()?.base <= first {
             list.len() - 1
         } else {
@@ -406,7 +418,8 @@ impl Reader {
         let limit = start.saturating_add(max_bytes);
         let (mut next, mut end) = view.seek(last + 1, limit)?;
         if next <= last {
-            // The record there is too long, and is returned only alone. Or it is a run that goes on after `last`.
+            // The record there is too long, and is returned only alone. Or it is a run that goes on
+            // after `last`.
             let after = view.after(next, end)?;
             if next <= first || after.1 <= limit {
                 (next, end) = after;
@@ -434,8 +447,8 @@ impl Extent {
         Extent { published }
     }
 
-    /// Goes back from record `index` by whole segments that have at most `bytes` together. Returns the first index of
-    /// the segment it arrives at. Stops at the front of the log.
+    /// Goes back from record `index` by whole segments that have at most `bytes` together. Returns
+    /// the first index of the segment it arrives at. Stops at the front of the log.
     pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
         let (_, list) = self.published.list();
         let at = list.partition_point(|view| view.base <= index);

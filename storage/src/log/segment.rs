@@ -5,8 +5,9 @@
 //!  ├── header ────┼── zero ──┼ record ┼ record ┼ … ┼ record ┼ marker ┼ zeros or old bytes ┤
 //! ```
 //!
-//! Invariants: the header is written as one sector, so it always says either "spare" or "in use from `base` on". The
-//! records begin with index `base`, without a gap. Bytes after the marker have no meaning.
+//! Invariants: the header is written as one sector, so it always says either "spare" or "in use
+//! from `base` on". The records begin with index `base`, without a gap. Bytes after the marker have
+//! no meaning.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -32,10 +33,12 @@ pub(crate) const MAX_ENTRIES: u64 = u32::MAX as u64;
 /// Bytes of the file per index entry, in the segments that are read most.
 const BLOCK: u64 = 4096;
 
-/// Bytes of the file per index entry in cold segments: a log that is never purged needs only a few KiB of memory for each.
+/// Bytes of the file per index entry in cold segments: a log that is never purged needs only a few
+/// KiB of memory for each.
 pub(crate) const COLD_BLOCK: u64 = 64 << 10;
 
-/// Batches whose ends are noted. A leader has sent and applied a batch before so many others follow, if nothing is slow.
+/// Batches whose ends are noted. A leader has sent and applied a batch before so many others
+/// follow, if nothing is slow.
 const ENDS: usize = 4;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"rr segm\n");
@@ -151,8 +154,8 @@ pub(crate) struct View {
 
 /// Guards the header of a segment against concurrent writers.
 ///
-/// A segment that is purged gets the header of a spare. If the scrubber rewrote a damaged header at the same moment,
-/// the segment would be in use again, before a gap. The lock excludes that.
+/// A segment that is purged gets the header of a spare. If the scrubber rewrote a damaged header at
+/// the same moment, the segment would be in use again, before a gap. The lock excludes that.
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
     has_left: Mutex<bool>,
@@ -177,13 +180,13 @@ impl Lease {
 
 /// A sparse index: for each block of the file, the first record that begins in it or after it.
 ///
-/// The log writes it, any number of readers search it. An entry packs the record's distance from `base` (high half) and
-/// its offset in units of 8 bytes (low half). Both grow from entry to entry, which allows a binary search. Readers
-/// check the index in each record header that they pass. So an entry that a truncation is replacing leads to "not
-/// found", never to a wrong record.
+/// The log writes it, any number of readers search it. An entry packs the record's distance from
+/// `base` (high half) and its offset in units of 8 bytes (low half). Both grow from entry to entry,
+/// which allows a binary search. Readers check the index in each record header that they pass. So
+/// an entry that a truncation is replacing leads to "not found", never to a wrong record.
 ///
-/// The next read mostly begins and ends with a batch that was just appended. So the ends of the last batches are noted,
-/// too, and found without passing a record.
+/// The next read mostly begins and ends with a batch that was just appended. So the ends of the
+/// last batches are noted, too, and found without passing a record.
 #[derive(Debug)]
 pub(crate) struct SparseIndex {
     /// Bytes of the file per entry.
@@ -242,7 +245,8 @@ impl SparseIndex {
         self.filled.load(Ordering::Relaxed) as u64 * self.block
     }
 
-    /// Notes that a batch ends at `offset`, where record `base + rel` will begin. Called before its records are published.
+    /// Notes that a batch ends at `offset`, where record `base + rel` will begin. Called before its
+    /// records are published.
     pub(crate) fn note_end(&self, rel: u64, offset: u64) {
         let at = self.next_end.load(Ordering::Relaxed);
         self.ends[at].store(pack(rel, offset), Ordering::Relaxed);
@@ -280,14 +284,15 @@ impl View {
         }
     }
 
-    /// Whether a reader or a slice in place holds this view, or an earlier view of the same segment.
+    /// Whether a reader or a slice in place holds this view, or an earlier view of the same
+    /// segment.
     pub(crate) fn is_read(self: &Arc<View>) -> bool {
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.lease) > 1
     }
 
-    /// The last record border with `index <= index_limit` and `offset <= offset_limit`: record `index` begins there, or
-    /// would. All records below `index_limit` must be published. `None` if there is no such border, or if the records
-    /// were truncated meanwhile.
+    /// The last record border with `index <= index_limit` and `offset <= offset_limit`: record
+    /// `index` begins there, or would. All records below `index_limit` must be published. `None` if
+    /// there is no such border, or if the records were truncated meanwhile.
     pub(crate) fn seek(&self, index_limit: u64, offset_limit: u64) -> Option<(u64, u64)> {
         if index_limit < self.base || offset_limit < RECORDS_AT {
             return None;
@@ -303,7 +308,8 @@ impl View {
         Some((index, offset))
     }
 
-    /// The last such border that the index knows without reading any record. The front of the segment if there is none.
+    /// The last such border that the index knows without reading any record. The front of the
+    /// segment if there is none.
     pub(crate) fn floor(&self, index_limit: u64, offset_limit: u64) -> (u64, u64) {
         let rel_limit = index_limit.saturating_sub(self.base);
         let mut ends = self.index.ends.iter().map(unpack);
@@ -383,7 +389,8 @@ mod tests {
         );
     }
 
-    /// A view with records from 100 on with these payload lengths, and the offset of each, followed by that of the end.
+    /// A view with records from 100 on with these payload lengths, and the offset of each, followed
+    /// by that of the end.
     fn view(lengths: &[usize]) -> (View, Vec<u64>) {
         let file = Memory::new(1).create("f", 1 << 20).expect("created");
         let map = file.map().expect("map");

@@ -5,12 +5,14 @@
 //!  ├ crc32c ┼ ffffffff ┼ magic  ┼─ end_index ┼─ flushed_index ┼─ seq ┼─ incarnation ┤
 //! ```
 //!
-//! Every batch is written together with a marker after it, and the first record of the next batch overwrites that
-//! marker. The marker carries `flushed_index`: everything up to there was durable when it was written. If recovery
-//! finds such a record missing, it was damaged later, and is not the torn end of a write.
+//! Every batch is written together with a marker after it, and the first record of the next batch
+//! overwrites that marker. The marker carries `flushed_index`: everything up to there was durable
+//! when it was written. If recovery finds such a record missing, it was damaged later, and is not
+//! the torn end of a write.
 //!
-//! A marker is local to this node. No record has its length field, so neither is mistaken for the other. Segment number
-//! and incarnation tell it from old markers in a reused file, and from payloads that look like one.
+//! A marker is local to this node. No record has its length field, so neither is mistaken for the
+//! other. Segment number and incarnation tell it from old markers in a reused file, and from
+//! payloads that look like one.
 
 use crate::record::{is_zero, u32_at, u64_at};
 
@@ -35,7 +37,8 @@ pub(crate) struct TailMarker {
     pub(crate) kind: MarkerKind,
     /// The last index before the marker.
     pub(crate) end_index: u64,
-    /// The index up to which the log was durable when the marker was written. 0 if the log is never flushed.
+    /// The index up to which the log was durable when the marker was written. 0 if the log is never
+    /// flushed.
     pub(crate) flushed_index: u64,
     /// Number of the segment.
     pub(crate) seq: u64,
@@ -61,7 +64,8 @@ impl TailMarker {
         out
     }
 
-    /// Decodes the marker at the front of `bytes`, if it is intact and belongs to the current use of the segment.
+    /// Decodes the marker at the front of `bytes`, if it is intact and belongs to the current use
+    /// of the segment.
     pub(crate) fn decode(bytes: &[u8], seq: u64, incarnation: u64) -> Option<TailMarker> {
         if bytes.len() < MARKER_LEN || u32_at(bytes, 4) != NO_LENGTH {
             return None;

@@ -1,13 +1,15 @@
 //! Truncates the end of the log, so that no crash brings the truncated records back.
 //!
-//! The danger: records 13 and 14 of term 3 are truncated, record 13 of term 2 is written in the place of the old 13,
-//! and the power fails before the rest of the old page is overwritten. If both 13s have the same length, the old 14 of
-//! term 3 is exactly where recovery looks for the successor of the new 13.
+//! The danger: records 13 and 14 of term 3 are truncated, record 13 of term 2 is written in the
+//! place of the old 13, and the power fails before the rest of the old page is overwritten. If both
+//! 13s have the same length, the old 14 of term 3 is exactly where recovery looks for the successor
+//! of the new 13.
 //!
 //! Hence these steps, each durable before the next:
-//! 1. Wait for the running flush, and lower `durable` to the new end. A flush of truncated bytes says nothing about the
-//!    bytes that take their place.
-//! 2. Write the intent `truncate_after` to the meta file. From here on recovery finishes the truncation.
+//! 1. Wait for the running flush, and lower `durable` to the new end. A flush of truncated bytes
+//!    says nothing about the bytes that take their place.
+//! 2. Write the intent `truncate_after` to the meta file. From here on recovery finishes the
+//!    truncation.
 //! 3. Remove later segments, back to front, so that a gap never appears.
 //! 4. In the segment where the log now ends, write a marker, and zeros over all old bytes after it.
 //! 5. Clear the intent, before any new record can be reported durable.
@@ -27,8 +29,8 @@ use crate::medium::{Dir, File};
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 impl<D: Dir> Log<D> {
-    /// Removes all records after `last_kept`, durably. Waits for the disk several times. The remaining records are
-    /// durable afterwards. Readers see the new end at once.
+    /// Removes all records after `last_kept`, durably. Waits for the disk several times. The
+    /// remaining records are durable afterwards. Readers see the new end at once.
     ///
     /// Only for records that were never committed.
     ///
@@ -120,13 +122,14 @@ impl<D: Dir> Log<D> {
 
         self.lower_commit()?;
         self.save_meta(None)?;
-        // The caller counts writes by the flushes that cover them. So the next flush has to report this truncation, and
-        // a vote saved before it.
+        // The caller counts writes by the flushes that cover them. So the next flush has to report
+        // this truncation, and a vote saved before it.
         self.report_due = true;
         Ok(())
     }
 
-    /// Offset of the record with entry `index` in the last segment, or of the place where it would begin.
+    /// Offset of the record with entry `index` in the last segment, or of the place where it would
+    /// begin.
     fn offset_of(&self, index: u64) -> u64 {
         let view = &self.segments.back().expect("a log has a segment").view;
         match view.seek(index, u64::MAX) {
@@ -156,13 +159,14 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
-    /// Records, durably, that the data loss is healed: the log is complete again, and the vote is settled
-    /// ([`DataLoss`](crate::DataLoss)).
+    /// Records, durably, that the data loss is healed: the log is complete again, and the vote is
+    /// settled ([`DataLoss`](crate::DataLoss)).
     ///
     /// Waits until the refetched records are durable.
     ///
     /// # Errors
-    /// A write or flush failed. The next start may then find the directory still healing, which is safe.
+    /// A write or flush failed. The next start may then find the directory still healing, which is
+    /// safe.
     pub fn healed(&mut self) -> Result<(), StorageError> {
         self.check()?;
         let result = self
@@ -171,9 +175,10 @@ impl<D: Dir> Log<D> {
         self.poison_on_error(result)
     }
 
-    /// Records that the log lacks records that the node had acknowledged, up to `upto` and of terms up to `term`: it is an earlier copy.
-    /// Every start reports that as [`Recovered::data_loss`](crate::Recovered::data_loss), until [`healed`](Log::healed). Not for a log
-    /// that is healing already. Durable when it returns.
+    /// Records that the log lacks records that the node had acknowledged, up to `upto` and of terms
+    /// up to `term`: it is an earlier copy. Every start reports that as
+    /// [`Recovered::data_loss`](crate::Recovered::data_loss), until [`healed`](Log::healed). Not
+    /// for a log that is healing already. Durable when it returns.
     ///
     /// # Errors
     /// A write or flush failed.

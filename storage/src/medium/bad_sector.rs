@@ -1,11 +1,11 @@
 //! Reads and writes beside a bad sector, which then costs only its own page of 4 KiB.
 //!
-//! The page cache holds a file in folios: consecutive pages, up to megabytes long. A folio is read as a whole, so one bad
-//! sector fails every cached read of it, and may fail a cached write to part of it. Direct I/O touches only the pages
-//! that it names.
+//! The page cache holds a file in folios: consecutive pages, up to megabytes long. A folio is read
+//! as a whole, so one bad sector fails every cached read of it, and may fail a cached write to part
+//! of it. Direct I/O touches only the pages that it names.
 //!
-//! A map has no such way around. So a start overwrites the unreadable pages of the segments that it keeps
-//! (`recovery/repair.rs`) before anything reads their maps.
+//! A map has no such way around. So a start overwrites the unreadable pages of the segments that it
+//! keeps (`recovery/repair.rs`) before anything reads their maps.
 
 use std::io;
 
@@ -15,7 +15,8 @@ use crate::warnings::{Survived, warn};
 
 /// Reads and writes of any [`File`] that go past the page cache when it fails.
 pub(crate) trait BesideBadSector: File {
-    /// Like [`File::read_at`], but a medium error means that one of the pages of these bytes is unreadable.
+    /// Like [`File::read_at`], but a medium error means that one of the pages of these bytes is
+    /// unreadable.
     fn read_with_retry(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         match self.read_at(offset, out) {
             Err(error) if is_medium_error(&error) => warn(Survived::Read, self.path(), &error),
@@ -25,7 +26,8 @@ pub(crate) trait BesideBadSector: File {
         while !rest.is_empty() {
             let len = rest.len().min((PAGE - at % PAGE) as usize);
             let (part, later) = rest.split_at_mut(len);
-            // Ask the cache first for each page: after a failed flush it has newer bytes than the disk.
+            // Ask the cache first for each page: after a failed flush it has newer bytes than the
+            // disk.
             match self.read_at(at, part) {
                 Err(error) if is_medium_error(&error) => read_in_page(self, at, part)?,
                 read => read?,
@@ -43,7 +45,8 @@ pub(crate) trait BesideBadSector: File {
         self.write_past_cache(offset, &pages.bytes()[..bytes.len()])
     }
 
-    /// Writes exactly `bytes`, which may cover unreadable pages. Others may write the bytes around them meanwhile.
+    /// Writes exactly `bytes`, which may cover unreadable pages. Others may write the bytes around
+    /// them meanwhile.
     fn write_over_bad_pages(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         let inner = offset.next_multiple_of(PAGE)..end / PAGE * PAGE;
@@ -59,7 +62,8 @@ pub(crate) trait BesideBadSector: File {
 
 impl<F: File> BesideBadSector for F {}
 
-/// Whether the page cache can read the folios at both ends of `from..to`. A write replaces those between them.
+/// Whether the page cache can read the folios at both ends of `from..to`. A write replaces those
+/// between them.
 pub(crate) fn is_cacheable(file: &impl File, from: u64, to: u64) -> io::Result<bool> {
     if to <= from {
         return Ok(true);

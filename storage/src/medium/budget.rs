@@ -3,9 +3,9 @@
 //! A flush waits for the requests before it at the disk. So while logs flush, a bulk job works in
 //! short pieces, and all jobs together take a third of the disk's time.
 //!
-//! Each job has a *headroom*: the bytes by which the host's logs may grow until the job runs at full
-//! speed. Its pauses shrink as the logs use that up. So pauses add less than the headroom to a log
-//! that waits for the job, whatever the speed of the disk and the number of jobs.
+//! Each job has a *headroom*: the bytes by which the host's logs may grow until the job runs at
+//! full speed. Its pauses shrink as the logs use that up. So pauses add less than the headroom to a
+//! log that waits for the job, whatever the speed of the disk and the number of jobs.
 //!
 //! Invariants:
 //! - A job waits only for a time, never for another job or a flush.

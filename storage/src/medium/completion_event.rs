@@ -11,7 +11,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::medium::disk_file::retry_interrupted;
 
-/// A handle that does not keep the descriptor open. Without its [`Env`](crate::Env) it does nothing.
+/// A handle that does not keep the descriptor open. Without its [`Env`](crate::Env) it does
+/// nothing.
 #[derive(Clone, Debug)]
 pub struct CompletionEvent(pub(crate) Weak<OwnedFd>);
 

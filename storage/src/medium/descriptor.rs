@@ -1,12 +1,14 @@
 //! File descriptors: how logs get by with few, and get one even if the process has run out of them.
 //!
-//! - A [`Handle`](crate::log::handle::Handle) is a file that is open only while it is written or flushed.
-//! - A [`Reserve`] holds descriptors that the log may need at any moment: for the next segment, the flush of a
-//!   directory, a snapshot, the list of peers. When the process has none left (`EMFILE`), the log opens a file in place
-//!   of a reserved one. When it closes the file, the descriptor returns to the reserve, and is never free for other
-//!   code.
+//! - A [`Handle`](crate::log::handle::Handle) is a file that is open only while it is written or
+//!   flushed.
+//! - A [`Reserve`] holds descriptors that the log may need at any moment: for the next segment, the
+//!   flush of a directory, a snapshot, the list of peers. When the process has none left
+//!   (`EMFILE`), the log opens a file in place of a reserved one. When it closes the file, the
+//!   descriptor returns to the reserve, and is never free for other code.
 //!
-//! A reserve does not help if the whole system has run out of open files (`ENFILE`). Such an error may pass.
+//! A reserve does not help if the whole system has run out of open files (`ENFILE`). Such an error
+//! may pass.
 
 use std::fs;
 use std::io;
@@ -17,35 +19,37 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use rustix::io::Errno;
 
-/// Descriptors that are always in use, whatever the number of logs: the lock, the reserve's own, io_uring and its
-/// eventfd.
+/// Descriptors that are always in use, whatever the number of logs: the lock, the reserve's own,
+/// io_uring and its eventfd.
 const FIXED: usize = 4;
 
-/// Descriptors that each log always needs: the current segment, the next one, and the meta file. An idle log has no next
-/// segment.
+/// Descriptors that each log always needs: the current segment, the next one, and the meta file. An
+/// idle log has no next segment.
 const PER_LOG: usize = 3;
 
-/// Descriptors that a log uses at times: 7 more segments that are not flushed yet, a purged one that is reused, the
-/// segment being preallocated and its folder (2); a snapshot being written or verified and one being received, each
-/// also open for direct I/O, and their folder (5); a segment being scrubbed, one being repaired, one from which records
-/// are sent to a peer, the list of peers and its folder (5). Many logs never use all of these at once, which leaves some for the
-/// segments that their journal keeps open.
+/// Descriptors that a log uses at times: 7 more segments that are not flushed yet, a purged one
+/// that is reused, the segment being preallocated and its folder (2); a snapshot being written or
+/// verified and one being received, each also open for direct I/O, and their folder (5); a segment
+/// being scrubbed, one being repaired, one from which records are sent to a peer, the list of peers
+/// and its folder (5). Many logs never use all of these at once, which leaves some for the segments
+/// that their journal keeps open.
 const AT_TIMES: usize = 20;
 
-/// Descriptors of a journal: its two files, each also open for direct I/O, and a full segment that is not written back yet.
+/// Descriptors of a journal: its two files, each also open for direct I/O, and a full segment that
+/// is not written back yet.
 const OF_JOURNAL: usize = 5;
 
 /// Descriptors in reserve, for all logs together: one for each of those that a log uses at times.
 pub(crate) const RESERVED: usize = AT_TIMES;
 
-/// The descriptors that a process needs for so many logs of one [`Env`](crate::Env), whatever their length. It takes
-/// them when the logs are opened.
+/// The descriptors that a process needs for so many logs of one [`Env`](crate::Env), whatever their
+/// length. It takes them when the logs are opened.
 pub const fn min_descriptors(logs: usize) -> usize {
     FIXED + RESERVED + PER_LOG * logs
 }
 
-/// The most descriptors that so many logs use while the process has enough: the reserve, and the files that it is for.
-/// Each snapshot sent to a peer uses two more ([`crate::SnapshotSource`]).
+/// The most descriptors that so many logs use while the process has enough: the reserve, and the
+/// files that it is for. Each snapshot sent to a peer uses two more ([`crate::SnapshotSource`]).
 pub const fn max_descriptors(logs: usize) -> usize {
     min_descriptors(logs) + AT_TIMES * logs + OF_JOURNAL
 }
@@ -102,7 +106,8 @@ pub(crate) struct Reserve {
 impl Reserve {
     /// Starts to reserve descriptors, as many as there are. Does nothing the second time.
     pub(crate) fn begin(&self) {
-        // If this fails there is no reserve, and the logs run out of descriptors together with the rest of the process.
+        // If this fails there is no reserve, and the logs run out of descriptors together with the
+        // rest of the process.
         if self.template.get().is_none()
             && let Ok(template) = fs::File::open("/")
         {
@@ -116,7 +121,8 @@ impl Reserve {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one and tries again.
+    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one and
+    /// tries again.
     pub(crate) fn open<T>(&self, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match open() {

@@ -1,7 +1,7 @@
 //! A direct write: whole pages go past the page cache, and are durable when the write ends.
 //!
-//! io_uring hands every `fdatasync` to a worker thread of the kernel. A write with `O_DIRECT` and `RWF_DSYNC` needs none, if its blocks
-//! were written before and the page cache holds none of them.
+//! io_uring hands every `fdatasync` to a worker thread of the kernel. A write with `O_DIRECT` and
+//! `RWF_DSYNC` needs none, if its blocks were written before and the page cache holds none of them.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -10,8 +10,9 @@ use crate::medium::ALIGNMENT;
 
 /// Makes one direct write at a time: see [`Dir::direct_writer`](crate::medium::Dir::direct_writer).
 pub trait DirectWriter<F>: Send + Sync {
-    /// Starts to write `pages` at `offset`, a multiple of [`ALIGNMENT`]. Does not wait for the disk. The writer drops `pages`, and then
-    /// reports the end, once. That may happen before this call returns, or on another thread.
+    /// Starts to write `pages` at `offset`, a multiple of [`ALIGNMENT`]. Does not wait for the
+    /// disk. The writer drops `pages`, and then reports the end, once. That may happen before this
+    /// call returns, or on another thread.
     fn start(&self, file: F, offset: u64, pages: Arc<Pages>);
 
     /// Reports the end of the running write if it is over. With `wait`, waits for that.
@@ -26,9 +27,11 @@ pub type OnWritten = Arc<dyn Fn(WriteOutcome) + Send + Sync>;
 pub enum WriteOutcome {
     /// All bytes are durable.
     Durable,
-    /// The write was short, interrupted or cancelled. The disk has reported no error, so the bytes can be written again.
+    /// The write was short, interrupted or cancelled. The disk has reported no error, so the bytes
+    /// can be written again.
     Incomplete,
-    /// The write is incomplete as in `Incomplete`, and the file system will refuse further direct writes too.
+    /// The write is incomplete as in `Incomplete`, and the file system will refuse further direct
+    /// writes too.
     Unsupported,
     /// The disk has failed.
     Failed(io::Error),

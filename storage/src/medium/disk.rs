@@ -28,8 +28,8 @@ use crate::medium::worker::Work;
 use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
 use crate::warnings::{Survived, warn};
 
-/// Allocates the space of a new file. `false` if the call is not supported, or interrupted again and again by a fast
-/// timer. Then zeros written to the file allocate it.
+/// Allocates the space of a new file. `false` if the call is not supported, or interrupted again
+/// and again by a fast timer. Then zeros written to the file allocate it.
 #[cfg(target_os = "linux")]
 fn allocate(call: impl FnMut() -> rustix::io::Result<()>) -> io::Result<bool> {
     match retry_interrupted(call) {
@@ -68,7 +68,8 @@ pub struct Disk(Arc<Inner>);
 struct Inner {
     root: Arc<Path>,
     env: DiskEnv,
-    /// Name and identity of the lock file, once it is locked. In an environment: those of the directory.
+    /// Name and identity of the lock file, once it is locked. In an environment: those of the
+    /// directory.
     locked: OnceLock<(String, FileId)>,
 }
 
@@ -84,8 +85,8 @@ impl DiskEnv {
 }
 
 impl Disk {
-    /// The directory `root`, for a log by itself, with its own lock file, flusher and thread. Opening the log creates
-    /// it. A process with many logs has an [`Env`](crate::Env).
+    /// The directory `root`, for a log by itself, with its own lock file, flusher and thread.
+    /// Opening the log creates it. A process with many logs has an [`Env`](crate::Env).
     pub fn new(root: impl Into<PathBuf>) -> Disk {
         DiskEnv::default().disk(root)
     }
@@ -129,8 +130,9 @@ impl Disk {
         Ok(ReservedFile::new(dir, Some(reserve.clone())))
     }
 
-    /// Makes the name of the directory durable, and those of the folders that lead to it on the same file system. An earlier
-    /// process may have created any of them, and ended before it flushed them.
+    /// Makes the name of the directory durable, and those of the folders that lead to it on the
+    /// same file system. An earlier process may have created any of them, and ended before it
+    /// flushed them.
     pub(crate) fn sync_parents(&self) -> io::Result<()> {
         let root = self.0.root.canonicalize()?;
         let device = fs::metadata(&root)?.dev();

@@ -22,11 +22,13 @@ use crate::medium::descriptor::{Reserve, ReservedFile};
 use crate::medium::file_system::has_durable_direct_writes;
 use crate::medium::{File, FileId, Map};
 
-/// How often an interrupted call is repeated at most. More interruptions in a row are not chance but a fault.
+/// How often an interrupted call is repeated at most. More interruptions in a row are not chance
+/// but a fault.
 const MAX_INTERRUPTIONS: usize = 1000;
 
-/// Repeats a system call that a signal interrupted before it did anything. The standard library does the same for its
-/// own calls, flushes included. `docs/design.md` describes the policy for all calls.
+/// Repeats a system call that a signal interrupted before it did anything. The standard library
+/// does the same for its own calls, flushes included. `docs/design.md` describes the policy for all
+/// calls.
 pub(crate) fn retry_interrupted<T>(
     mut call: impl FnMut() -> rustix::io::Result<T>,
 ) -> rustix::io::Result<T> {
@@ -114,7 +116,8 @@ impl DiskFile {
         *self.file.may_write_directly.get_or_init(ask)
     }
 
-    /// A second handle to the same file, for direct I/O. `None` if the file system does not support it.
+    /// A second handle to the same file, for direct I/O. `None` if the file system does not support
+    /// it.
     pub(crate) fn direct(&self) -> Option<&fs::File> {
         let open = || {
             let how = fcntl_getfl(&**self.file).ok()? & OFlags::RWMODE;
@@ -135,9 +138,9 @@ impl DiskFile {
         self.file.direct.get_or_init(open).as_deref()
     }
 
-    /// Transfers as much of a buffer as direct I/O allows: whole pages of its `len` bytes at the address `begin`. Calls
-    /// `call` with the bytes transferred so far and the limit. Returns how many bytes were transferred; the caller does
-    /// the rest through the page cache.
+    /// Transfers as much of a buffer as direct I/O allows: whole pages of its `len` bytes at the
+    /// address `begin`. Calls `call` with the bytes transferred so far and the limit. Returns how
+    /// many bytes were transferred; the caller does the rest through the page cache.
     fn past_cache(
         &self,
         offset: u64,
@@ -245,7 +248,8 @@ impl File for DiskFile {
         if !self.may_write_directly() {
             return false;
         }
-        // A file system that cannot work without waiting refuses this flag, also for a read at the end of the file.
+        // A file system that cannot work without waiting refuses this flag, also for a read at the
+        // end of the file.
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
         let (Some(file), Ok(len)) = (self.direct(), self.length()) else {
             return false;

@@ -1,9 +1,10 @@
 //! Detects which file system holds a file, and whether direct writes are known to be durable there.
 //!
-//! A file system may accept a direct write with `RWF_DSYNC` and still lose it. The kernel skips the flush if the write looks like an
-//! overwrite, and the disk has FUA or no volatile cache. On btrfs every write looks like one, although the data is in a new extent that
-//! nothing on disk names yet. No call tells this, so only the file systems of a list get direct writes. All others get writes through the
-//! page cache, and `fdatasync`. `docs/file-systems.md` has the evidence.
+//! A file system may accept a direct write with `RWF_DSYNC` and still lose it. The kernel skips the
+//! flush if the write looks like an overwrite, and the disk has FUA or no volatile cache. On btrfs
+//! every write looks like one, although the data is in a new extent that nothing on disk names yet.
+//! No call tells this, so only the file systems of a list get direct writes. All others get writes
+//! through the page cache, and `fdatasync`. `docs/file-systems.md` has the evidence.
 
 use std::fs::File;
 use std::path::Path;

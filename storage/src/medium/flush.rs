@@ -1,4 +1,5 @@
-//! Makes real files durable, for one log or for all logs of a process: through io_uring, or by a thread.
+//! Makes real files durable, for one log or for all logs of a process: through io_uring, or by a
+//! thread.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -34,7 +35,8 @@ impl FlushService {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             match Uring::start() {
                 Ok(uring) => return Ok(FlushService::Uring(Arc::new(uring))),
-                // The kernel has no io_uring, or a seccomp filter or sysctl forbids it. Use the thread.
+                // The kernel has no io_uring, or a seccomp filter or sysctl forbids it. Use the
+                // thread.
                 Err(_) if backend == FlushBackend::Auto => {}
                 Err(e) => return Err(e),
             }
@@ -137,7 +139,8 @@ pub struct DiskFlusher {
 }
 
 impl DiskFlusher {
-    /// A flusher that shares the service with others. Whoever learns that a flush is complete calls `on_complete`.
+    /// A flusher that shares the service with others. Whoever learns that a flush is complete calls
+    /// `on_complete`.
     pub(crate) fn shared(
         service: Arc<FlushService>,
         on_complete: Option<OnComplete>,
@@ -150,7 +153,8 @@ impl DiskFlusher {
         }
     }
 
-    /// A flusher with a service of its own. If that has a descriptor to wait for, `on_complete` is not called.
+    /// A flusher with a service of its own. If that has a descriptor to wait for, `on_complete` is
+    /// not called.
     pub(crate) fn alone(service: FlushService, on_complete: Option<OnComplete>) -> DiskFlusher {
         let on_complete = on_complete.filter(|_| service.completion_fd().is_none());
         DiskFlusher {

@@ -29,7 +29,8 @@ struct State {
 }
 
 impl Shared {
-    /// No code panics while it holds the lock, so the state behind a poisoned mutex is still consistent.
+    /// No code panics while it holds the lock, so the state behind a poisoned mutex is still
+    /// consistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -13,8 +13,8 @@ use rustix::io::Errno;
 use crate::medium::LockError;
 use crate::medium::disk_file::retry_interrupted;
 
-/// How often, and after which pause, an exclusive lock is tried again while only readers hold it. A tool that looks whether a node
-/// runs holds it for microseconds, and must not make a start fail.
+/// How often, and after which pause, an exclusive lock is tried again while only readers hold it. A
+/// tool that looks whether a node runs holds it for microseconds, and must not make a start fail.
 const ATTEMPTS: usize = 20;
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -47,7 +47,8 @@ impl DiskLock {
         Err(LockError::Held(None)) // The id in the file is not that of a reader.
     }
 
-    /// Keeps nodes and repairs away, and writes nothing. `None` if there is no such file: then none of them has the directory.
+    /// Keeps nodes and repairs away, and writes nothing. `None` if there is no such file: then none
+    /// of them has the directory.
     ///
     /// # Errors
     /// A node or a repair holds the lock, or the file cannot be read or locked.
@@ -69,7 +70,8 @@ impl DiskLock {
         Err(LockError::Held(pid.trim().parse().ok()))
     }
 
-    /// Keeps the lock and releases its descriptor, where the system allows that: a host has a lock for each of thousands of groups.
+    /// Keeps the lock and releases its descriptor, where the system allows that: a host has a lock
+    /// for each of thousands of groups.
     pub(super) fn without_descriptor(self) -> Self {
         #[cfg(target_os = "linux")]
         if let Held::File(file) = &self.0
@@ -87,8 +89,9 @@ impl DiskLock {
 
 impl Drop for DiskLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a forked child that has not called exec yet has a copy of the descriptor,
-        // and with it the lock. If unlocking fails, the lock is released when all copies are closed.
+        // Closing the file is not enough: a forked child that has not called exec yet has a copy of
+        // the descriptor, and with it the lock. If unlocking fails, the lock is released when all
+        // copies are closed.
         match &self.0 {
             Held::File(file) => drop(flock(file, FlockOperation::Unlock)),
             #[cfg(target_os = "linux")]

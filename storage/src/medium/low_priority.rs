@@ -1,14 +1,16 @@
 //! Lowers the priority of background threads.
 
-/// Increment of the nice value. On a busy core such a thread gets about a third of the time of a normal one. With a
-/// larger value, a log that waits for its next segment would wait too long when all cores are busy.
+/// Increment of the nice value. On a busy core such a thread gets about a third of the time of a
+/// normal one. With a larger value, a log that waits for its next segment would wait too long when
+/// all cores are busy.
 #[cfg(target_os = "linux")]
 const NICER: i32 = 5;
 
-/// Lowers the priority of the calling thread. Does nothing on systems without priorities per thread.
+/// Lowers the priority of the calling thread. Does nothing on systems without priorities per
+/// thread.
 pub fn at_low_priority() {
-    // On Linux the nice value belongs to the thread, contrary to POSIX. If the call fails, the priority stays as it
-    // was.
+    // On Linux the nice value belongs to the thread, contrary to POSIX. If the call fails, the
+    // priority stays as it was.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(NICER);
 }

@@ -1,12 +1,13 @@
 //! A directory in memory that behaves like a disk: it forgets what was not flushed.
 //!
-//! Each file has a live image, which reads, writes and maps see, and a durable one, which a power cut leaves. Every
-//! 512-byte sector that was written and not flushed may survive a power cut or not, in any combination. Of the name
-//! changes that no `sync_dir` covered, a prefix survives, as in a journal. A file that grew and was not flushed has any
-//! length between the two, with zeros in place of lost sectors.
+//! Each file has a live image, which reads, writes and maps see, and a durable one, which a power
+//! cut leaves. Every 512-byte sector that was written and not flushed may survive a power cut or
+//! not, in any combination. Of the name changes that no `sync_dir` covered, a prefix survives, as
+//! in a journal. A file that grew and was not flushed has any length between the two, with zeros in
+//! place of lost sectors.
 //!
-//! [`Memory::power_cut`] returns what may be left, and changes nothing, so one run can be cut at many points.
-//! [`Memory::fail_at`] makes the n-th operation fail.
+//! [`Memory::power_cut`] returns what may be left, and changes nothing, so one run can be cut at
+//! many points. [`Memory::fail_at`] makes the n-th operation fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -169,8 +170,8 @@ impl Inode {
         !bytes.is_empty() && self.unreadable.range(pages).next().is_some()
     }
 
-    /// Makes the written pages readable. A block of `unit` bytes that is written in part must be readable before, as
-    /// in a page cache.
+    /// Makes the written pages readable. A block of `unit` bytes that is written in part must be
+    /// readable before, as in a page cache.
     fn make_readable(&mut self, bytes: Range<u64>, unit: u64) -> io::Result<()> {
         let len = self.len as u64;
         let first = bytes.start / unit * unit..bytes.start;
@@ -301,7 +302,8 @@ impl World {
         }
     }
 
-    /// Counts the flush of a file as `step` does. The flush also fails once after [`Memory::fail_next_flush`].
+    /// Counts the flush of a file as `step` does. The flush also fails once after
+    /// [`Memory::fail_next_flush`].
     fn step_flush(&mut self, inode: &mut Inode) -> io::Result<()> {
         self.step()?;
         if std::mem::take(&mut inode.fails_flush) {
@@ -372,8 +374,9 @@ impl Memory {
         }
     }
 
-    /// Lets another disk appear as `name`, a top folder of this one, for the operations of [`Dir`], and returns that folder. The other disk keeps its own
-    /// faults and counts. The result of a power cut has no mounts.
+    /// Lets another disk appear as `name`, a top folder of this one, for the operations of [`Dir`],
+    /// and returns that folder. The other disk keeps its own faults and counts. The result of a
+    /// power cut has no mounts.
     #[doc(hidden)]
     pub fn mount(&self, name: &str, other: &Memory) -> Memory {
         let point = self.full(name);
@@ -413,8 +416,8 @@ impl Memory {
         path.trim_end_matches('/').to_owned()
     }
 
-    /// Returns what a power cut now might leave of the whole disk: another one, with nothing open or locked. This one
-    /// continues unchanged.
+    /// Returns what a power cut now might leave of the whole disk: another one, with nothing open
+    /// or locked. This one continues unchanged.
     pub fn power_cut(&self, loss: Loss) -> Memory {
         let mut world = self.world();
         let mut random = match loss {
@@ -445,13 +448,14 @@ impl Memory {
         })
     }
 
-    /// Makes operation number `step` fail. Operations that change or flush something are counted, see
-    /// [`Memory::steps`].
+    /// Makes operation number `step` fail. Operations that change or flush something are counted,
+    /// see [`Memory::steps`].
     pub fn fail_at(&self, step: u64, fault: Fault) {
         self.world().faults.insert(step, fault);
     }
 
-    /// Makes the next flush of `name` fail with EIO. As on Linux, its data is lost, and later flushes succeed.
+    /// Makes the next flush of `name` fail with EIO. As on Linux, its data is lost, and later
+    /// flushes succeed.
     ///
     /// # Errors
     /// The file does not exist.
@@ -476,9 +480,9 @@ impl Memory {
         self.world().fail_reads = fail;
     }
 
-    /// Makes the page of `name` that contains the byte `at` unreadable. Reads of it, and writes to part of it, fail
-    /// with EIO until it is written as a whole. A power cut does not change that. Maps show zeros there, where a disk
-    /// would end the process.
+    /// Makes the page of `name` that contains the byte `at` unreadable. Reads of it, and writes to
+    /// part of it, fail with EIO until it is written as a whole. A power cut does not change that.
+    /// Maps show zeros there, where a disk would end the process.
     ///
     /// # Errors
     /// The file does not exist, or is shorter.
@@ -497,8 +501,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Gives the page cache folios of `PAGE << order` bytes, also after a power cut. An unreadable page then fails every
-    /// cached read of its folio, and every cached write to part of it.
+    /// Gives the page cache folios of `PAGE << order` bytes, also after a power cut. An unreadable
+    /// page then fails every cached read of its folio, and every cached write to part of it.
     #[cfg(test)]
     pub(crate) fn set_folio_order(&self, order: u32) {
         self.world().folio_order = order;
@@ -526,8 +530,9 @@ impl Memory {
         self.world().only_allocated
     }
 
-    /// Makes this a file system without durable direct writes, also after a power cut. Its files say so. A write that is made anyway
-    /// ends well, and a power cut can still take it, as on btrfs.
+    /// Makes this a file system without durable direct writes, also after a power cut. Its files
+    /// say so. A write that is made anyway ends well, and a power cut can still take it, as on
+    /// btrfs.
     pub fn refuse_direct_writes(&self) {
         self.world().refuses_direct_writes = true;
     }
@@ -737,7 +742,8 @@ impl MemoryFile {
         PAGE << locked(&self.world).folio_order
     }
 
-    /// The bytes that fail together in direct I/O. As on a disk, only aligned pages bypass the page cache.
+    /// The bytes that fail together in direct I/O. As on a disk, only aligned pages bypass the page
+    /// cache.
     fn unit_past_cache(&self, offset: u64, buffer: &[u8]) -> u64 {
         let bounds = [offset as usize, buffer.as_ptr().addr(), buffer.len()];
         if bounds.iter().all(|bound| bound.is_multiple_of(ALIGNMENT)) {
@@ -940,7 +946,8 @@ impl Drop for MemoryFlusher {
     }
 }
 
-/// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and completes like that flush.
+/// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and
+/// completes like that flush.
 struct MemoryWriter {
     world: Arc<Mutex<World>>,
     /// The file, and how its write ends unless the power fails before.

@@ -1,10 +1,11 @@
 //! The interface to disks: directories, files, maps and flushes, as the log needs them.
 //!
-//! There are two implementations: [`disk`] for real files, flushed through io_uring or by a thread, and [`memory`],
-//! which forgets and tears unflushed writes like a disk.
+//! There are two implementations: [`disk`] for real files, flushed through io_uring or by a thread,
+//! and [`memory`], which forgets and tears unflushed writes like a disk.
 //!
 //! The log relies on this:
-//! - A write is visible in maps of the file when the call returns, and durable after a flush that began later.
+//! - A write is visible in maps of the file when the call returns, and durable after a flush that
+//!   began later.
 //! - A 512-byte sector is written as a whole or not at all.
 //! - A created, renamed or removed name is durable after `sync_dir`.
 
@@ -54,11 +55,13 @@ pub const ALIGNMENT: usize = 4096;
 /// The lock file of a directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
 
-/// Page size: the unit in which a file counts as unreadable. The page cache may fail in larger ones ([`bad_sector`]).
+/// Page size: the unit in which a file counts as unreadable. The page cache may fail in larger ones
+/// ([`bad_sector`]).
 pub(crate) const PAGE: u64 = 4096;
 
-/// Whether the disk failed to read bytes of an existing file: a bad sector, or a wrong checksum of the device or file
-/// system. Other errors, such as a missing permission, do not mean that the file is damaged.
+/// Whether the disk failed to read bytes of an existing file: a bad sector, or a wrong checksum of
+/// the device or file system. Other errors, such as a missing permission, do not mean that the file
+/// is damaged.
 pub(crate) fn is_medium_error(error: &io::Error) -> bool {
     // EIO everywhere. On Linux also ENODATA, EBADMSG, EILSEQ, EUCLEAN and EREMOTEIO.
     const OF_LINUX: [i32; 5] = [61, 74, 84, 117, 121];
@@ -84,18 +87,18 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// Creates the folder `name` (`""` for the directory itself) and its parents, if missing.
     fn create_folder(&self, name: &str) -> io::Result<()>;
 
-    /// Creates or replaces the file `name` with `len` bytes, all allocated and filled with zeros, so that a later write
-    /// to it cannot run out of space.
+    /// Creates or replaces the file `name` with `len` bytes, all allocated and filled with zeros,
+    /// so that a later write to it cannot run out of space.
     fn create(&self, name: &str, len: u64) -> io::Result<Self::File>;
 
-    /// Creates a rarely flushed file as `create` does. Where the system can, only the space is allocated: writing zeros would take
-    /// longer than they save.
+    /// Creates a rarely flushed file as `create` does. Where the system can, only the space is
+    /// allocated: writing zeros would take longer than they save.
     fn allocate(&self, name: &str, len: u64) -> io::Result<Self::File> {
         self.create(name, len)
     }
 
-    /// Like [`Dir::create`], with pauses for the flushes of other files, until `is_hurried` is set by any thread.
-    /// The rest of the file is then like that of [`Dir::allocate`].
+    /// Like [`Dir::create`], with pauses for the flushes of other files, until `is_hurried` is set
+    /// by any thread. The rest of the file is then like that of [`Dir::allocate`].
     fn create_until(
         &self,
         name: &str,
@@ -130,14 +133,15 @@ pub trait Dir: Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Makes the names in `folder` durable: `""` is the directory itself, and `".."` the one that names it.
+    /// Makes the names in `folder` durable: `""` is the directory itself, and `".."` the one that
+    /// names it.
     fn sync_dir(&self, folder: &str) -> io::Result<()>;
 
     /// Takes the lock `name`, or returns its holder.
     fn lock(&self, name: &str) -> Result<Self::Lock, LockError>;
 
-    /// Checks that the locked directory is still at its path, with its log. Otherwise the open files have no names any
-    /// more, and their content is lost when the process ends.
+    /// Checks that the locked directory is still at its path, with its log. Otherwise the open
+    /// files have no names any more, and their content is lost when the process ends.
     ///
     /// # Errors
     /// The directory is gone or replaced. Errors that do not show this are ignored.
@@ -150,7 +154,8 @@ pub trait Dir: Clone + Send + Sync + 'static {
         None
     }
 
-    /// Completes the files with the entries that a journal still has of them, or fails. Called before the log is read.
+    /// Completes the files with the entries that a journal still has of them, or fails. Called
+    /// before the log is read.
     fn replay_journal(&self) -> io::Result<()> {
         Ok(())
     }
@@ -163,13 +168,14 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// Creates the flusher for the files of this directory.
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher>;
 
-    /// Creates a writer for direct writes, which reports their ends to `on_written`. `None` if the medium has none.
+    /// Creates a writer for direct writes, which reports their ends to `on_written`. `None` if the
+    /// medium has none.
     fn direct_writer(&self, _on_written: OnWritten) -> Option<Box<dyn DirectWriter<Self::File>>> {
         None
     }
 
-    /// Has `work` called soon on a background thread, or calls it now. The thread may forget it when too much waits, so
-    /// a caller that needs the result calls `work` itself.
+    /// Has `work` called soon on a background thread, or calls it now. The thread may forget it
+    /// when too much waits, so a caller that needs the result calls `work` itself.
     fn in_background(&self, work: &Work) {
         work();
     }
@@ -183,8 +189,8 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// A random number, used as the incarnation of a new directory.
     fn random(&self) -> u64;
 
-    /// Whether background threads do part of the work. With `false` everything happens on the caller's thread, in an
-    /// order that depends only on the calls.
+    /// Whether background threads do part of the work. With `false` everything happens on the
+    /// caller's thread, in an order that depends only on the calls.
     const BACKGROUND: bool;
 }
 
@@ -206,8 +212,9 @@ pub struct FileId {
     pub number: u64,
 }
 
-/// An open file, of fixed length ([`Dir::create`]) or growing ([`Dir::create_empty`]). After a power failure, unflushed
-/// growth may be missing or partly there, with zeros in it. Clones share the open file.
+/// An open file, of fixed length ([`Dir::create`]) or growing ([`Dir::create_empty`]). After a
+/// power failure, unflushed growth may be missing or partly there, with zeros in it. Clones share
+/// the open file.
 pub trait File: Clone + Send + Sync + 'static {
     /// The path at which it was opened, for error messages.
     fn path(&self) -> &Path;
@@ -226,8 +233,8 @@ pub trait File: Clone + Send + Sync + 'static {
         self.write_parts_at(offset, &mut [IoSlice::new(bytes)])
     }
 
-    /// Like [`File::write_parts_at`], at the end of a log: the bytes after `parts` have no meaning, and may become zeros. `map` is
-    /// a map of this file.
+    /// Like [`File::write_parts_at`], at the end of a log: the bytes after `parts` have no meaning,
+    /// and may become zeros. `map` is a map of this file.
     fn write_tail_at(&self, offset: u64, parts: [&[u8]; 4], _map: &Map) -> io::Result<()> {
         self.write_parts_at(offset, &mut parts.map(IoSlice::new))
     }
@@ -235,14 +242,15 @@ pub trait File: Clone + Send + Sync + 'static {
     /// Fills `out` from `offset` on. Fails if the file ends before.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Writes all `bytes` at `offset`, bypassing the page cache where that is known to be safe and as far as memory and offset are
-    /// aligned to [`ALIGNMENT`]. That does not make them durable: see [`File::sync`].
+    /// Writes all `bytes` at `offset`, bypassing the page cache where that is known to be safe and
+    /// as far as memory and offset are aligned to [`ALIGNMENT`]. That does not make them durable:
+    /// see [`File::sync`].
     fn write_past_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
 
-    /// Fills `out` from `offset` on, bypassing the page cache where possible and as far as everything is aligned to
-    /// [`ALIGNMENT`]. Returns fewer bytes only if the file ends before.
+    /// Fills `out` from `offset` on, bypassing the page cache where possible and as far as
+    /// everything is aligned to [`ALIGNMENT`]. Returns fewer bytes only if the file ends before.
     fn read_past_cache(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let left = self.length()?.saturating_sub(offset);
         let len = left.min(out.len() as u64) as usize;
@@ -250,28 +258,31 @@ pub trait File: Clone + Send + Sync + 'static {
         Ok(len)
     }
 
-    /// Whether the writes of a [`DirectWriter`] to this file are known to be durable, and need no thread that waits. Asks the system.
+    /// Whether the writes of a [`DirectWriter`] to this file are known to be durable, and need no
+    /// thread that waits. Asks the system.
     fn takes_direct_writes(&self) -> bool {
         false
     }
 
-    /// Makes everything written so far durable, and waits for it. Too slow for the path of an entry.
+    /// Makes everything written so far durable, and waits for it. Too slow for the path of an
+    /// entry.
     fn sync(&self) -> io::Result<()>;
 
     /// Frees the disk space from offset `from` on, in a file that was removed and has no reader.
     ///
     /// # Errors
-    /// The file system cannot free part of a file, or the disk failed. Dropping the last handle then frees all of it.
+    /// The file system cannot free part of a file, or the disk failed. Dropping the last handle
+    /// then frees all of it.
     fn reclaim(&self, _from: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Drops the clean cached pages of the file, so that the next read comes from the disk. Does nothing where the
-    /// system has no such call.
+    /// Drops the clean cached pages of the file, so that the next read comes from the disk. Does
+    /// nothing where the system has no such call.
     fn drop_cache(&self) {}
 
-    /// Reads the file into the page cache ahead of time, so that a write to part of a page does not wait for the rest
-    /// of it. Does nothing where the system has no such call.
+    /// Reads the file into the page cache ahead of time, so that a write to part of a page does not
+    /// wait for the rest of it. Does nothing where the system has no such call.
     fn will_need(&self) {}
 
     /// Maps the whole file for reading.
@@ -283,8 +294,8 @@ pub trait Flusher: Send {
     /// The files that it flushes.
     type File: File;
 
-    /// Starts to make everything durable that was written to `files` so far. Drains the vector and keeps its capacity.
-    /// Must not be called while a flush is running.
+    /// Starts to make everything durable that was written to `files` so far. Drains the vector and
+    /// keeps its capacity. Must not be called while a flush is running.
     fn start(&mut self, files: &mut Vec<Self::File>) -> io::Result<()>;
 
     /// Gives it the log's file `meta`, in which it records whether the log needs a journal.
@@ -294,8 +305,8 @@ pub trait Flusher: Send {
     /// The result of the flush, returned once. `None` while it is running, unless `wait` is set.
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>>;
 
-    /// A file descriptor that becomes readable when a flush completes, for the caller's epoll. [`Flusher::poll`] resets
-    /// it.
+    /// A file descriptor that becomes readable when a flush completes, for the caller's epoll.
+    /// [`Flusher::poll`] resets it.
     fn completion_fd(&self) -> Option<RawFd> {
         None
     }
@@ -327,8 +338,8 @@ pub struct FlushError {
 /// How files are flushed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FlushBackend {
-    /// io_uring if the kernel allows it, otherwise a thread. The environment variable `RINGRAFT_FLUSH` (`uring` or
-    /// `thread`) overrides the choice.
+    /// io_uring if the kernel allows it, otherwise a thread. The environment variable
+    /// `RINGRAFT_FLUSH` (`uring` or `thread`) overrides the choice.
     #[default]
     Auto,
     /// io_uring. If it is not available, the log does not open.
@@ -366,11 +377,11 @@ impl std::fmt::Debug for FlushOptions {
 
 /// A read-only memory map of a file. Clones share the mapping.
 ///
-/// Any process may write the file while it is mapped, so the safe ways to read it are copies. A copy of bytes that are being written
-/// may be torn; the checksums of records tell.
+/// Any process may write the file while it is mapped, so the safe ways to read it are copies. A
+/// copy of bytes that are being written may be torn; the checksums of records tell.
 ///
-/// Reading a page that the disk cannot read raises a signal, which ends the process. Code that looks for damage
-/// therefore reads the file.
+/// Reading a page that the disk cannot read raises a signal, which ends the process. Code that
+/// looks for damage therefore reads the file.
 #[derive(Debug)]
 pub struct Map {
     kind: MapKind,
@@ -407,18 +418,21 @@ impl Map {
         Map::of(MapKind::Memory(bytes))
     }
 
-    /// Unmaps the pages that were read. They stay in the page cache until the kernel needs the memory.
+    /// Unmaps the pages that were read. They stay in the page cache until the kernel needs the
+    /// memory.
     pub(crate) fn unload(&self) {
         #[cfg(target_os = "linux")]
         if let MapKind::File(map) = &self.kind {
-            // SAFETY: `DontNeed` discards the content of private pages. This is a shared map of a file
-            // (`DiskFile::map`), so the kernel reads the same bytes again on the next access, also for concurrent
-            // readers. If the call fails, the pages stay mapped until the kernel needs the memory.
+            // SAFETY: `DontNeed` discards the content of private pages. This is a shared map of a
+            // file (`DiskFile::map`), so the kernel reads the same bytes again on the next access,
+            // also for concurrent readers. If the call fails, the pages stay mapped until the
+            // kernel needs the memory.
             let _ = unsafe { map.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) };
         }
     }
 
-    /// Starts to read these bytes into the page cache. A page fault would read far more around them.
+    /// Starts to read these bytes into the page cache. A page fault would read far more around
+    /// them.
     pub(crate) fn will_need(&self, at: usize, len: usize) {
         if let MapKind::File(map) = &self.kind {
             let len = len.min(map.len().saturating_sub(at));
@@ -439,8 +453,8 @@ impl Map {
         self.len() == 0
     }
 
-    /// A copy of the bytes in `range`, whose memory is freed with this handle. A clone begins without copies, so in a loop read through
-    /// a clone, or use [`File::read_at`].
+    /// A copy of the bytes in `range`, whose memory is freed with this handle. A clone begins
+    /// without copies, so in a loop read through a clone, or use [`File::read_at`].
     ///
     /// # Panics
     /// If the range ends after the map.
@@ -450,8 +464,8 @@ impl Map {
         let (bytes, len) = (copy.as_ptr(), copy.len());
         let copies = self.copies.get_or_init(Box::default).lock();
         copies.unwrap_or_else(PoisonError::into_inner).push(copy);
-        // SAFETY: `self` owns the copy, and neither changes nor frees it before it is dropped itself. Moving a `Vec` does not move
-        // its bytes.
+        // SAFETY: `self` owns the copy, and neither changes nor frees it before it is dropped
+        // itself. Moving a `Vec` does not move its bytes.
         unsafe { std::slice::from_raw_parts(bytes, len) }
     }
 
@@ -470,8 +484,9 @@ impl Map {
         };
         let (words, bytes) = out.split_at_mut(aligned_len);
         for (number, word) in words.chunks_exact_mut(8).enumerate() {
-            // SAFETY: the word is inside the mapping, which `self` keeps, and aligned, since a mapping begins with a page. The
-            // kernel may change it at any time, which a volatile read of memory that no Rust code writes allows.
+            // SAFETY: the word is inside the mapping, which `self` keeps, and aligned, since a
+            // mapping begins with a page. The kernel may change it at any time, which a volatile
+            // read of memory that no Rust code writes allows.
             let value = unsafe { from.cast::<u64>().add(number).read_volatile() };
             word.copy_from_slice(&value.to_ne_bytes());
         }
@@ -498,7 +513,8 @@ impl Map {
         match &self.kind {
             MapKind::File(map) => {
                 let from = address_of(map, range.start, range.len());
-                // SAFETY: the range is inside the mapping, which `self` keeps. The caller promises that it does not change.
+                // SAFETY: the range is inside the mapping, which `self` keeps. The caller promises
+                // that it does not change.
                 unsafe { std::slice::from_raw_parts(from, range.len()) }
             }
             MapKind::Memory(bytes) => bytes.slice(range),

@@ -1,7 +1,9 @@
-//! Creates files and folders that only their owner can use: a directory holds the whole state of a service.
+//! Creates files and folders that only their owner can use: a directory holds the whole state of a
+//! service.
 //!
-//! A file or folder that root creates belongs to the owner of the folder that it is in. So a service still opens its directory after
-//! an operator has repaired or restored it as root. Existing files and folders keep their modes and owners.
+//! A file or folder that root creates belongs to the owner of the folder that it is in. So a
+//! service still opens its directory after an operator has repaired or restored it as root.
+//! Existing files and folders keep their modes and owners.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -61,7 +63,8 @@ fn hand_over(
     }
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     match chown(Some(folder.uid()), Some(folder.gid())) {
-        // The root of a container, or of a network file system, may be unable to give files away. It runs its own service then.
+        // The root of a container, or of a network file system, may be unable to give files away.
+        // It runs its own service then.
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())
         }

@@ -1,7 +1,7 @@
 //! Measures the disk itself: the duration of a durable append, by different methods.
 //!
-//! The latency of a log means little without that of its disk. [`flush_floor`] measures the method that the log uses;
-//! [`Probe`] makes durable appends by any [`Method`], for benchmarks.
+//! The latency of a log means little without that of its disk. [`flush_floor`] measures the method
+//! that the log uses; [`Probe`] makes durable appends by any [`Method`], for benchmarks.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -35,7 +35,8 @@ pub enum Method {
     WriteFdatasync,
     /// Buffered write, fsync by io_uring, wait for it: the method of the log.
     WriteUring,
-    /// Buffered write, fdatasync by another thread, wait for it: the method of the log without io_uring.
+    /// Buffered write, fdatasync by another thread, wait for it: the method of the log without
+    /// io_uring.
     WriteThread,
     /// One buffered write that flushes: `pwritev2` with `RWF_DSYNC` (Linux).
     WriteDsync,
@@ -99,8 +100,8 @@ enum By {
 }
 
 impl Probe {
-    /// Creates the file in `dir`, allocated and filled with zeros, for appends of `append_bytes` (1 byte to 1 MiB;
-    /// rounded up to 4 KiB for [`Method::DirectDsync`]).
+    /// Creates the file in `dir`, allocated and filled with zeros, for appends of `append_bytes` (1
+    /// byte to 1 MiB; rounded up to 4 KiB for [`Method::DirectDsync`]).
     ///
     /// # Errors
     /// The system does not support this method (`Unsupported`), or the file could not be created.
@@ -118,8 +119,8 @@ impl Probe {
         let mut file = disk_file.file.clone();
         let by = match method {
             Method::MapMsync | Method::MapFdatasync => {
-                // SAFETY: the file was created for this probe under a random name, keeps its length, and nothing else
-                // writes it.
+                // SAFETY: the file was created for this probe under a random name, keeps its
+                // length, and nothing else writes it.
                 let map = unsafe { MmapMut::map_mut(&**file) }?;
                 By::Map {
                     map,
@@ -256,8 +257,8 @@ fn write_dsync(_: &File, _: &[u8], _: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// The median duration of `count` durable appends of 4 KiB in `dir`, by write and fdatasync. A log on this disk that
-/// waits for its flushes can hardly be faster.
+/// The median duration of `count` durable appends of 4 KiB in `dir`, by write and fdatasync. A log
+/// on this disk that waits for its flushes can hardly be faster.
 ///
 /// # Errors
 /// The file could not be created, written or flushed.

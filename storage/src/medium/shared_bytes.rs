@@ -1,4 +1,5 @@
-//! Bytes in memory that behave like a mapped file: one handle reads while another writes other ranges.
+//! Bytes in memory that behave like a mapped file: one handle reads while another writes other
+//! ranges.
 
 use std::cell::UnsafeCell;
 use std::ops::Range;
@@ -11,8 +12,9 @@ pub(crate) struct SharedBytes {
     lock: Mutex<()>,
 }
 
-// SAFETY: the lock orders `write` and `copy`. `slice` takes none, and never reaches a user of the crate: its callers either hold the
-// mutex of the inode, as all writers of a file in memory do, or have the promise of `Map::in_place` that nobody writes the range.
+// SAFETY: the lock orders `write` and `copy`. `slice` takes none, and never reaches a user of the
+// crate: its callers either hold the mutex of the inode, as all writers of a file in memory do, or
+// have the promise of `Map::in_place` that nobody writes the range.
 unsafe impl Sync for SharedBytes {}
 
 impl std::fmt::Debug for SharedBytes {
@@ -24,7 +26,8 @@ impl std::fmt::Debug for SharedBytes {
 impl SharedBytes {
     pub(crate) fn new(len: usize) -> SharedBytes {
         let zeros = Box::into_raw(vec![0_u8; len].into_boxed_slice());
-        // SAFETY: the pointer comes from the box above, and `UnsafeCell<u8>` has the layout of `u8`.
+        // SAFETY: the pointer comes from the box above, and `UnsafeCell<u8>` has the layout of
+        // `u8`.
         let cells = unsafe { Box::from_raw(zeros as *mut [UnsafeCell<u8>]) };
         let lock = Mutex::new(());
         SharedBytes { cells, lock }
@@ -37,8 +40,9 @@ impl SharedBytes {
     /// The bytes in `range`, which nothing may write while the result lives.
     pub(crate) fn slice(&self, range: Range<usize>) -> &[u8] {
         let cells = &self.cells[range];
-        // SAFETY: the cells are one initialized allocation that lives as long as `self`, and `UnsafeCell<u8>` has the
-        // layout of `u8`. The `Sync` note above promises that nothing writes this range meanwhile.
+        // SAFETY: the cells are one initialized allocation that lives as long as `self`, and
+        // `UnsafeCell<u8>` has the layout of `u8`. The `Sync` note above promises that nothing
+        // writes this range meanwhile.
         unsafe { std::slice::from_raw_parts(cells.as_ptr().cast::<u8>(), cells.len()) }
     }
 
@@ -51,8 +55,9 @@ impl SharedBytes {
     pub(crate) fn write(&self, at: usize, bytes: &[u8]) {
         let _alone = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
         let cells = &self.cells[at..at + bytes.len()];
-        // SAFETY: the range is in bounds. `bytes` does not overlap it, because no reader holds a slice of a range that
-        // is being written (the `Sync` note above). The lock excludes other writers, and copies.
+        // SAFETY: the range is in bounds. `bytes` does not overlap it, because no reader holds a
+        // slice of a range that is being written (the `Sync` note above). The lock excludes other
+        // writers, and copies.
         unsafe {
             let to = UnsafeCell::raw_get(cells.as_ptr()).cast::<u8>();
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());

@@ -1,7 +1,8 @@
-//! A ticket tracks the running flush of one log, shared by the log and the service that flushes for many.
+//! A ticket tracks the running flush of one log, shared by the log and the service that flushes for
+//! many.
 //!
-//! Invariant: each file of a flush is counted down exactly once, by the thread that learns its outcome. The last one
-//! completes the flush.
+//! Invariant: each file of a flush is counted down exactly once, by the thread that learns its
+//! outcome. The last one completes the flush.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -64,7 +65,8 @@ impl Ticket {
         if self.left.fetch_sub(1, Ordering::AcqRel) == 1
             && let Some(wake) = &self.on_complete
         {
-            // The panic hook has reported a panic of the callback. The flushes of other logs must go on.
+            // The panic hook has reported a panic of the callback. The flushes of other logs must
+            // go on.
             let _ = catch_unwind(AssertUnwindSafe(|| wake()));
         }
     }

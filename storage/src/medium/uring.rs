@@ -1,26 +1,31 @@
-//! Flushes and direct writes through io_uring: the requests of all logs go to the kernel without waiting, and completions are taken later.
+//! Flushes and direct writes through io_uring: the requests of all logs go to the kernel without
+//! waiting, and completions are taken later.
 //!
-//! Each file in the ring has a slot, which keeps the file open and leads back to the log. Further files wait in a queue
-//! for a free slot. A poll that finds nothing makes no system call. For a sleeping caller, an eventfd registered with
-//! the ring signals each completion. Watch it edge-triggered, or use `completion_event.rs`.
+//! Each file in the ring has a slot, which keeps the file open and leads back to the log. Further
+//! files wait in a queue for a free slot. A poll that finds nothing makes no system call. For a
+//! sleeping caller, an eventfd registered with the ring signals each completion. Watch it
+//! edge-triggered, or use `completion_event.rs`.
 //!
 //! No thread that flushes or polls waits for a system call of another one:
-//! - The lock of the requests is held only to move them, never during a system call. `io_uring_enter` only queues
-//!   requests: the kernel runs flushes on threads of its own, and passes direct writes to the disk.
-//! - The lock of the completions may be held by a thread that sleeps until its flush has ended. All others only try to
-//!   take it, and leave their completions to its holder.
+//! - The lock of the requests is held only to move them, never during a system call.
+//!   `io_uring_enter` only queues requests: the kernel runs flushes on threads of its own, and
+//!   passes direct writes to the disk.
+//! - The lock of the completions may be held by a thread that sleeps until its flush has ended. All
+//!   others only try to take it, and leave their completions to its holder.
 //!
 //! Which errors are temporary:
-//! - `io_uring_enter`, which submits requests, may return EINTR, EAGAIN (out of memory) or EBUSY (too many unread
-//!   completions). Then the kernel has accepted no request, or only some; the rest is still in the ring. Completions
-//!   are read, and the call is repeated. After [`REFUSAL_TIMEOUT`] all flushes fail, with an error that says so.
-//! - A flush that completes with EINTR did not run to its end. It has not reported an error: the kernel keeps one for
-//!   the next flush of the file. So the file is flushed again, a bounded number of times. The standard library does the
-//!   same for the thread's `fdatasync`.
-//! - A flush that completes with any other error is final for its log, even with EAGAIN. `fsync` has no such result of
-//!   its own, so it may be the file system's error for a write, and a second flush would succeed although the pages are
-//!   lost.
-//! - A direct write is not repeated here. Its caller still has the bytes, and decides (`uring_writer.rs`).
+//! - `io_uring_enter`, which submits requests, may return EINTR, EAGAIN (out of memory) or EBUSY
+//!   (too many unread completions). Then the kernel has accepted no request, or only some; the rest
+//!   is still in the ring. Completions are read, and the call is repeated. After
+//!   [`REFUSAL_TIMEOUT`] all flushes fail, with an error that says so.
+//! - A flush that completes with EINTR did not run to its end. It has not reported an error: the
+//!   kernel keeps one for the next flush of the file. So the file is flushed again, a bounded
+//!   number of times. The standard library does the same for the thread's `fdatasync`.
+//! - A flush that completes with any other error is final for its log, even with EAGAIN. `fsync`
+//!   has no such result of its own, so it may be the file system's error for a write, and a second
+//!   flush would succeed although the pages are lost.
+//! - A direct write is not repeated here. Its caller still has the bytes, and decides
+//!   (`uring_writer.rs`).
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -190,7 +195,8 @@ impl Uring {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts to flush some files. The outcomes, and any error of the ring, arrive in their tickets.
+    /// Starts to flush some files. The outcomes, and any error of the ring, arrive in their
+    /// tickets.
     pub(crate) fn flush(&self, files: impl Iterator<Item = Request>) {
         self.add(files.map(Job::Flush));
     }
@@ -215,16 +221,18 @@ impl Uring {
         requests.free.len() < requests.slots.len() || !requests.waiting.is_empty()
     }
 
-    /// Moves waiting requests into free slots, and submits them. With `want`, waits for so many completions.
+    /// Moves waiting requests into free slots, and submits them. With `want`, waits for so many
+    /// completions.
     fn submit(&self, mut requests: MutexGuard<'_, Requests>, want: usize) {
         while !requests.waiting.is_empty()
             && let Some(slot) = requests.free.pop()
         {
             let request = requests.waiting.pop_front().expect("it is not empty");
             let entry = request.entry().user_data(slot as u64);
-            // SAFETY: `requests` is locked, so this is the only view of the submission queue. The entry's file descriptor stays
-            // open, and the pages of a write stay in place and unchanged, because the slot shares both until the completion was
-            // read. If it never is, `drop` leaks the pages.
+            // SAFETY: `requests` is locked, so this is the only view of the submission queue. The
+            // entry's file descriptor stays open, and the pages of a write stay in place and
+            // unchanged, because the slot shares both until the completion was read. If it never
+            // is, `drop` leaks the pages.
             let pushed = unsafe { self.ring.submission_shared().push(&entry) };
             assert!(
                 pushed.is_ok(),
@@ -277,14 +285,15 @@ impl Uring {
         self.ring.submit_and_wait(want)
     }
 
-    /// Wakes the caller of [`Uring::reap`]: requests that the kernel has not accepted never complete.
+    /// Wakes the caller of [`Uring::reap`]: requests that the kernel has not accepted never
+    /// complete.
     fn wake_caller(&self) {
         // Fails only if the event is set already, for 2^64 - 1 unread times.
         let _ = retry_interrupted(|| rustix::io::write(&self.event, &1_u64.to_ne_bytes()));
     }
 
-    /// The ring itself has failed: all flushes do, now and later. What it does with the files in it is unknown, so they
-    /// stay open.
+    /// The ring itself has failed: all flushes do, now and later. What it does with the files in it
+    /// is unknown, so they stay open.
     fn fail(&self, mut requests: MutexGuard<'_, Requests>, error: Arc<io::Error>) {
         let mut ended: Vec<Job> = requests.waiting.drain(..).collect();
         if requests.failed.replace(error.clone()).is_none() {
@@ -314,7 +323,8 @@ impl Uring {
         }
     }
 
-    /// Waits until the flush is complete. Other threads that wait for a flush wait for this one too.
+    /// Waits until the flush is complete. Other threads that wait for a flush wait for this one
+    /// too.
     pub(crate) fn wait(&self, ticket: &Ticket) {
         self.wait_until(|| ticket.is_complete());
     }
@@ -371,7 +381,8 @@ impl Uring {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        // Closing the ring does not wait for its requests, so the kernel may still read the pages of a write.
+        // Closing the ring does not wait for its requests, so the kernel may still read the pages
+        // of a write.
         for job in self.requests().slots.iter().flatten() {
             if let Job::Write(write) = job {
                 std::mem::forget(write.pages.clone());

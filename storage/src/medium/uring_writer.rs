@@ -12,7 +12,8 @@ use crate::medium::uring::{Uring, Write};
 
 pub(crate) struct UringWriter {
     uring: Arc<Uring>,
-    /// Writes that were submitted, and writes that have ended. A quick one ends before it counts as submitted.
+    /// Writes that were submitted, and writes that have ended. A quick one ends before it counts as
+    /// submitted.
     started: AtomicU64,
     ended: Arc<AtomicU64>,
     on_end: Arc<dyn Fn(io::Result<()>) + Send + Sync>,
@@ -90,7 +91,8 @@ mod tests {
         assert!(matches!(outcome_of(Err(of_ring)), WriteOutcome::Failed(_)));
     }
 
-    /// Writes 5,000 sevens to a file of zeros, and returns the outcome and the file. Skips the test where there are no direct writes.
+    /// Writes 5,000 sevens to a file of zeros, and returns the outcome and the file. Skips the test
+    /// where there are no direct writes.
     fn write_at(offset: u64) -> Option<(WriteOutcome, DiskFile)> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = Disk::new(dir.path()).create("f", 16384).expect("created");

@@ -1,7 +1,8 @@
 //! The background thread of an environment: prepares and purges segments for all its logs.
 //!
-//! A log keeps its jobs itself, in order, and only tells the thread that there are some. So a log that needs a result
-//! before the thread has come to it does the job itself, and no log depends on the jobs of another.
+//! A log keeps its jobs itself, in order, and only tells the thread that there are some. So a log
+//! that needs a result before the thread has come to it does the job itself, and no log depends on
+//! the jobs of another.
 
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +13,8 @@ use crate::medium::low_priority::at_low_priority;
 /// Does the waiting jobs of one log. Must not panic.
 pub type Work = Arc<dyn Fn() + Send + Sync>;
 
-/// Length of the queue. What does not fit is done when the log announces its next job, or needs the result.
+/// Length of the queue. What does not fit is done when the log announces its next job, or needs the
+/// result.
 const MAX_WAITING: usize = 1024;
 
 /// The default starts its thread with the first job. The thread ends when this is dropped.
@@ -26,7 +28,8 @@ struct WorkerThread {
 }
 
 impl Worker {
-    /// Starts the thread now. With the first job it would inherit the core to which the appending thread is pinned.
+    /// Starts the thread now. With the first job it would inherit the core to which the appending
+    /// thread is pinned.
     pub(crate) fn start() -> Worker {
         Worker(OnceLock::from(WorkerThread::start()))
     }
@@ -75,7 +78,8 @@ impl Drop for WorkerThread {
     fn drop(&mut self) {
         self.queue = None;
         self.wake();
-        // The last job may hold the last log of the environment. Then this is the thread itself, and it ends next.
+        // The last job may hold the last log of the environment. Then this is the thread itself,
+        // and it ends next.
         if let Some(handle) = self.handle.take()
             && handle.thread().id() != thread::current().id()
         {

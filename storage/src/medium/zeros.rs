@@ -1,20 +1,22 @@
-//! Fills a new file with zeros. The first flush of a range that was only allocated also has to record that it is written, and takes about
-//! twice as long.
+//! Fills a new file with zeros. The first flush of a range that was only allocated also has to
+//! record that it is written, and takes about twice as long.
 //!
-//! The rule: **a file gets zeros if it is to take short flushes.** That is the journal, or else the next segment of a log whose flushes are
-//! short (`Log::takes_short_flushes`). They are bulk I/O (`budget.rs`).
+//! The rule: **a file gets zeros if it is to take short flushes.** That is the journal, or else the
+//! next segment of a log whose flushes are short (`Log::takes_short_flushes`). They are bulk I/O
+//! (`budget.rs`).
 
 use std::os::unix::fs::FileExt;
 use std::{fs, io};
 
 use crate::medium::budget::{PIECE_BYTES, Throttle};
 
-/// Bytes that are written and flushed at a time. A flush of the running log may have to wait for so many.
+/// Bytes that are written and flushed at a time. A flush of the running log may have to wait for so
+/// many.
 pub(super) const ZERO_CHUNK: u64 = PIECE_BYTES as u64;
 
-/// Length of one write of zeros, in bytes. The kernel caches a file in the pieces in which it was written, and each later write
-/// looks at every block of its piece. With pieces of 1 MiB, a small write to a file that is not in the processor's cache takes six
-/// times as long.
+/// Length of one write of zeros, in bytes. The kernel caches a file in the pieces in which it was
+/// written, and each later write looks at every block of its piece. With pieces of 1 MiB, a small
+/// write to a file that is not in the processor's cache takes six times as long.
 const ZERO_PIECE: usize = 16 << 10;
 
 static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];

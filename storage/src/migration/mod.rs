@@ -1,12 +1,16 @@
 //! Migrates the directory of a group that c85b340 wrote.
 //!
-//! 1. **Convert.** Each file that differs is written anew as `NAME.new`, and flushed. c85b340 still opens the directory and may change
-//!    it, so the next attempt removes these files and begins again.
-//! 2. **Commit.** `identity` is replaced by a form that neither build opens (`files/old_identity.rs`).
-//! 3. **Replace.** The old snapshots are removed, and each new file is renamed, `identity` last. The next attempt goes on with the rest.
+//! 1. **Convert.** Each file that differs is written anew as `NAME.new`, and flushed. c85b340 still
+//!    opens the directory and may change it, so the next attempt removes these files and begins
+//!    again.
+//! 2. **Commit.** `identity` is replaced by a form that neither build opens
+//!    (`files/old_identity.rs`).
+//! 3. **Replace.** The old snapshots are removed, and each new file is renamed, `identity` last.
+//!    The next attempt goes on with the rest.
 //!
-//! Damage stays damage: no checksum is computed for bytes whose old checksum was wrong, and the opening of the log decides as usual.
-//! Nodes with equal records and snapshots have equal ones afterwards.
+//! Damage stays damage: no checksum is computed for bytes whose old checksum was wrong, and the
+//! opening of the log decides as usual. Nodes with equal records and snapshots have equal ones
+//! afterwards.
 
 mod names;
 mod segment;
@@ -26,19 +30,23 @@ use crate::warnings::{OrWarn, Survived};
 
 const FOLDERS: [&str; 3] = ["log", SNAPSHOTS, ""];
 
-/// The id of the cluster that a group's directory of c85b340 records. `None`: the directory needs no migration.
+/// The id of the cluster that a group's directory of c85b340 records. `None`: the directory needs
+/// no migration.
 pub fn old_cluster_id<D: Dir>(dir: &D) -> Option<u64> {
     OldIdentity::read(dir, IDENTITY_NAME).map(|old| old.cluster_id)
 }
 
-/// Converts a group's directory of c85b340, so that [`Log::open`](crate::Log::open) opens it with `cluster_id`. Any other directory
-/// stays as it is. `founding` and `machine` are what c85b340 did not record, and have to be equal on all nodes.
+/// Converts a group's directory of c85b340, so that [`Log::open`](crate::Log::open) opens it with
+/// `cluster_id`. Any other directory stays as it is. `founding` and `machine` are what c85b340 did
+/// not record, and have to be equal on all nodes.
 ///
-/// Needs as much free space as the directory takes. Durable when it returns; after a stop at any point it can be called again.
+/// Needs as much free space as the directory takes. Durable when it returns; after a stop at any
+/// point it can be called again.
 ///
 /// # Errors
-/// [`StorageError::Locked`] if a process uses the directory, [`StorageError::Corrupt`] if both copies in the file `peers` are damaged,
-/// [`StorageError::Foreign`] if a snapshot is of another group, and `Io`.
+/// [`StorageError::Locked`] if a process uses the directory, [`StorageError::Corrupt`] if both
+/// copies in the file `peers` are damaged, [`StorageError::Foreign`] if a snapshot is of another
+/// group, and `Io`.
 pub fn migrate<D: Dir>(
     dir: &D,
     cluster_id: u64,

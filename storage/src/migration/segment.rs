@@ -1,8 +1,11 @@
-//! Converts a segment of c85b340: the cluster in its header, and the origin of its commands. Every record keeps its place.
+//! Converts a segment of c85b340: the cluster in its header, and the origin of its commands. Every
+//! record keeps its place.
 //!
-//! In c85b340 the id of a session was the index of the entry that opened it. Now the random half of that entry's origin is mixed in.
-//! Replayed as it is, the log would open its sessions under other ids, and drop all their commands as expired. With zeros there, the ids
-//! are the old ones. Otherwise that half only tells a process which entries it has proposed, and these processes have ended.
+//! In c85b340 the id of a session was the index of the entry that opened it. Now the random half of
+//! that entry's origin is mixed in. Replayed as it is, the log would open its sessions under other
+//! ids, and drop all their commands as expired. With zeros there, the ids are the old ones.
+//! Otherwise that half only tells a process which entries it has proposed, and these processes have
+//! ended.
 
 use crate::buffer;
 use crate::error::{Doing, StorageError};

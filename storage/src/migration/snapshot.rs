@@ -1,4 +1,5 @@
-//! Converts a snapshot of c85b340. Its header differs from byte 56 on, and every other checksum depends on that of the header.
+//! Converts a snapshot of c85b340. Its header differs from byte 56 on, and every other checksum
+//! depends on that of the header.
 //!
 //! ```text
 //!  0       8        12    14     16        24      28           32      40     48        56    60     64
@@ -25,7 +26,8 @@ fn id_of(name: &str, ending: &str) -> Option<SnapshotId> {
     SnapshotId::of_file(name.strip_prefix(FOLDER)?.strip_prefix('/')?, ending)
 }
 
-/// Whether this is a snapshot of c85b340. The header of a converted one has the length of its membership where that has zeros.
+/// Whether this is a snapshot of c85b340. The header of a converted one has the length of its
+/// membership where that has zeros.
 pub(super) fn is_old<D: Dir>(dir: &D, name: &str) -> Result<bool, StorageError> {
     if id_of(name, WHOLE).is_none() {
         return Ok(false);
@@ -36,7 +38,8 @@ pub(super) fn is_old<D: Dir>(dir: &D, name: &str) -> Result<bool, StorageError> 
     Ok(u16_at(&head, 14) == 0)
 }
 
-/// Converts a file of the folder of snapshots. A damaged snapshot is set aside, and one that was being received is removed.
+/// Converts a file of the folder of snapshots. A damaged snapshot is set aside, and one that was
+/// being received is removed.
 pub(super) fn convert<D: Dir>(
     dir: &D,
     name: &str,
@@ -107,7 +110,8 @@ fn read_header(file: &impl File, id: SnapshotId) -> Result<Option<Vec<u8>>, Stor
     Ok(is_sound.then_some(bytes))
 }
 
-/// Writes the new header, the chunks and the footer. `None`: a chunk or the footer of the old file is damaged.
+/// Writes the new header, the chunks and the footer. `None`: a chunk or the footer of the old file
+/// is damaged.
 fn copy<F: File>(
     from: &F,
     id: SnapshotId,

@@ -21,8 +21,8 @@ pub(crate) fn is_loss(error: &StorageError) -> bool {
     }
 }
 
-/// The loss when a snapshot that was to replace the log is damaged: the old log may be half removed, so everything may
-/// be missing.
+/// The loss when a snapshot that was to replace the log is damaged: the old log may be half
+/// removed, so everything may be missing.
 pub(crate) fn reset_without_snapshot(found: &StorageError) -> LostRecords {
     let damage = Damage {
         file: "log".into(),
@@ -34,9 +34,9 @@ pub(crate) fn reset_without_snapshot(found: &StorageError) -> LostRecords {
     LostRecords { upto, damage }
 }
 
-/// Creates a new meta file after both copies of term and vote were lost: with the highest term in any record, and a
-/// vote for the node itself, so that it votes for no other candidate in that term. It may have voted in later terms
-/// too; `healing` records that first.
+/// Creates a new meta file after both copies of term and vote were lost: with the highest term in
+/// any record, and a vote for the node itself, so that it votes for no other candidate in that
+/// term. It may have voted in later terms too; `healing` records that first.
 pub(crate) fn remake_meta<D: Dir>(
     dir: &D,
     identity: &Identity,

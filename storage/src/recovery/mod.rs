@@ -11,8 +11,8 @@
 //! | replace the log by a snapshot | `reset` |
 //! | rebuild lost term and vote | `lost_vote` |
 //!
-//! The result is [`Recovered`](recovered::Recovered). Apart from that, `reset_members` is a repair by order of an operator: it
-//! leaves this node alone in its group.
+//! The result is [`Recovered`](recovered::Recovered). Apart from that, `reset_members` is a repair
+//! by order of an operator: it leaves this node alone in its group.
 
 pub(crate) mod lost_vote;
 pub(crate) mod open;

@@ -1,8 +1,8 @@
 //! Opens a directory: locks it, checks whose it is, then creates or recovers the log in it.
 //!
-//! The identity file is written last when a directory is created. A directory without it holds no log yet, so an
-//! interrupted creation simply starts over. But if there are records and no identity, the file was lost: the directory
-//! is refused.
+//! The identity file is written last when a directory is created. A directory without it holds no
+//! log yet, so an interrupted creation simply starts over. But if there are records and no
+//! identity, the file was lost: the directory is refused.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,13 +37,13 @@ use crate::snapshot::id::FOLDER as SNAPSHOT_FOLDER;
 use crate::snapshot::scan::{FolderScan, holds_snapshots, scan_folder};
 
 impl<D: Dir> Log<D> {
-    /// Opens the log in `dir`, or creates one if the directory is empty. Verifies all records, repairs what the last
-    /// stop left behind, and makes everything that it reports durable.
+    /// Opens the log in `dir`, or creates one if the directory is empty. Verifies all records,
+    /// repairs what the last stop left behind, and makes everything that it reports durable.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if another process uses the directory, [`StorageError::Foreign`] if it belongs to
-    /// another cluster, group or node, [`StorageError::Corrupt`] if durable data is damaged, and `Version`, `Config`,
-    /// `Io`.
+    /// [`StorageError::Locked`] if another process uses the directory, [`StorageError::Foreign`] if
+    /// it belongs to another cluster, group or node, [`StorageError::Corrupt`] if durable data is
+    /// damaged, and `Version`, `Config`, `Io`.
     pub fn open(
         dir: D,
         mut options: Options,
@@ -73,8 +73,8 @@ impl<D: Dir> Log<D> {
         identity.check(&dir.path(IDENTITY_NAME), cluster_id, group_id, node_id)?;
         dir.replay_journal()
             .doing("replay the journal into", &root)?;
-        // A process that died after a rename leaves a name that is visible but not durable. A log that was created just
-        // now is durable.
+        // A process that died after a rename leaves a name that is visible but not durable. A log
+        // that was created just now is durable.
         let sync = options.sync && !is_new;
         if sync {
             dir.sync_dir("").doing("flush the directory", &root)?;
@@ -84,8 +84,9 @@ impl<D: Dir> Log<D> {
         skip_command::finish(&dir, &names, &mut known_peers)?;
         let healing = HealFile::read(&dir, &names, &identity, options.sync)?;
         let snapshots = scan_folder(&dir, &identity, &options, &lock)?;
-        // A stored membership that is older than the log may be wrong about this. Then the node refuses to start, or waits
-        // for peers that are gone; it never serves a log that lacks acknowledged records.
+        // A stored membership that is older than the log may be wrong about this. Then the node
+        // refuses to start, or waits for peers that are gone; it never serves a log that lacks
+        // acknowledged records.
         let stored = newest_membership(snapshots.newest.as_ref(), identity_file.founding.as_ref());
         options.heal |=
             !stored.is_some_and(|members| members.votes_alone(node_id, identity.incarnation));
@@ -234,7 +235,8 @@ impl<D: Dir> Opening<D> {
         };
         healing.vote_term = meta.state().vote.term;
         if bad_slot && options.heal {
-            // No power failure damages a sector. So this may have been the newer copy, and a vote in it is lost.
+            // No power failure damages a sector. So this may have been the newer copy, and a vote
+            // in it is lost.
             healing.record_slot_loss()?;
         }
         if bad_slot {
@@ -271,8 +273,8 @@ impl<D: Dir> Opening<D> {
         Ok(())
     }
 
-    /// Records, durably, that the log is being replaced by the snapshot at this index and term. `None`: no truncation
-    /// or replacement is unfinished any more.
+    /// Records, durably, that the log is being replaced by the snapshot at this index and term.
+    /// `None`: no truncation or replacement is unfinished any more.
     fn save_reset(&mut self, reset_to: Option<(u64, u64)>) -> Result<(), StorageError> {
         let vote = self.meta.state().vote;
         self.meta.set(MetaState {
@@ -309,8 +311,8 @@ impl<D: Dir> Opening<D> {
             } => loaded,
             Recovery { log, replaced_by } => {
                 let at = replaced_by.expect("a missing log is replaced");
-                // Without a snapshot the file `heal` records that the log was lost, so the next start ends up here
-                // again.
+                // Without a snapshot the file `heal` records that the log was lost, so the next
+                // start ends up here again.
                 if unfinished.is_none() && at.0 > 0 {
                     self.save_reset(replaced_by)?;
                 }
@@ -394,8 +396,8 @@ impl<D: Dir> Opening<D> {
         Ok(loaded)
     }
 
-    /// Returns the stored commit index, as far as the recovered log confirms it. Lowers it durably, so
-    /// that it never applies to records that take the place of lost ones.
+    /// Returns the stored commit index, as far as the recovered log confirms it. Lowers it durably,
+    /// so that it never applies to records that take the place of lost ones.
     fn confirm_commit(&mut self, log: &Loaded<D::File>) -> Result<u64, StorageError> {
         let stored = Commit::read(&self.meta.file)?;
         let confirmed = stored.within(log.segments[0].view.base, log.last, &log.notes.term_spans);
@@ -517,7 +519,8 @@ fn create<D: Dir>(dir: &D, options: &Options, identity: Identity) -> Result<(), 
         heal::remove(dir, sync)?; // Left by an interrupted creation.
     }
     if sync {
-        // The parents of the directory are up to the application, except for the name of the directory itself.
+        // The parents of the directory are up to the application, except for the name of the
+        // directory itself.
         for folder in ["", ".."] {
             let path = dir.path(folder);
             dir.sync_dir(folder).doing("flush the directory", &path)?;

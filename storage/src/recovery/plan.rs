@@ -1,12 +1,13 @@
-//! Decides what a start does with the log it finds. Nothing is changed here: `repair.rs` carries the plan out,
-//! `inspect` only shows it.
+//! Decides what a start does with the log it finds. Nothing is changed here: `repair.rs` carries
+//! the plan out, `inspect` only shows it.
 //!
-//! Torn tail or damage? The records are read from the front until one is missing. Every marker carries how far the log
-//! was flushed when it was written, so the markers from that place on tell the two apart:
-//! - None says that the missing record was flushed: this is the torn end of writes that were never acknowledged. The
-//!   log is cut there.
-//! - One does: a durable record is damaged. The log is refused. A node with peers ([`Rules::heal`]) cuts it there
-//!   instead, and refetches what it lost ([`LostRecords`]).
+//! Torn tail or damage? The records are read from the front until one is missing. Every marker
+//! carries how far the log was flushed when it was written, so the markers from that place on tell
+//! the two apart:
+//! - None says that the missing record was flushed: this is the torn end of writes that were never
+//!   acknowledged. The log is cut there.
+//! - One does: a durable record is damaged. The log is refused. A node with peers ([`Rules::heal`])
+//!   cuts it there instead, and refetches what it lost ([`LostRecords`]).
 //!
 //! ```text
 //!            ┌ the records end here: index e
@@ -14,7 +15,8 @@
 //!              └── upto: the highest index that a marker, a header or an intact record shows ──┘
 //! ```
 //!
-//! Records that a snapshot covers are not needed: damage among them costs nothing if the log can begin after it.
+//! Records that a snapshot covers are not needed: damage among them costs nothing if the log can
+//! begin after it.
 
 use crate::damage::{Damage, LostRecords};
 use crate::decision::{Action, Decision, Found};
@@ -58,7 +60,8 @@ impl Rules {
 /// The changes that the start has to make to the log.
 #[derive(Debug)]
 pub(crate) struct RecoveryPlan<F> {
-    /// The segments that stay, front to back. If there is none, a new log begins after `base - 1` of `prev_term`.
+    /// The segments that stay, front to back. If there is none, a new log begins after `base - 1`
+    /// of `prev_term`.
     pub(crate) keep: Vec<Candidate<F>>,
     pub(crate) base: u64,
     pub(crate) prev_term: u64,
@@ -138,7 +141,8 @@ pub(crate) fn make_plan<D: Dir>(
         if !matches!(end, End::Damaged { .. }) || log.at.next > covered {
             break (log, end, tail);
         }
-        // The snapshot covers the damaged record. Nothing is lost if the log can begin in a later segment.
+        // The snapshot covers the damaged record. Nothing is lost if the log can begin in a later
+        // segment.
         let later = &scan.candidates[log.ending + 1..];
         match later.iter().position(|c| c.header.base <= covered + 1) {
             Some(ahead) => start = log.ending + 1 + ahead,
@@ -240,11 +244,12 @@ impl<D: Dir> LogReader<'_, D> {
         }
     }
 
-    /// Whether the truncation was finished long ago, and only its copy in the meta file is left. Without peers that is
-    /// an error.
+    /// Whether the truncation was finished long ago, and only its copy in the meta file is left.
+    /// Without peers that is an error.
     ///
-    /// Only the write that clears the intent can tear the other copy, and before that write the truncated records were
-    /// gone. So if there are records after the intended end, they were written, and maybe acknowledged, since.
+    /// Only the write that clears the intent can tear the other copy, and before that write the
+    /// truncated records were gone. So if there are records after the intended end, they were
+    /// written, and maybe acknowledged, since.
     fn is_truncation_outdated(&self, log: &LogScan) -> Result<bool, StorageError> {
         let candidates = &self.scan.candidates;
         let mut source = candidates[log.ending].source()?;
@@ -262,7 +267,8 @@ impl<D: Dir> LogReader<'_, D> {
         Err(StorageError::corrupt(&self.dir.path(META_NAME), 0, detail))
     }
 
-    /// Decides what the end of a segment's records means. `None`: the log goes on in the next segment.
+    /// Decides what the end of a segment's records means. `None`: the log goes on in the next
+    /// segment.
     fn end_of_segment(&self, log: &mut LogScan) -> Result<Option<End>, StorageError> {
         let candidate = &self.scan.candidates[log.ending];
         let next = self.scan.candidates.get(log.ending + 1);
@@ -300,8 +306,8 @@ impl<D: Dir> LogReader<'_, D> {
         self.torn_or_damaged(log, connects)
     }
 
-    /// Tells a torn tail from damage where the right marker is missing. `None`: only the seal is bad, and the log goes
-    /// on in the next segment.
+    /// Tells a torn tail from damage where the right marker is missing. `None`: only the seal is
+    /// bad, and the log goes on in the next segment.
     fn torn_or_damaged(
         &self,
         log: &mut LogScan,
@@ -311,8 +317,8 @@ impl<D: Dir> LogReader<'_, D> {
         let (index, offset) = (log.at.next, log.at.offset);
         let markers = furthest_markers(self.scan, log.ending, offset, self.incarnation)?;
         let flushed = markers.flushed.min(self.limit());
-        // A power failure leaves each sector old or new, and readable. So an unreadable one is never a torn tail:
-        // whether its records had been flushed is unknown.
+        // A power failure leaves each sector old or new, and readable. So an unreadable one is
+        // never a torn tail: whether its records had been flushed is unknown.
         if index > flushed && !log.at.unreadable {
             let found = Found::Torn { index, offset };
             log.decisions.push(Decision::new(&*candidate.name, found));
@@ -335,7 +341,8 @@ impl<D: Dir> LogReader<'_, D> {
     }
 }
 
-/// A durable record is missing, or one that may have been durable: an error, unless the peers have it.
+/// A durable record is missing, or one that may have been durable: an error, unless the peers have
+/// it.
 fn refuse_or_heal<F: File>(
     candidate: &Candidate<F>,
     at: &Walk,
@@ -426,7 +433,8 @@ fn plan_from<F: File>(
     })
 }
 
-/// Removes the segments whose headers are damaged. Returns the first damage that may have cost records of the log.
+/// Removes the segments whose headers are damaged. Returns the first damage that may have cost
+/// records of the log.
 fn remove_damaged_segments<F: File>(
     scan: &mut SegmentScan<F>,
     log: &LogScan,
@@ -449,8 +457,8 @@ fn remove_damaged_segments<F: File>(
     Ok(damage)
 }
 
-/// The files to remove, in order: those after the end of the log back to front, so that a gap never appears, then those
-/// that the snapshot covers, front to back.
+/// The files to remove, in order: those after the end of the log back to front, so that a gap never
+/// appears, then those that the snapshot covers, front to back.
 fn remove_around<F: File>(
     scan: &mut SegmentScan<F>,
     log: &LogScan,
@@ -485,7 +493,8 @@ fn plan_without_segments<D: Dir>(
     }
     let damage = match scan.damaged.first() {
         Some(damaged) => Some(damaged.damage()),
-        // The first segment is created once the file `heal` is durable: a stop between the two is no new loss.
+        // The first segment is created once the file `heal` is durable: a stop between the two is
+        // no new loss.
         None if rules.healing => None,
         None => Some(Damage {
             file: "log".into(),
@@ -501,7 +510,8 @@ fn plan_without_segments<D: Dir>(
     Ok(plan_new_log(scan, rules, damage, tail))
 }
 
-/// Plans a new log: nothing of the old one can be kept. It begins after the snapshot, or at 1 without one.
+/// Plans a new log: nothing of the old one can be kept. It begins after the snapshot, or at 1
+/// without one.
 fn plan_new_log<F: File>(
     scan: SegmentScan<F>,
     rules: Rules,

@@ -13,10 +13,11 @@ use crate::snapshot::{SnapshotId, SnapshotMeta};
 pub struct Recovered {
     /// Cluster, group, node and incarnation of the directory.
     pub identity: Identity,
-    /// The members that founded the group, as recorded when the directory was created. `None`: the node joined it.
+    /// The members that founded the group, as recorded when the directory was created. `None`: the
+    /// node joined it.
     pub founding: Option<Membership>,
-    /// The last durable term and vote. The last record may be of a later term: the node stopped before it saved that
-    /// term, and has not voted in it.
+    /// The last durable term and vote. The last record may be of a later term: the node stopped
+    /// before it saved that term, and has not voted in it.
     pub vote: Vote,
     /// Index of the first record; `last_index + 1` if there is none.
     pub first_index: u64,
@@ -26,7 +27,8 @@ pub struct Recovered {
     pub prev_term: u64,
     /// Time of the last record, in µs. Without records it is that of the snapshot, or 0.
     pub last_time_us: u64,
-    /// The newest intact snapshot. All of it was verified, and the log continues from it without a gap.
+    /// The newest intact snapshot. All of it was verified, and the log continues from it without a
+    /// gap.
     pub snapshot: Option<(SnapshotId, SnapshotMeta)>,
     /// The terms of the records, each with its first index.
     pub term_runs: Vec<(u64, u64)>,
@@ -34,8 +36,8 @@ pub struct Recovered {
     pub memberships: Vec<Membership>,
     /// The findings and actions of recovery, file by file.
     pub decisions: Vec<Decision>,
-    /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node does not
-    /// campaign, and compares candidates with the log that it may have had.
+    /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node
+    /// does not campaign, and compares candidates with the log that it may have had.
     pub data_loss: Option<DataLoss>,
     /// A peer refused this directory. The node takes no part until the operator decides.
     pub excluded: Option<Exclusion>,
@@ -44,8 +46,8 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// The newest membership outside of the log: that of the snapshot, or the founding one. `None`: the node joins, and
-    /// has no snapshot yet.
+    /// The newest membership outside of the log: that of the snapshot, or the founding one. `None`:
+    /// the node joins, and has no snapshot yet.
     pub fn membership(&self) -> Option<&Membership> {
         newest_membership(self.snapshot.as_ref(), self.founding.as_ref())
     }

@@ -32,12 +32,13 @@ use crate::recovery::segments::Candidate;
 pub(crate) enum Repaired<F> {
     /// The recovered log.
     Log(Loaded<F>),
-    /// Nothing of the log can be kept, and nothing was changed. A new log has to begin after the newest snapshot, or at
-    /// 1.
+    /// Nothing of the log can be kept, and nothing was changed. A new log has to begin after the
+    /// newest snapshot, or at 1.
     Nothing(Vec<Decision>),
 }
 
-/// Reads the log in `dir`, repairs it and makes all of it durable. Lost records are recorded in `healing` first.
+/// Reads the log in `dir`, repairs it and makes all of it durable. Lost records are recorded in
+/// `healing` first.
 pub(crate) fn recover<D: Dir>(
     dir: &D,
     identity: &Identity,
@@ -60,8 +61,9 @@ pub(crate) fn recover<D: Dir>(
         return Ok(Repaired::Nothing(plan.decisions));
     }
 
-    // From here on the directory changes. Segments are removed back to front, and the last one keeps its markers until
-    // the end, so a start after a stop in between makes the same plan again.
+    // From here on the directory changes. Segments are removed back to front, and the last one
+    // keeps its markers until the end, so a start after a stop in between makes the same plan
+    // again.
     for name in &plan.remove {
         dir.remove(name).doing("remove", &dir.path(name))?;
         sync_names(dir, sync)?;
@@ -124,8 +126,8 @@ fn rewrite_seals<F: File>(
     Ok(())
 }
 
-/// Overwrites the unreadable pages after the seals of full segments. They hold nothing, but may share a folio with
-/// records, and reading those through the map would end the process.
+/// Overwrites the unreadable pages after the seals of full segments. They hold nothing, but may
+/// share a folio with records, and reading those through the map would end the process.
 fn zero_unreadable_after_seals<F: File>(
     plan: &RecoveryPlan<F>,
     segments: &VecDeque<Segment<F>>,
@@ -145,8 +147,8 @@ fn zero_unreadable_after_seals<F: File>(
     Ok(())
 }
 
-/// Ends the log with a marker, erases everything after it, and makes all segments durable. Returns the flushed index in
-/// the marker.
+/// Ends the log with a marker, erases everything after it, and makes all segments durable. Returns
+/// the flushed index in the marker.
 fn repair_tail<F: File>(
     plan: &RecoveryPlan<F>,
     segments: &mut VecDeque<Segment<F>>,
@@ -187,8 +189,9 @@ fn repair_tail<F: File>(
 
 /// Writes all records again that no marker proves to be flushed.
 ///
-/// After a failed flush the kernel keeps the pages and marks them clean. The next process reads them, but a flush of
-/// clean pages writes nothing, and the next power failure would lose them. Writing them again makes them dirty.
+/// After a failed flush the kernel keeps the pages and marks them clean. The next process reads
+/// them, but a flush of clean pages writes nothing, and the next power failure would lose them.
+/// Writing them again makes them dirty.
 fn rewrite_unflushed<F: File>(
     segments: &VecDeque<Segment<F>>,
     flushed: u64,
@@ -232,9 +235,9 @@ fn rewrite_unflushed<F: File>(
 
 /// Writes zeros over everything in `from..` that is not zero.
 ///
-/// With `all` it overwrites zeros too: those of an unfinished truncation may be in the page cache only, see
-/// [`rewrite_unflushed`]. Unreadable pages count as not zero. Writing makes them readable again, and the log will
-/// continue there.
+/// With `all` it overwrites zeros too: those of an unfinished truncation may be in the page cache
+/// only, see [`rewrite_unflushed`]. Unreadable pages count as not zero. Writing makes them readable
+/// again, and the log will continue there.
 fn erase<F: File>(view: &View, file: &F, from: u64, all: bool) -> Result<(), StorageError> {
     const CHUNK: u64 = 64 * 1024;
     let (mut at, end) = (from, view.map.len() as u64);

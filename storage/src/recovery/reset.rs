@@ -1,17 +1,20 @@
-//! Replaces the whole log by a snapshot: afterwards the log is empty, and continues after the snapshot.
+//! Replaces the whole log by a snapshot: afterwards the log is empty, and continues after the
+//! snapshot.
 //!
-//! The danger: the power fails when half of the old segments are removed. What is left must not pass for the log, and a
-//! new segment after a gap not for its torn end. Hence these steps, each durable before the next:
+//! The danger: the power fails when half of the old segments are removed. What is left must not
+//! pass for the log, and a new segment after a gap not for its torn end. Hence these steps, each
+//! durable before the next:
 //! 1. The snapshot is complete and durable. The caller ensures that.
-//! 2. Wait for the running flush, and take the next segment, so that a full disk shows before anything is changed.
+//! 2. Wait for the running flush, and take the next segment, so that a full disk shows before
+//!    anything is changed.
 //! 3. Write the intent `reset_to` to the meta file. From here on a start finishes the reset.
 //! 4. Remove all old segments, in any order, after those that are being purged already.
 //! 5. Write the header and the marker of the new segment.
 //! 6. Clear the intent, before any new record can be reported durable.
 //!
-//! A start does the same if the log ends before the newest snapshot or contradicts it: the process ended between
-//! receiving the snapshot and replacing the log. If there is a gap between snapshot and log, it refuses the log,
-//! because records are missing.
+//! A start does the same if the log ends before the newest snapshot or contradicts it: the process
+//! ended between receiving the snapshot and replacing the log. If there is a gap between snapshot
+//! and log, it refuses the log, because records are missing.
 //!
 //! `tests/reset.rs` cuts the power before every single operation of this.
 
@@ -33,15 +36,16 @@ use crate::recovery::segments::open_segment;
 use crate::snapshot::scan::FolderScan;
 
 impl<D: Dir> Log<D> {
-    /// Replaces the whole log by an empty one. The next record is `index + 1`, after a record of `term`. Durable when
-    /// it returns; waits for the disk several times. Readers see the new end at once, and slices of the old log stay
-    /// valid.
+    /// Replaces the whole log by an empty one. The next record is `index + 1`, after a record of
+    /// `term`. Durable when it returns; waits for the disk several times. Readers see the new end
+    /// at once, and slices of the old log stay valid.
     ///
-    /// The snapshot at `index` must be durable before ([`crate::Snapshots`]), because the old log is gone afterwards.
+    /// The snapshot at `index` must be durable before ([`crate::Snapshots`]), because the old log
+    /// is gone afterwards.
     ///
     /// # Errors
-    /// A write or flush failed, or the log failed earlier. If there is no space for a new segment, nothing is changed
-    /// and the log stays usable.
+    /// A write or flush failed, or the log failed earlier. If there is no space for a new segment,
+    /// nothing is changed and the log stays usable.
     ///
     /// # Panics
     /// If `index + 1` is below the first index of the log, or if `index` or `term` is 0.
@@ -87,8 +91,8 @@ impl<D: Dir> Log<D> {
 
         self.lower_commit()?;
         self.save_reset(None)?;
-        // As after a truncation: the caller counts writes by the flushes that cover them, so the next one has to report
-        // this.
+        // As after a truncation: the caller counts writes by the flushes that cover them, so the
+        // next one has to report this.
         self.report_due = true;
         Ok(())
     }
@@ -103,7 +107,8 @@ impl<D: Dir> Log<D> {
     }
 }
 
-/// Does steps 4 and 5 during a start, with the intent durable: removes all segment files, and creates a new one.
+/// Does steps 4 and 5 during a start, with the intent durable: removes all segment files, and
+/// creates a new one.
 pub(crate) fn replace<D: Dir>(
     segment_factory: &mut SegmentFactory<D>,
     identity: &Identity,
@@ -153,7 +158,8 @@ pub(crate) fn seq_after_all<D: Dir>(dir: &D) -> Result<u64, StorageError> {
     Ok(last.unwrap_or(0) + 1)
 }
 
-/// The snapshot (index and term) that has to replace the log, after a stop in the middle of a reset to `begun`.
+/// The snapshot (index and term) that has to replace the log, after a stop in the middle of a reset
+/// to `begun`.
 pub(crate) fn unfinished_reset<D: Dir>(
     dir: &D,
     begun: (u64, u64),
@@ -170,8 +176,9 @@ pub(crate) fn unfinished_reset<D: Dir>(
         );
         return Err(StorageError::corrupt(&path, 0, detail));
     };
-    // Only the write that clears the intent can tear the other copy, and by then the log is empty. If there are
-    // records, the reset was finished long ago, and the records were written, and maybe acknowledged, since.
+    // Only the write that clears the intent can tear the other copy, and by then the log is empty.
+    // If there are records, the reset was finished long ago, and the records were written, and
+    // maybe acknowledged, since.
     if single_copy && has_records_after(dir, begun)? {
         let detail = format!(
             "the newer copy is damaged: the older one replaces the log by the snapshot at {index}, but the log goes on after it"
@@ -202,7 +209,8 @@ pub(crate) fn has_records_after<D: Dir>(
     Ok(false)
 }
 
-/// Refuses a log that begins after a gap, before anything is changed. Damaged headers are left to the full scan.
+/// Refuses a log that begins after a gap, before anything is changed. Damaged headers are left to
+/// the full scan.
 pub(crate) fn check_front<D: Dir>(dir: &D, snapshots: &FolderScan<D>) -> Result<(), StorageError> {
     for name in files_of_log(dir)? {
         if seq_of(&name).is_none() {
@@ -253,7 +261,8 @@ pub(crate) fn replacement<D: Dir>(
     replacement_for(dir, first, last, loaded.prev_term, spans, snapshots)
 }
 
-/// Returns the snapshot (index and term) that has to replace a log, if any. Also works for a log that was only inspected.
+/// Returns the snapshot (index and term) that has to replace a log, if any. Also works for a log
+/// that was only inspected.
 pub(crate) fn replacement_for<D: Dir>(
     dir: &D,
     first: u64,

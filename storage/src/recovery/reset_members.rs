@@ -1,12 +1,15 @@
-//! Makes this node the only member of its group, after the majority was permanently lost (`ringraft repair`).
+//! Makes this node the only member of its group, after the majority was permanently lost
+//! (`ringraft repair`).
 //!
-//! The danger: the other members return, form the old majority again, and elect a leader that overwrites this log. So the group gets
-//! a new number, which they do not have, and its nodes refuse each other (`src/flow/network/presence.rs`). The steps, each durable
-//! before the next:
+//! The danger: the other members return, form the old majority again, and elect a leader that
+//! overwrites this log. So the group gets a new number, which they do not have, and its nodes
+//! refuse each other (`src/flow/network/presence.rs`). The steps, each durable before the next:
 //!
-//! 1. Write the new number to the file `peers`, and forget the peers. From here on this node refuses the old members. If the power
-//!    fails now, it can reach nobody until the reset is repeated.
-//! 2. Append the new membership, in a new term. With it this node elects itself, and commits all that is in its log.
+//! 1. Write the new number to the file `peers`, and forget the peers. From here on this node
+//!    refuses the old members. If the power fails now, it can reach nobody until the reset is
+//!    repeated.
+//! 2. Append the new membership, in a new term. With it this node elects itself, and commits all
+//!    that is in its log.
 //!
 //! `tests/reset_members.rs` cuts the power before every single operation of this.
 
@@ -19,8 +22,9 @@ use crate::record::{self, Header, KIND_MEMBERSHIP};
 use crate::recovery::recovered::Recovered;
 
 impl<D: Dir> Log<D> {
-    /// Makes this node the only member of its group. Durable when it returns. `recovered`: what the log reported when it was opened
-    /// just now. The caller has checked that nothing durable is missing.
+    /// Makes this node the only member of its group. Durable when it returns. `recovered`: what the
+    /// log reported when it was opened just now. The caller has checked that nothing durable is
+    /// missing.
     ///
     /// # Errors
     /// This node is no member, or a write failed. In the second case the reset has to be repeated.

@@ -1,11 +1,12 @@
 //! Reads a segment file piece by piece, so that an unreadable sector is an error.
 //!
-//! Through a map it would be a signal that ends the process. So everything that looks for damage reads the file: in
-//! pieces of bounded size, from the front. If a piece cannot be read, it is read page by page, past the page
-//! cache where that fails. The bytes of an [`UnreadablePage`] count as zeros, which are neither record nor marker.
+//! Through a map it would be a signal that ends the process. So everything that looks for damage
+//! reads the file: in pieces of bounded size, from the front. If a piece cannot be read, it is read
+//! page by page, past the page cache where that fails. The bytes of an [`UnreadablePage`] count as
+//! zeros, which are neither record nor marker.
 //!
-//! The kernel can write part of a page only if it can read the rest. So an unreadable page is overwritten as a whole
-//! (`files/patch.rs`), and the disk remaps it.
+//! The kernel can write part of a page only if it can read the rest. So an unreadable page is
+//! overwritten as a whole (`files/patch.rs`), and the disk remaps it.
 
 use std::ops::Range;
 
@@ -79,7 +80,8 @@ impl<F: File> SegmentReader<F> {
         self.len
     }
 
-    /// Buffers and returns the bytes from `offset` on: at least `want`, or all up to the end of the file.
+    /// Buffers and returns the bytes from `offset` on: at least `want`, or all up to the end of the
+    /// file.
     pub(crate) fn bytes(&mut self, offset: u64, want: usize) -> Result<&[u8], StorageError> {
         self.fill(offset, want)?;
         Ok(self.at_hand(offset))
@@ -206,7 +208,8 @@ impl<F: File> SegmentReader<F> {
     }
 }
 
-/// Overwrites unreadable pages in `range` with zeros, so that they can be read again. Returns whether there were any.
+/// Overwrites unreadable pages in `range` with zeros, so that they can be read again. Returns
+/// whether there were any.
 pub(crate) fn zero_unreadable_pages<F: File>(
     file: &F,
     range: Range<u64>,

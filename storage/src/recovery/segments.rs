@@ -1,7 +1,8 @@
-//! Opens the segment files of a directory, and sorts them into segments in use, spares and damaged ones.
+//! Opens the segment files of a directory, and sorts them into segments in use, spares and damaged
+//! ones.
 //!
-//! Nothing is changed and no record is read here. A damaged header is an error, unless the log may heal from its peers.
-//! Then `plan.rs` decides what the segment may have held.
+//! Nothing is changed and no record is read here. A damaged header is an error, unless the log may
+//! heal from its peers. Then `plan.rs` decides what the segment may have held.
 
 use std::path::Path;
 use std::sync::Arc;

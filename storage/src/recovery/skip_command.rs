@@ -1,15 +1,19 @@
-//! Turns a command or a timer's entry in the log into one that no state machine gets, by order of an operator (`ringraft repair`).
+//! Turns a command or a timer's entry in the log into one that no state machine gets, by order of
+//! an operator (`ringraft repair`).
 //!
-//! First danger: some nodes skip the command and others apply it. So the group gets another number, which follows from its earlier
-//! one and the index. Nodes that skip the same commands have the same number, and refuse all others
-//! (`src/flow/network/presence.rs`). A node that joins later gets the changed record with the log.
+//! First danger: some nodes skip the command and others apply it. So the group gets another number,
+//! which follows from its earlier one and the index. Nodes that skip the same commands have the
+//! same number, and refuse all others (`src/flow/network/presence.rs`). A node that joins later
+//! gets the changed record with the log.
 //!
-//! Second danger: the power fails in between. The header of a record may lie in two sectors, and half of it is damage. Hence these
-//! steps, each durable before the next. A start that finds the file `skip` goes on with step 2:
+//! Second danger: the power fails in between. The header of a record may lie in two sectors, and
+//! half of it is damage. Hence these steps, each durable before the next. A start that finds the
+//! file `skip` goes on with step 2:
 //!
 //! 1. Write the file `skip`: what the next two steps write, and where.
-//! 2. Overwrite the header of the record: its kind, and so its checksum. The payload stays. In a run, set a bit of the command
-//!    in place of the kind; `at` is the offset of its byte in the record.
+//! 2. Overwrite the header of the record: its kind, and so its checksum. The payload stays. In a
+//!    run, set a bit of the command in place of the kind; `at` is the offset of its byte in the
+//!    record.
 //! 3. Write the new number of the group to the file `peers`.
 //! 4. Remove the file.
 //!
@@ -60,7 +64,8 @@ pub(crate) struct SkippedRecord {
     pub(crate) command_at: u16,
 }
 
-/// The number of a group that skips one more command. The order in which commands are skipped makes no difference.
+/// The number of a group that skips one more command. The order in which commands are skipped makes
+/// no difference.
 pub(crate) fn founding_after(founding: u64, index: u64) -> u64 {
     // The finalizer of SplitMix64.
     let mut mixed = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -109,8 +114,9 @@ impl SkipCommand {
         (header.kind == KIND_SKIPPED_TIMER).then_some(header.token)
     }
 
-    /// Writes the order to the directory. Durable when it returns. The next [`Log::open`](crate::Log::open) carries it out. The caller
-    /// holds the lock of the directory, or knows that no process uses it.
+    /// Writes the order to the directory. Durable when it returns. The next
+    /// [`Log::open`](crate::Log::open) carries it out. The caller holds the lock of the directory,
+    /// or knows that no process uses it.
     ///
     /// # Errors
     /// The file could not be written. Nothing has changed.
@@ -195,7 +201,8 @@ fn version_for(file: &[u8; LEN]) -> u16 {
     }
 }
 
-/// Finishes what an operator has ordered, before anything else is read from the log. `names`: the files of the directory.
+/// Finishes what an operator has ordered, before anything else is read from the log. `names`: the
+/// files of the directory.
 pub(crate) fn finish<D: Dir>(
     dir: &D,
     names: &[String],

@@ -1,10 +1,11 @@
-//! Collects evidence from the bytes after the last readable record: markers, segment headers, and intact records
-//! between damaged bytes.
+//! Collects evidence from the bytes after the last readable record: markers, segment headers, and
+//! intact records between damaged bytes.
 //!
 //! The evidence answers two questions:
-//! - Had the missing record been flushed? Only markers tell: a marker carries the index up to which the log was flushed
-//!   before.
-//! - How far may the log have reached? Any intact marker, header or record counts, and "unknown" is a valid answer.
+//! - Had the missing record been flushed? Only markers tell: a marker carries the index up to which
+//!   the log was flushed before.
+//! - How far may the log have reached? Any intact marker, header or record counts, and "unknown" is
+//!   a valid answer.
 
 use std::ops::RangeInclusive;
 
@@ -29,8 +30,8 @@ pub(crate) struct TailScan {
 }
 
 impl TailScan {
-    /// The highest index that may have been reported durable. It is known only if the marker that ended the log is
-    /// intact: otherwise there may have been more records.
+    /// The highest index that may have been reported durable. It is known only if the marker that
+    /// ended the log is intact: otherwise there may have been more records.
     pub(crate) fn upto(&self) -> u64 {
         let furthest = self.written.max(self.markers.end).max(self.markers.flushed);
         if furthest > 0 && self.markers.tail == furthest {
@@ -65,8 +66,8 @@ pub(crate) struct IntactRecords<'a, F> {
 }
 
 impl<'a, F: File> IntactRecords<'a, F> {
-    /// Starts at `at`, and accepts only indexes from `base` on that the number of bytes allows for. Anything beyond is
-    /// payload that looks like a record.
+    /// Starts at `at`, and accepts only indexes from `base` on that the number of bytes allows for.
+    /// Anything beyond is payload that looks like a record.
     pub(crate) fn new(
         source: &'a mut SegmentReader<F>,
         at: u64,
@@ -83,7 +84,8 @@ impl<'a, F: File> IntactRecords<'a, F> {
     /// The next intact record and its offset.
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Record<'_>)>, StorageError> {
         let (at, len) = loop {
-            // Check the header fields first, because verifying a checksum is costly and most places hold no record.
+            // Check the header fields first, because verifying a checksum is costly and most places
+            // hold no record.
             let bytes = self.source.bytes(self.at, record::HEADER_LEN)?;
             let plausible = |at: &usize| {
                 let rest = &bytes[*at..];
@@ -169,8 +171,8 @@ impl<F: File> DamagedSegment<F> {
         }
     }
 
-    /// Whether this segment may have held durable records, given how the records before it end. A power failure does
-    /// not damage a header, because a sector is written as a whole.
+    /// Whether this segment may have held durable records, given how the records before it end. A
+    /// power failure does not damage a header, because a sector is written as a whole.
     pub(crate) fn may_hold_log(
         &self,
         end: &End,
@@ -193,7 +195,8 @@ impl<F: File> DamagedSegment<F> {
                     || !is_empty
                     || source.unreadable_page(RECORDS_AT..end).is_some()
             }
-            // The log ends with unacknowledged writes, unless a marker in this segment says otherwise.
+            // The log ends with unacknowledged writes, unless a marker in this segment says
+            // otherwise.
             End::Torn => found.markers.flushed >= at.next,
         })
     }

@@ -35,7 +35,8 @@ pub(crate) enum End {
     },
 }
 
-/// Reads the records of one segment up to index `limit`, until one is missing. Notes each in the segment's index.
+/// Reads the records of one segment up to index `limit`, until one is missing. Notes each in the
+/// segment's index.
 pub(crate) fn walk<F: File>(
     candidate: &Candidate<F>,
     from: Walk,

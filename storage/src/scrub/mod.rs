@@ -1,16 +1,17 @@
 //! Scrub: rereads the log in small steps, to find damage on the disk before the records are needed.
 //!
-//! It reads the file and not the map, so that an unreadable sector is an error and not a signal. Before it reads a full
-//! segment, it has the kernel drop the file's cached pages, so that the bytes come from the disk. A buffer bounds the
-//! memory, whatever a damaged length field says.
+//! It reads the file and not the map, so that an unreadable sector is an error and not a signal.
+//! Before it reads a full segment, it has the kernel drop the file's cached pages, so that the
+//! bytes come from the disk. A buffer bounds the memory, whatever a damaged length field says.
 //!
 //! The log changes meanwhile, so the danger is a false alarm:
-//! - A purged segment keeps its bytes while it is held here (`View::is_read`). Only its header changes.
+//! - A purged segment keeps its bytes while it is held here (`View::is_read`). Only its header
+//!   changes.
 //! - A segment that was removed or replaced is no longer in the list.
 //! - Truncated records are overwritten, but every truncation raises a counter first.
 //!
-//! Hence a mismatch is damage only if afterwards the segment is still in the list, the record is still published, and
-//! no truncation has begun since before it was read.
+//! Hence a mismatch is damage only if afterwards the segment is still in the list, the record is
+//! still published, and no truncation has begun since before it was read.
 
 pub mod record_repair;
 
@@ -68,13 +69,14 @@ pub struct Progress {
     pub upto: u64,
     /// Bytes read in this step.
     pub bytes: u64,
-    /// Damage that was found. The rest of the segment is skipped in this pass, unless the damage is repaired
-    /// ([`Scrub::start_repair`]) and the place read again ([`Scrub::recheck`]).
+    /// Damage that was found. The rest of the segment is skipped in this pass, unless the damage is
+    /// repaired ([`Scrub::start_repair`]) and the place read again ([`Scrub::recheck`]).
     ///
-    /// Until then the node must not vouch for that record. A restart with [`crate::Options::heal`] heals it too: it
-    /// cuts the log there and refetches the rest.
+    /// Until then the node must not vouch for that record. A restart with [`crate::Options::heal`]
+    /// heals it too: it cuts the log there and refetches the rest.
     pub damage: Option<Damage>,
-    /// A segment file of the log was removed from its folder. Its records are lost when the process ends.
+    /// A segment file of the log was removed from its folder. Its records are lost when the process
+    /// ends.
     pub missing: Option<PathBuf>,
     /// The pass is complete. The next step starts another one at the front.
     pub finished: bool,
@@ -126,8 +128,8 @@ impl<D: Dir> Scrub<D> {
         };
         self.next = self.next.max(first);
         while progress.bytes < max_bytes.max(1) {
-            // Read the truncation counter first, then `written`: so everything up to `written` is there, unless the
-            // counter rises.
+            // Read the truncation counter first, then `written`: so everything up to `written` is
+            // there, unless the counter rises.
             let truncations = self.reader.truncations();
             let written = self.reader.written();
             if self.next > written {
@@ -254,8 +256,8 @@ impl<D: Dir> Scrub<D> {
         Ok(())
     }
 
-    /// Verifies records from `next` to at most `limit`, as many as fit into the buffer. Returns the next index, and the
-    /// bytes read.
+    /// Verifies records from `next` to at most `limit`, as many as fit into the buffer. Returns the
+    /// next index, and the bytes read.
     fn read(&mut self, limit: u64, max_bytes: u64, truncations: u64) -> Result<(u64, u64), Fault> {
         let start = self.seek(truncations)?;
         let read = self.read_from(start, limit, max_bytes);
@@ -265,8 +267,8 @@ impl<D: Dir> Scrub<D> {
         read
     }
 
-    /// Offset of the next record. It is known from the last read, or follows from the lengths of some records before
-    /// it, which are read from the file too.
+    /// Offset of the next record. It is known from the last read, or follows from the lengths of
+    /// some records before it, which are read from the file too.
     fn seek(&mut self, truncations: u64) -> Result<u64, Fault> {
         let Some(OpenSegment {
             view,
@@ -358,8 +360,8 @@ impl<D: Dir> Scrub<D> {
         Ok((next, at as u64))
     }
 
-    /// Verifies record by record, because one of the next `want` bytes cannot be read: this finds the record that it
-    /// belongs to.
+    /// Verifies record by record, because one of the next `want` bytes cannot be read: this finds
+    /// the record that it belongs to.
     fn read_by_record(&mut self, start: u64, limit: u64, want: u64) -> Result<(u64, u64), Fault> {
         let Some(OpenSegment { view, file, .. }) = self.open.as_deref() else {
             return Err(Fault::LogChanged);
@@ -385,7 +387,8 @@ impl<D: Dir> Scrub<D> {
         Ok((next, offset - start))
     }
 
-    /// Verifies a record that is longer than the buffer, piece by piece. Returns the number of its entries.
+    /// Verifies a record that is longer than the buffer, piece by piece. Returns the number of its
+    /// entries.
     fn read_long(&mut self, offset: u64, len: usize) -> Result<u64, String> {
         let Some(OpenSegment { file, .. }) = self.open.as_deref() else {
             return Err("no segment is open".into());
@@ -426,8 +429,9 @@ impl<D: Dir> Scrub<D> {
         })
     }
 
-    /// Starts the repair of the damage that the last step found. Possible for a record up to `applied`, which is the
-    /// same on every node that has it, and for the header of a segment that is not the last. Otherwise `None`.
+    /// Starts the repair of the damage that the last step found. Possible for a record up to
+    /// `applied`, which is the same on every node that has it, and for the header of a segment that
+    /// is not the last. Otherwise `None`.
     pub fn start_repair(&mut self, applied: u64) -> Option<RecordRepair<D>> {
         let place = *self.found.take()?;
         let name = segment_name(place.view.seq);

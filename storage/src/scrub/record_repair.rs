@@ -1,8 +1,9 @@
 //! Repairs damaged records in place with the bytes of a peer, and provides such bytes to peers.
 //!
-//! Applied records are committed, and a committed record has the same bytes on every node (log matching, Raft paper
-//! §5.3; nodes store the leader's encoding verbatim). So the bytes of any peer will do, and checksum and index prove
-//! them. A record that is not applied may still differ between nodes, and is never repaired.
+//! Applied records are committed, and a committed record has the same bytes on every node (log
+//! matching, Raft paper §5.3; nodes store the leader's encoding verbatim). So the bytes of any peer
+//! will do, and checksum and index prove them. A record that is not applied may still differ
+//! between nodes, and is never repaired.
 //!
 //! ```text
 //!   … intact ──┼ ✗ damaged ── ✗ damaged ──┼ intact: the record of the next index, or the segment's seal …
@@ -10,12 +11,12 @@
 //! ```
 //!
 //! Invariants:
-//! - Only the damaged range is written, with exactly the bytes that belong there. So a stop in between leaves it damaged
-//!   or repaired.
+//! - Only the damaged range is written, with exactly the bytes that belong there. So a stop in
+//!   between leaves it damaged or repaired.
 //! - The range ends where the file is intact, so a record of another length is never written.
 //! - A repair is reported only after it was flushed and read back from the disk.
-//! - The segment's view is held during the repair, so the file is not reused. A purge may turn it into a spare
-//!   meanwhile; so the header is written only under the segment's lease.
+//! - The segment's view is held during the repair, so the file is not reused. A purge may turn it
+//!   into a spare meanwhile; so the header is written only under the segment's lease.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ use crate::recovery::segment_reader::SegmentReader;
 use crate::warnings::{Survived, if_present};
 use crate::{entries, record};
 
-/// The longest range of damaged records that is repaired, in bytes. For a longer one, use a snapshot or restart the node.
+/// The longest range of damaged records that is repaired, in bytes. For a longer one, use a
+/// snapshot or restart the node.
 const MAX_RANGE_BYTES: usize = 4 << 20;
 
 /// Bytes to fetch at a time after the first answer.
@@ -158,17 +160,20 @@ impl<D: Dir> RecordRepair<D> {
         segment_name(self.place.view.seq)
     }
 
-    /// The first damaged index. If the segment header is damaged: the first index that could not be verified.
+    /// The first damaged index. If the segment header is damaged: the first index that could not be
+    /// verified.
     pub fn index(&self) -> u64 {
         self.place.index
     }
 
-    /// The records to fetch next. `None` for a segment header: call [`RecordRepair::write`] without records.
+    /// The records to fetch next. `None` for a segment header: call [`RecordRepair::write`] without
+    /// records.
     pub fn next_fetch(&self) -> Option<Fetch> {
         self.place.offset.map(|offset| Fetch {
             first: self.next,
             last: self.last,
-            // An unreadable page makes all records in it unreadable. The last of them may end after it.
+            // An unreadable page makes all records in it unreadable. The last of them may end after
+            // it.
             bytes: if self.fetched.is_empty() {
                 (offset + 1).next_multiple_of(PAGE) - offset + PAGE
             } else {
@@ -177,8 +182,8 @@ impl<D: Dir> RecordRepair<D> {
         })
     }
 
-    /// Adds records from [`Fetch::first`] on, as a peer sent them. Writes all of them once they are enough, and waits
-    /// for the disk.
+    /// Adds records from [`Fetch::first`] on, as a peer sent them. Writes all of them once they are
+    /// enough, and waits for the disk.
     ///
     /// # Errors
     /// [`RepairError`]. The file is unchanged, unless the disk failed during the write.
@@ -247,8 +252,9 @@ impl<D: Dir> RecordRepair<D> {
         }
     }
 
-    /// Finds the end of the damaged range: the number of fetched records to write, their length, and the seal to write
-    /// after them if it is damaged too. `None`: the file is damaged after them too.
+    /// Finds the end of the damaged range: the number of fetched records to write, their length,
+    /// and the seal to write after them if it is damaged too. `None`: the file is damaged after
+    /// them too.
     fn replaceable_range(
         &self,
         offset: u64,
@@ -369,8 +375,9 @@ impl<D: Dir> Log<D> {
 }
 
 impl<D: Dir> RecordSource<D> {
-    /// Appends the records from `first` to at most `last` to `out`: as many as fit into `max_bytes` and are in one
-    /// segment, but at least one. Each is read from the file and verified. Returns the last index.
+    /// Appends the records from `first` to at most `last` to `out`: as many as fit into `max_bytes`
+    /// and are in one segment, but at least one. Each is read from the file and verified. Returns
+    /// the last index.
     ///
     /// # Errors
     /// [`NotFetched`] if `first` cannot be provided. An I/O error counts as [`NotFetched::Bad`].

@@ -1,8 +1,9 @@
 //! Writes and reads a snapshot file in large blocks, bypassing the page cache where possible.
 //!
-//! A snapshot is written once and rarely read. In the page cache it would evict more useful pages, need memory for each
-//! of its own, and be written back whenever the kernel decides, in front of the log's next flush. Here one block is in
-//! flight to or from the disk while the other is filled or consumed. Two blocks are all the memory that this takes.
+//! A snapshot is written once and rarely read. In the page cache it would evict more useful pages,
+//! need memory for each of its own, and be written back whenever the kernel decides, in front of
+//! the log's next flush. Here one block is in flight to or from the disk while the other is filled
+//! or consumed. Two blocks are all the memory that this takes.
 
 use std::sync::Arc;
 use std::{fmt, io, mem};
@@ -19,8 +20,8 @@ use crate::warnings::{OrWarn, Survived};
 const CHUNKS_PER_BLOCK: usize = 16;
 /// The longest block, in bytes: enough to keep a disk busy. Beside flushes it moves in pieces.
 const MAX_BLOCK_BYTES: usize = 1 << 20;
-/// Blocks between two flushes of the file. This bounds the flush at the end, and what a power failure costs of a
-/// partial file.
+/// Blocks between two flushes of the file. This bounds the flush at the end, and what a power
+/// failure costs of a partial file.
 const SYNC_EVERY: u64 = 32;
 
 /// How to access a snapshot file.
@@ -30,7 +31,8 @@ pub(super) struct IoMode {
     pub(super) chunk_bytes: u32,
     /// Whether to flush it.
     pub(super) sync: bool,
-    /// Whether a thread waits for the disk. Without it, the order of operations depends only on the calls.
+    /// Whether a thread waits for the disk. Without it, the order of operations depends only on the
+    /// calls.
     pub(super) in_background: bool,
 }
 
@@ -46,7 +48,8 @@ impl IoMode {
 
 /// A buffer for part of a file, aligned to [`ALIGNMENT`] in memory and in the file.
 struct Block {
-    /// Has the capacity for the whole block, so it never moves. Only what is used gets initialised: most snapshots are shorter.
+    /// Has the capacity for the whole block, so it never moves. Only what is used gets initialised:
+    /// most snapshots are shorter.
     memory: Vec<u8>,
     skip: usize,
     len: usize,
@@ -56,7 +59,8 @@ struct Block {
 }
 
 impl Block {
-    /// A block for a file with chunks of this length. Chunks shorter than a page go through the page cache.
+    /// A block for a file with chunks of this length. Chunks shorter than a page go through the
+    /// page cache.
     fn new(chunk_bytes: u32) -> Self {
         let chunk = chunk_bytes as usize;
         let len = match chunk {
@@ -334,7 +338,8 @@ impl<F: File> BlockReader<F> {
         &self.file
     }
 
-    /// Fills `out` from offset `at` on. Fails if the file ends before, or if one of exactly these bytes cannot be read.
+    /// Fills `out` from offset `at` on. Fails if the file ends before, or if one of exactly these
+    /// bytes cannot be read.
     pub(super) fn read_at(&mut self, mut at: u64, mut out: &mut [u8]) -> io::Result<()> {
         while !out.is_empty() {
             let skip = at.checked_sub(self.block.from);
@@ -354,7 +359,8 @@ impl<F: File> BlockReader<F> {
         Ok(())
     }
 
-    /// Reads the block that contains `at`. Returns `false` if it cannot be read, or if the file ends before `at`.
+    /// Reads the block that contains `at`. Returns `false` if it cannot be read, or if the file
+    /// ends before `at`.
     fn load(&mut self, at: u64) -> bool {
         let goes_on = self.block.filled > 0 && at == self.block.end();
         let ahead = self.reads.wait();
@@ -403,8 +409,8 @@ mod tests {
         }
     }
 
-    /// Writes a file in pieces of one length with an interruption in the middle, and reads it in pieces of another
-    /// length.
+    /// Writes a file in pieces of one length with an interruption in the middle, and reads it in
+    /// pieces of another length.
     fn there_and_back<D: Dir>(dir: &D, in_background: bool) {
         let io_mode = IoMode {
             in_background,

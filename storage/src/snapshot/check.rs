@@ -1,7 +1,8 @@
-//! Verifies a snapshot file piece by piece, from the front: header, chunks, footer. Readers, scrubs and receivers all
-//! use it.
+//! Verifies a snapshot file piece by piece, from the front: header, chunks, footer. Readers, scrubs
+//! and receivers all use it.
 //!
-//! Invariant: all bytes before [`Checker::at`] are verified, and belong to the snapshot with this id.
+//! Invariant: all bytes before [`Checker::at`] are verified, and belong to the snapshot with this
+//! id.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -99,8 +100,8 @@ impl Checker {
         StorageError::snapshot(&self.path, self.at..self.at + len as u64, detail)
     }
 
-    /// Length of the next piece, given its first bytes. If they are too few to tell, the number of bytes needed for
-    /// that. 0 at the end.
+    /// Length of the next piece, given its first bytes. If they are too few to tell, the number of
+    /// bytes needed for that. 0 at the end.
     pub(super) fn next_len(&self, bytes: &[u8]) -> Result<usize, StorageError> {
         let Some(header) = &self.header else {
             let Some(head) = bytes.first_chunk() else {
@@ -121,7 +122,8 @@ impl Checker {
         Ok(chunk.min(left - footer) as usize)
     }
 
-    /// Verifies the next piece, of which `bytes` must hold all. An error names the damaged range of the file.
+    /// Verifies the next piece, of which `bytes` must hold all. An error names the damaged range of
+    /// the file.
     pub(super) fn verify(&mut self, bytes: &[u8]) -> Result<Piece, StorageError> {
         let piece = if self.header.is_none() {
             self.verify_header(bytes)?;
@@ -156,7 +158,8 @@ impl Checker {
             );
             return Err(self.bad(bytes.len(), detail));
         }
-        // The offsets of chunks and footer follow from the length, so the last chunk must have a possible length.
+        // The offsets of chunks and footer follow from the length, so the last chunk must have a
+        // possible length.
         let (len, footer) = (bytes.len() as u64, FOOTER_LEN as u64);
         let chunk = CHUNK_HEAD_LEN as u64 + u64::from(header.chunk_bytes);
         let last = (self.id.bytes - len - footer) % chunk;
@@ -205,7 +208,8 @@ impl Checker {
             payload_bytes: self.payload_bytes().expect("the header was read"),
         };
         if footer != should_be || self.digest != self.id.digest {
-            // Each piece is intact, but together they are another snapshot. Which piece is wrong is unknown.
+            // Each piece is intact, but together they are another snapshot. Which piece is wrong is
+            // unknown.
             let detail = format!(
                 "digest mismatch, computed {:08x}, in the footer {:08x}, in the name {:08x}",
                 self.digest, footer.digest, self.id.digest

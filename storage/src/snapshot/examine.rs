@@ -1,4 +1,5 @@
-//! Examines the files in a folder of snapshots, of any cluster, without changing anything. For tools.
+//! Examines the files in a folder of snapshots, of any cluster, without changing anything. For
+//! tools.
 
 use crate::decision::SnapshotFound;
 use crate::error::{Doing, StorageError};
@@ -36,8 +37,8 @@ const IO_MODE: IoMode = IoMode {
     in_background: false,
 };
 
-/// Reads all files in the folder, in the order of their names. With `owner` (cluster and group), snapshots of others
-/// count as damaged.
+/// Reads all files in the folder, in the order of their names. With `owner` (cluster and group),
+/// snapshots of others count as damaged.
 ///
 /// # Errors
 /// The folder or a file cannot be opened.

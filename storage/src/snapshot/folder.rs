@@ -61,7 +61,8 @@ impl Inventory {
 }
 
 impl<D: Dir> Folder<D> {
-    /// No code panics while it holds the lock, so the inventory behind a poisoned mutex is still consistent.
+    /// No code panics while it holds the lock, so the inventory behind a poisoned mutex is still
+    /// consistent.
     pub(super) fn inventory(&self) -> MutexGuard<'_, Inventory> {
         self.inventory
             .lock()
@@ -99,7 +100,8 @@ impl<D: Dir> Folder<D> {
         let mut inventory = self.inventory();
         let to = id.file(WHOLE);
         if inventory.whole.contains(&id) {
-            // The same content is there already. If removing this file fails, a start or `prune` does it.
+            // The same content is there already. If removing this file fails, a start or `prune`
+            // does it.
             if_present(self.dir.remove(from), Survived::Cleanup, &self.path(from));
             return Ok(());
         }
@@ -107,8 +109,8 @@ impl<D: Dir> Folder<D> {
             .rename(from, &to)
             .doing("rename a snapshot to", &self.path(&to))?;
         if let Err(e) = self.sync_names() {
-            // The new name may or may not be durable, so no caller may rely on it: undo the rename. If that fails
-            // too, the next start finds the complete file under either name.
+            // The new name may or may not be durable, so no caller may rely on it: undo the rename.
+            // If that fails too, the next start finds the complete file under either name.
             if_present(
                 self.dir.rename(&to, from),
                 Survived::Cleanup,
@@ -120,9 +122,11 @@ impl<D: Dir> Folder<D> {
         Ok(())
     }
 
-    /// Opens a complete file. It stays readable to its end while the second part of the result lives.
+    /// Opens a complete file. It stays readable to its end while the second part of the result
+    /// lives.
     pub(super) fn open_file(&self, id: SnapshotId) -> Result<(D::File, Arc<()>), StorageError> {
-        // Register before opening, so that a concurrent `prune` either sees the reader or has removed the name.
+        // Register before opening, so that a concurrent `prune` either sees the reader or has
+        // removed the name.
         let held = self.inventory().hold(id);
         let name = id.file(WHOLE);
         let path = self.path(&name);

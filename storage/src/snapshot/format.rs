@@ -14,8 +14,9 @@
 //!  ├ length ┼ crc32c ┼ bytes  ├ magic ┼ crc32c ┼ digest ┼ chunk count ┼ payload bytes ┤
 //! ```
 //!
-//! The offset of each piece follows from the header and the length of the file. The checksum of a chunk also covers the
-//! header's checksum and the chunk's number, so a chunk of another file or place does not pass.
+//! The offset of each piece follows from the header and the length of the file. The checksum of a
+//! chunk also covers the header's checksum and the chunk's number, so a chunk of another file or
+//! place does not pass.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -41,7 +41,8 @@ pub enum SnapshotPayload {
     State = 0,
     /// The pending timers, and then the state.
     TimersAndState = 1,
-    /// Nothing: the snapshot marks a checkpoint, which the state machine has made durable in its own files.
+    /// Nothing: the snapshot marks a checkpoint, which the state machine has made durable in its
+    /// own files.
     Checkpoint = 2,
     /// The version of the commands, and then the state.
     #[doc(hidden)]
@@ -81,7 +82,8 @@ impl SnapshotPayload {
     }
 }
 
-/// Identifies the content of a snapshot: files with the same id have the same bytes. Ordered by index first.
+/// Identifies the content of a snapshot: files with the same id have the same bytes. Ordered by
+/// index first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
     /// The last index that it covers.

@@ -7,13 +7,14 @@
 //! ```
 //!
 //! Invariants:
-//! - A file gets its final name only when it is complete and durable. The name is the id of its content
-//!   ([`SnapshotId`]).
+//! - A file gets its final name only when it is complete and durable. The name is the id of its
+//!   content ([`SnapshotId`]).
 //! - No byte depends on the node that wrote the file, or on the time.
 //! - An error with a snapshot never affects the log or another snapshot.
 //! - The log may be purged only up to the index that [`Snapshots::prune`] returns.
 //!
-//! `format.rs` describes the bytes, `check.rs` verifies them piece by piece, `store.rs` manages the folder.
+//! `format.rs` describes the bytes, `check.rs` verifies them piece by piece, `store.rs` manages the
+//! folder.
 
 mod background;
 mod blocks;

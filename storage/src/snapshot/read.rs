@@ -13,8 +13,8 @@ use crate::snapshot::check::{Checker, Piece};
 use crate::snapshot::folder::Folder;
 use crate::snapshot::id::{SnapshotId, SnapshotMeta, SnapshotPayload};
 
-/// Reads the state in a snapshot. Each chunk is verified before its bytes are returned, and the end of the state is
-/// reported only after the footer is verified.
+/// Reads the state in a snapshot. Each chunk is verified before its bytes are returned, and the end
+/// of the state is reported only after the footer is verified.
 #[derive(Debug)]
 pub struct SnapshotReader<D: Dir> {
     scan: BlockReader<D::File>,
@@ -120,7 +120,8 @@ pub(super) fn read_piece<F: File>(
 
 impl<D: Dir> Read for SnapshotReader<D> {
     /// # Errors
-    /// `InvalidData` with a [`StorageError::Snapshot`] if the next chunk is damaged, or the error of the disk.
+    /// `InvalidData` with a [`StorageError::Snapshot`] if the next chunk is damaged, or the error
+    /// of the disk.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() && !out.is_empty() {
             if !self.advance().map_err(StorageError::into_io)? {
@@ -134,7 +135,8 @@ impl<D: Dir> Read for SnapshotReader<D> {
     }
 }
 
-/// The bytes of a snapshot file, to be sent to a peer. They stay readable even if the snapshot is pruned.
+/// The bytes of a snapshot file, to be sent to a peer. They stay readable even if the snapshot is
+/// pruned.
 #[derive(Debug)]
 pub struct SnapshotSource<D: Dir> {
     /// Stays open, so the bytes outlive the name.
@@ -171,8 +173,8 @@ impl<D: Dir> SnapshotSource<D> {
         self.id.bytes == 0
     }
 
-    /// Fills `out` with the bytes from `offset` on. Returns fewer than its length only at the end of the file. The
-    /// bytes are not verified: the receiver does that.
+    /// Fills `out` with the bytes from `offset` on. Returns fewer than its length only at the end
+    /// of the file. The bytes are not verified: the receiver does that.
     ///
     /// # Errors
     /// The disk failed.

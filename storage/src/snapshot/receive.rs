@@ -1,11 +1,12 @@
-//! Receives a snapshot into a partial file, piece by piece. Each piece is verified before it is written.
+//! Receives a snapshot into a partial file, piece by piece. Each piece is verified before it is
+//! written.
 //!
-//! The name of the partial file contains the id, so a transfer continues after a restart, and with any peer that has
-//! the same snapshot.
+//! The name of the partial file contains the id, so a transfer continues after a restart, and with
+//! any peer that has the same snapshot.
 //!
-//! Invariant: all bytes before [`Incoming::offset`] are verified, except those of an incomplete piece. The last of them
-//! may still be in memory: in an incomplete piece, or in a block that is written when it is full. Old bytes after the
-//! offset are overwritten.
+//! Invariant: all bytes before [`Incoming::offset`] are verified, except those of an incomplete
+//! piece. The last of them may still be in memory: in an incomplete piece, or in a block that is
+//! written when it is full. Old bytes after the offset are overwritten.
 
 use std::io;
 use std::mem;
@@ -22,7 +23,8 @@ use crate::snapshot::id::{PARTIAL, SnapshotId, SnapshotMeta};
 use crate::snapshot::read::{SnapshotReader, read_piece};
 use crate::warnings::{OrWarn, Survived};
 
-/// A snapshot that is being received. If it is dropped before [`Incoming::finish`], the next attempt continues there.
+/// A snapshot that is being received. If it is dropped before [`Incoming::finish`], the next
+/// attempt continues there.
 #[derive(Debug)]
 pub struct Incoming<D: Dir> {
     folder: Arc<Folder<D>>,
@@ -88,7 +90,8 @@ impl<D: Dir> Incoming<D> {
             // The flushed part is found after a restart only if the name is durable.
             return self.folder.sync_names();
         };
-        // After a failed flush the page cache may show bytes that will never reach the disk. Read what is on the disk.
+        // After a failed flush the page cache may show bytes that will never reach the disk. Read
+        // what is on the disk.
         self.folder.io_mode.flush(&file)?;
         file.drop_cache();
         // At full speed, because the transfers of other groups wait for this thread.
@@ -119,8 +122,8 @@ impl<D: Dir> Incoming<D> {
         self.id
     }
 
-    /// Checks that this state machine can read the state, as soon as the header is here. The part that was received stays: a
-    /// later version continues there.
+    /// Checks that this state machine can read the state, as soon as the header is here. The part
+    /// that was received stays: a later version continues there.
     ///
     /// # Errors
     /// [`StorageError::Newer`].
@@ -141,8 +144,9 @@ impl<D: Dir> Incoming<D> {
     /// Adds the bytes of the file from `offset` on, which must be [`Incoming::offset`].
     ///
     /// # Errors
-    /// [`StorageError::Snapshot`] if a piece is damaged: [`Incoming::offset`] is back at its beginning, so request it
-    /// again. Any other error is one of the disk: drop this, and receive again later.
+    /// [`StorageError::Snapshot`] if a piece is damaged: [`Incoming::offset`] is back at its
+    /// beginning, so request it again. Any other error is one of the disk: drop this, and receive
+    /// again later.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());

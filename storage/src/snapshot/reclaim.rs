@@ -1,7 +1,7 @@
 //! Frees the disk space of large files piece by piece.
 //!
-//! Removing a file frees all of its space at once. On a file system mounted with `discard` that is one long operation
-//! of the device, and every flush of the log waits for it.
+//! Removing a file frees all of its space at once. On a file system mounted with `discard` that is
+//! one long operation of the device, and every flush of the log waits for it.
 
 use std::sync::Arc;
 

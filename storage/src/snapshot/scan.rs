@@ -1,5 +1,5 @@
-//! Scans the folder of snapshots at a start. The scan changes nothing: whether the log may open is decided before any
-//! file is touched.
+//! Scans the folder of snapshots at a start. The scan changes nothing: whether the log may open is
+//! decided before any file is touched.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -124,8 +124,8 @@ fn read_all<D: Dir>(
     Ok(reader.meta().clone())
 }
 
-/// Whether the snapshot is damaged or unreadable. A file of another version or cluster is not, and neither is a lack of
-/// descriptors.
+/// Whether the snapshot is damaged or unreadable. A file of another version or cluster is not, and
+/// neither is a lack of descriptors.
 fn is_damage(error: &StorageError) -> bool {
     match error {
         StorageError::Snapshot { .. } => true,

@@ -78,7 +78,8 @@ impl<D: Dir> Snapshots<D> {
         self.folder.cluster_id.store(cluster_id, Ordering::Release);
     }
 
-    /// Lets each later pass over a snapshot give way to flushes, until the logs have grown by `bytes`.
+    /// Lets each later pass over a snapshot give way to flushes, until the logs have grown by
+    /// `bytes`.
     #[doc(hidden)]
     pub fn set_headroom(&self, bytes: u64) {
         self.folder.headroom.store(bytes, Ordering::Relaxed);
@@ -93,8 +94,8 @@ impl<D: Dir> Snapshots<D> {
     /// Checks that the log's directory is still at its path.
     ///
     /// # Errors
-    /// The directory was removed, unmounted or replaced. Whatever the node acknowledges from now on would be lost when the process
-    /// ends.
+    /// The directory was removed, unmounted or replaced. Whatever the node acknowledges from now on
+    /// would be lost when the process ends.
     pub fn check_directory(&self) -> Result<(), StorageError> {
         // A running node repeats this, so only an error allocates.
         let found = self.folder.dir.check_place();
@@ -106,8 +107,8 @@ impl<D: Dir> Snapshots<D> {
         self.folder.inventory().whole.last().copied()
     }
 
-    /// The newest complete snapshot that is not just the mark of a checkpoint. Reads headers. An unreadable one counts as a state, so that
-    /// its user meets the error.
+    /// The newest complete snapshot that is not just the mark of a checkpoint. Reads headers. An
+    /// unreadable one counts as a state, so that its user meets the error.
     pub fn newest_with_state(&self) -> Option<SnapshotId> {
         let is_mark = |id: &SnapshotId| {
             id.bytes <= LONGEST_MARK && self.open(*id).is_ok_and(|it| !it.payload().has_state())
@@ -177,8 +178,8 @@ impl<D: Dir> Snapshots<D> {
         SnapshotReader::open(&self.folder, file, held, id, self.throttle())
     }
 
-    /// Verifies a whole snapshot, from the disk where possible and not from the page cache. Blocks for a long time:
-    /// call it on a background thread.
+    /// Verifies a whole snapshot, from the disk where possible and not from the page cache. Blocks
+    /// for a long time: call it on a background thread.
     ///
     /// # Errors
     /// [`StorageError::Snapshot`] with the first damaged range, or the disk failed.
@@ -186,8 +187,8 @@ impl<D: Dir> Snapshots<D> {
         self.verify_at(id, |_| ())
     }
 
-    /// Verifies a snapshot at a limited pace: calls `read` with the length of each piece, and continues when it
-    /// returns.
+    /// Verifies a snapshot at a limited pace: calls `read` with the length of each piece, and
+    /// continues when it returns.
     ///
     /// # Errors
     /// As [`Snapshots::verify`].
@@ -211,7 +212,8 @@ impl<D: Dir> Snapshots<D> {
         Ok(())
     }
 
-    /// Opens the file to send its bytes. It stays readable to its end, even if the snapshot is pruned meanwhile.
+    /// Opens the file to send its bytes. It stays readable to its end, even if the snapshot is
+    /// pruned meanwhile.
     ///
     /// # Errors
     /// The snapshot does not exist, or the disk failed.
@@ -221,17 +223,19 @@ impl<D: Dir> Snapshots<D> {
         Ok(SnapshotSource::new(scan, held, id))
     }
 
-    /// Starts to receive a snapshot, or continues an earlier attempt after verifying the part that is there.
+    /// Starts to receive a snapshot, or continues an earlier attempt after verifying the part that
+    /// is there.
     ///
     /// # Errors
-    /// The snapshot is already being received, no snapshot can have this length, or the disk failed.
+    /// The snapshot is already being received, no snapshot can have this length, or the disk
+    /// failed.
     pub fn receive(&self, id: SnapshotId) -> Result<Incoming<D>, StorageError> {
         Incoming::open(self.folder.clone(), id)
     }
 
-    /// Removes all snapshots but the two newest, and partial files that are no newer. Returns the index of the older
-    /// one of the two, or 0 if there is only one: the log may be purged up to there, because it makes up for the newest
-    /// snapshot if that goes bad.
+    /// Removes all snapshots but the two newest, and partial files that are no newer. Returns the
+    /// index of the older one of the two, or 0 if there is only one: the log may be purged up to
+    /// there, because it makes up for the newest snapshot if that goes bad.
     ///
     /// The disk space of removed files that no reader has open is freed through `reclaim`.
     ///
@@ -275,7 +279,8 @@ impl<D: Dir> Snapshots<D> {
         })
     }
 
-    /// Removes the snapshots before `kept`, for a disk that is short of space. Nothing makes up for `kept` then if it goes bad.
+    /// Removes the snapshots before `kept`, for a disk that is short of space. Nothing makes up for
+    /// `kept` then if it goes bad.
     ///
     /// # Errors
     /// The disk failed.
@@ -296,8 +301,8 @@ impl<D: Dir> Snapshots<D> {
         self.folder.dir.free_bytes()
     }
 
-    /// Sets a damaged or missing snapshot aside. Its file, if there is one, is renamed for the operator, and replaces
-    /// the one set aside before. Returns the newest remaining snapshot.
+    /// Sets a damaged or missing snapshot aside. Its file, if there is one, is renamed for the
+    /// operator, and replaces the one set aside before. Returns the newest remaining snapshot.
     ///
     /// # Errors
     /// The disk failed.

@@ -15,8 +15,8 @@ use crate::snapshot::format::{
 use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, SnapshotPayload, UNFINISHED};
 use crate::warnings::{Survived, if_present};
 
-/// A snapshot that is being written. It counts only after [`SnapshotFile::finish`]. If it is dropped before, its file
-/// is removed.
+/// A snapshot that is being written. It counts only after [`SnapshotFile::finish`]. If it is
+/// dropped before, its file is removed.
 #[derive(Debug)]
 pub struct SnapshotFile<D: Dir> {
     folder: Arc<Folder<D>>,
@@ -151,7 +151,8 @@ impl<D: Dir> SnapshotFile<D> {
 
 impl<D: Dir> Write for SnapshotFile<D> {
     /// # Errors
-    /// The disk failed or is full. Every later call, and [`SnapshotFile::finish`], returns the same error.
+    /// The disk failed or is full. Every later call, and [`SnapshotFile::finish`], returns the same
+    /// error.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.push(bytes).map_err(|e| {
             self.failed = Some(e.clone());

@@ -6,7 +6,8 @@ use super::*;
 use crate::record::KIND_MEMBERSHIP;
 use crate::{Backup, Disk, HostDirectory, HostIdentity, NewGroup, back_up};
 
-/// A directory with the records 1 to 60 of terms 1 and 2, record 30 of which changes the members, and snapshots of 20 and 40.
+/// A directory with the records 1 to 60 of terms 1 and 2, record 30 of which changes the members,
+/// and snapshots of 20 and 40.
 struct Fixture {
     dir: tempfile::TempDir,
 }

@@ -1,4 +1,5 @@
-//! Tests of how many descriptors a log needs, and what it does when the process has run out of them.
+//! Tests of how many descriptors a log needs, and what it does when the process has run out of
+//! them.
 
 use std::fs::{self, File as SystemFile};
 use std::path::Path;
@@ -107,7 +108,8 @@ fn a_closed_segment_file_that_was_replaced_is_detected() {
     assert!(error.contains("replaced by another one"), "{error}");
 }
 
-/// Runs this test again, alone in a process that may have `limit` descriptors. Returns `false` in that process.
+/// Runs this test again, alone in a process that may have `limit` descriptors. Returns `false` in
+/// that process.
 fn in_a_process_with(limit: u64, test: &str) -> bool {
     const CHILD: &str = "RINGRAFT_TEST_IS_CHILD";
     if std::env::var_os(CHILD).is_some() {

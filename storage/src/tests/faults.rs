@@ -26,8 +26,8 @@ fn assert_poisoned(log: &mut Log<Memory>, first: &StorageError) {
     }
 }
 
-/// A session that uses everything, and stops at the first error. Records what was written and what was reported
-/// durable, to check what is left.
+/// A session that uses everything, and stops at the first error. Records what was written and what
+/// was reported durable, to check what is left.
 struct Session {
     log: Log<Memory>,
     /// Index and term of all records that were reported durable and not truncated.
@@ -145,8 +145,8 @@ fn durable_records_survive_a_failure_at_any_step() {
 
 #[test]
 fn recovered_records_are_durable_even_after_a_failed_flush() {
-    // After a failed flush the kernel marks the pages clean. The next process reads bytes from them that never reached
-    // the disk, and a flush alone would not write them.
+    // After a failed flush the kernel marks the pages clean. The next process reads bytes from them
+    // that never reached the disk, and a flush alone would not write them.
     for entries in [1, 12, 40] {
         let memory = Memory::new(1);
         let mut log = open(&memory);
@@ -285,7 +285,8 @@ fn a_full_disk_is_reported_early_and_stops_the_log_only_at_the_end_of_the_segmen
     lucky.set_capacity(None);
     lucky_log.append_some(30, 1, 1000);
 
-    // No space is freed: the log fails, and opens again with all durable records once there is more.
+    // No space is freed: the log fails, and opens again with all durable records once there is
+    // more.
     let room = (16 << 10) - log.tail as usize;
     let next = log.last() + 1;
     let error = log.append(&batch(next, next + 20, 1, room / 2), next, next + 20);

@@ -1,4 +1,5 @@
-//! Tests of a directory's record of its group's founding, and of the effects of its stored membership.
+//! Tests of a directory's record of its group's founding, and of the effects of its stored
+//! membership.
 
 use super::rot::{flip, offset_of};
 use super::*;
@@ -35,8 +36,8 @@ fn only_an_empty_directory_takes_the_founding_members() {
     }
 }
 
-/// Damages record 8 of 10 in a group with these founding members, and opens it with `alone` as the configured ones. A
-/// snapshot at index 5 may have another membership.
+/// Damages record 8 of 10 in a group with these founding members, and opens it with `alone` as the
+/// configured ones. A snapshot at index 5 may have another membership.
 fn open_damaged(
     founding: Option<Membership>,
     snapshot: Option<Membership>,

@@ -1,8 +1,8 @@
-//! Tests with directories of every format version, in `storage/tests/golden`. Each build has to open all of them, and writes the newest
-//! byte by byte.
+//! Tests with directories of every format version, in `storage/tests/golden`. Each build has to
+//! open all of them, and writes the newest byte by byte.
 //!
-//! `UPDATE=1 cargo test -p ringraft-storage golden` rewrites the newest one. Never do that to a version that was released:
-//! CONTRIBUTING.md says how to add one.
+//! `UPDATE=1 cargo test -p ringraft-storage golden` rewrites the newest one. Never do that to a
+//! version that was released: CONTRIBUTING.md says how to add one.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Tests that bytes held by safe code never change, and that a reader that outlives its log finds no records of a later opening.
+//! Tests that bytes held by safe code never change, and that a reader that outlives its log finds
+//! no records of a later opening.
 
 use super::*;
 use crate::Disk;

@@ -257,7 +257,8 @@ fn inspecting_an_open_log_changes_no_file() {
     log.append_some(60, 1, 500);
     log.flush();
     log.settle().expect("settled");
-    // The next segment is preallocated in the background. Until it has its name, files change without our doing.
+    // The next segment is preallocated in the background. Until it has its name, files change
+    // without our doing.
     let segments = || {
         let names = std::fs::read_dir(dir.path().join("log")).expect("listed");
         let names = names.map(|entry| entry.expect("an entry").path());

@@ -1,4 +1,5 @@
-//! Tests the migration of a directory that c85b340 wrote: node 1 of the case `three` in `tests/released`.
+//! Tests the migration of a directory that c85b340 wrote: node 1 of the case `three` in
+//! `tests/released`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

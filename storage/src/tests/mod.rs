@@ -273,7 +273,8 @@ pub(crate) fn in_term(first: u64, last: u64, term: u64) -> Vec<(u64, u64)> {
     (first..=last).map(|index| (index, term)).collect()
 }
 
-/// A durable log in memory with three segments, which hold the records 1..=last of term 1, and a spare one.
+/// A durable log in memory with three segments, which hold the records 1..=last of term 1, and a
+/// spare one.
 pub(crate) fn three_segments() -> (Memory, Log<Memory>) {
     let memory = Memory::new(7);
     let mut log = open(&memory);

@@ -1,7 +1,9 @@
-//! Tests of random sessions, compared with the simplest model: a vector of records, and how many of them are durable.
+//! Tests of random sessions, compared with the simplest model: a vector of records, and how many of
+//! them are durable.
 //!
-//! In memory, every session is interrupted by power failures that lose random unflushed sectors. What is left must be a
-//! prefix of what was written, and contain everything that was reported durable.
+//! In memory, every session is interrupted by power failures that lose random unflushed sectors.
+//! What is left must be a prefix of what was written, and contain everything that was reported
+//! durable.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -31,8 +33,8 @@ enum Op {
     Truncate(u64),
     /// Takes a snapshot, and purges up to this many records before the last.
     Purge(u64),
-    /// Receives a snapshot that ends this far after the last one (after the log's end, if `behind`), and replaces the
-    /// log. The process may end between the two.
+    /// Receives a snapshot that ends this far after the last one (after the log's end, if
+    /// `behind`), and replaces the log. The process may end between the two.
     Reset {
         ahead: u64,
         behind: bool,
@@ -124,7 +126,8 @@ impl Medium for Memory {
     fn stop(&self, seed: Option<u64>) -> Memory {
         match seed {
             Some(seed) if seed % 8 == 0 => self.power_cut(Loss::All),
-            // Only the process ends: unflushed data stays in the page cache, and is still not durable.
+            // Only the process ends: unflushed data stays in the page cache, and is still not
+            // durable.
             Some(seed) if seed % 8 < 3 => self.clone(),
             Some(seed) => self.power_cut(Loss::Random(seed)),
             None => self.clone(),
@@ -160,7 +163,8 @@ struct Session<'a, D: Medium> {
     /// `None` only while the log is being reopened.
     log: Option<Log<D>>,
     model: Model,
-    /// The state that the running flush makes durable: the last index, and the number of saved votes.
+    /// The state that the running flush makes durable: the last index, and the number of saved
+    /// votes.
     flush: Option<(u64, usize)>,
 }
 

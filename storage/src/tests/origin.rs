@@ -1,4 +1,5 @@
-//! Tests of an empty directory that gives up founding or founds anew, of the last start's member list, and of a loss found at run time.
+//! Tests of an empty directory that gives up founding or founds anew, of the last start's member
+//! list, and of a loss found at run time.
 
 use super::*;
 use crate::inspect::{ReadOnly, inspect_in};
@@ -28,7 +29,8 @@ fn reopen<D: Dir>(dir: &D) -> (Log<D>, Recovered) {
     Log::open(dir.clone(), small(), cluster, GROUP, NODE).expect("sound")
 }
 
-/// Runs `change` with the power cut before each of its steps, and gives `check` what is left and whether the change had returned.
+/// Runs `change` with the power cut before each of its steps, and gives `check` what is left and
+/// whether the change had returned.
 fn with_power_cuts(
     prepare: impl Fn(&Memory) -> Log<Memory>,
     change: impl Fn(&mut Log<Memory>) -> Result<(), StorageError>,

@@ -156,7 +156,8 @@ fn a_power_failure_before_any_step_of_the_reserve_is_safe() {
         let memory = memory.power_cut(Loss::All);
         let mut log = open_growing(&memory);
         memory.fail_at(memory.steps() + step, Fault::PowerOff);
-        // The first batch makes the reserve, the second one takes it and makes another, and the third writes to it.
+        // The first batch makes the reserve, the second one takes it and makes another, and the
+        // third writes to it.
         let mut durable = 50;
         let outcome = [70, 106, 120].into_iter().try_for_each(|last| {
             log.append(&batch(durable + 1, last, 1, 7000), durable + 1, last)?;

@@ -1,4 +1,5 @@
-//! Tests that a damaged record of an open log is repaired in place, or left as it is. Nothing gets worse.
+//! Tests that a damaged record of an open log is repaired in place, or left as it is. Nothing gets
+//! worse.
 
 use super::rot::{flip, offset_of, open_with, settled};
 use super::*;

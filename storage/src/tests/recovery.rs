@@ -233,7 +233,8 @@ fn every_flipped_bit_of_durable_records_is_refused_or_harmless() {
 
 #[test]
 fn any_combination_of_lost_pages_is_a_torn_tail() {
-    // Pages were written back in any order, or only some of them. The log opens, with all durable records.
+    // Pages were written back in any order, or only some of them. The log opens, with all durable
+    // records.
     let (memory, log) = ten_records_seven_durable();
     let whole = log.contents();
     let (from, to) = (
@@ -630,7 +631,8 @@ fn old_records_in_a_reused_segment_do_not_return() {
 
 #[test]
 fn a_spare_segment_with_old_records_is_removed() {
-    // The records from 8 on reached the next segment, but its header did not: it still says "spare".
+    // The records from 8 on reached the next segment, but its header did not: it still says
+    // "spare".
     let memory = Memory::new(3);
     let mut log = open(&memory);
     log.append_some(7, 1, 1500);

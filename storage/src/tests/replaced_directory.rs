@@ -26,7 +26,8 @@ fn a_replacement_directory_starts_healing() {
         }
         drop(made);
         for seed in 0..8 {
-            // Wherever it stopped, the next start either creates the directory again, or finds it healing.
+            // Wherever it stopped, the next start either creates the directory again, or finds it
+            // healing.
             let left = memory.power_cut(Loss::Random(seed));
             let (_, found) = open_replacement(&left).expect("it is made anew, or there");
             let heal = found.data_loss.expect("it heals");

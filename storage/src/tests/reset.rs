@@ -91,8 +91,8 @@ fn a_failure_at_any_step_leaves_the_old_log_or_the_new_one() {
     log.flush();
     let (last, old) = (log.last(), log.contents());
     drop(log);
-    // The snapshot ends: after the log; in a tail that was never committed; where the log agrees, and is replaced all
-    // the same.
+    // The snapshot ends: after the log; in a tail that was never committed; where the log agrees,
+    // and is replaced all the same.
     for (index, term) in [(last + 10, 2), (last - 5, 2), (last - 5, 1)] {
         for fault in [Fault::PowerOff, Fault::Io, Fault::Full] {
             let mut step = 0;
@@ -116,7 +116,8 @@ fn a_failure_at_any_step_leaves_the_old_log_or_the_new_one() {
                     };
                     let new = is_new(&memory.power_cut(loss), &old, (index, term), &story);
                     assert!(outcome.is_err() || new, "{story}: the old log came back");
-                    // If the log contradicts the snapshot or ends before it, a start replaces the log.
+                    // If the log contradicts the snapshot or ends before it, a start replaces the
+                    // log.
                     assert!(new || (index, term) == (last - 5, 1), "{story}");
                 }
                 if outcome.is_ok() && memory.steps() <= begun + step {
@@ -326,8 +327,8 @@ fn an_outdated_reset_intent_does_not_remove_newer_records() {
     let (memory, mut log) = three_segments();
     take(&log.snapshots(), 100, 2, 10).expect("taken");
     log.reset_to(100, 2).expect("replaced");
-    // The slot that says that the replacement is finished is intact. The other one still has the intent, because
-    // nothing was flushed since.
+    // The slot that says that the replacement is finished is intact. The other one still has the
+    // intent, because nothing was flushed since.
     let over = memory.power_cut(Loss::All);
     log.append_some(3, 2, 10);
     let left = memory.power_cut(Loss::Nothing);

@@ -1,5 +1,5 @@
-//! Tests of bit rot: durable data is damaged. With peers the log is cut and heals, without them it is refused. A node that has
-//! less than it acknowledged always reports it.
+//! Tests of bit rot: durable data is damaged. With peers the log is cut and heals, without them it
+//! is refused. A node that has less than it acknowledged always reports it.
 
 use super::*;
 use crate::decision::{Action, Found};
@@ -35,7 +35,8 @@ pub(super) fn offset_of<D: Dir>(log: &Log<D>, index: u64) -> u64 {
     view.seek(index, u64::MAX).expect("it is there").1
 }
 
-/// Three segments of term 1, all durable, with a marker that says so; a vote in term 3, in both copies; two peers.
+/// Three segments of term 1, all durable, with a marker that says so; a vote in term 3, in both
+/// copies; two peers.
 pub(super) fn settled() -> (Memory, Log<Memory>) {
     let (memory, mut log) = three_segments();
     let mut peers = log.known_peers();
@@ -459,7 +460,8 @@ fn damage_covered_by_a_snapshot_costs_nothing() {
     let (log, found) = open_with(&left, true).expect("it opens");
     assert_eq!((log.last(), found.data_loss), (last, None));
 
-    // The snapshot ends before the second segment. The records between them are lost, and so are those after them.
+    // The snapshot ends before the second segment. The records between them are lost, and so are
+    // those after them.
     let (bad, ..) = bad(|_, _| 7);
     let mut step = 0;
     loop {
@@ -535,7 +537,8 @@ fn an_unfinished_reset_with_a_damaged_snapshot_is_refetched() {
     assert!(step >= 8, "only {step} steps");
 }
 
-/// Visits every nonzero byte of every file, and samples of the zeros, with a copy in which that byte is damaged.
+/// Visits every nonzero byte of every file, and samples of the zeros, with a copy in which that
+/// byte is damaged.
 pub(super) fn every_byte(dir: &Memory, mut visit: impl FnMut(&str, u64, Memory)) -> u64 {
     let names = ["", "log/", "snap/"].map(|folder| {
         let names = dir.list(folder.trim_end_matches('/')).expect("listed");
@@ -667,7 +670,8 @@ fn any_damaged_byte_heals_with_peers() {
 
 #[test]
 fn only_the_last_batch_can_be_lost_unseen_before_settling() {
-    // Records 1..=7 are durable, and a marker says so. 8..=10 are durable too, but no marker says so yet.
+    // Records 1..=7 are durable, and a marker says so. 8..=10 are durable too, but no marker says
+    // so yet.
     let memory = Memory::new(3);
     let mut log = open(&memory);
     log.append_some(7, 1, 200);
@@ -725,8 +729,8 @@ fn any_two_damaged_places_are_reported() {
             let (name, len) = &files[which];
             // Half of the time near the front, where the headers are; sometimes a whole block.
             let at = if next(2) == 0 { next(64) } else { next(*len) };
-            // Not at the end of the log: if the newest records are damaged together with the marker after them, nothing
-            // shows it.
+            // Not at the end of the log: if the newest records are damaged together with the marker
+            // after them, nothing shows it.
             let many = if which != 2 && next(8) == 0 { 4096 } else { 1 };
             let end = (at + many).min(*len);
             let by = next(255) as u8 + 1;

@@ -1,4 +1,5 @@
-//! Tests of records that hold a run of commands: every reader of the log works at any index inside one.
+//! Tests of records that hold a run of commands: every reader of the log works at any index inside
+//! one.
 
 use std::ops::ControlFlow;
 

@@ -65,7 +65,8 @@ fn every_damaged_byte_is_found_in_the_next_pass() {
             panic!("byte {at}: {found:?}")
         };
         let record = base + at.saturating_sub(RECORDS_AT) / 560;
-        // A damaged length hides the next offset. The damage is reported at the beginning of the record at the latest.
+        // A damaged length hides the next offset. The damage is reported at the beginning of the
+        // record at the latest.
         assert_eq!(
             (file, *index),
             (&segment_name(2), Some(record)),

@@ -1,4 +1,5 @@
-//! Tests of snapshot files: a finished one is complete, whatever fails, and a damaged one is found and reported.
+//! Tests of snapshot files: a finished one is complete, whatever fails, and a damaged one is found
+//! and reported.
 
 use super::*;
 use crate::Disk;
@@ -170,7 +171,8 @@ fn losses() -> impl Iterator<Item = Loss> {
         .chain((0..3).map(Loss::Random))
 }
 
-/// Opens what is left. The log and all listed snapshots are intact, and no unfinished file is left. Returns the ids.
+/// Opens what is left. The log and all listed snapshots are intact, and no unfinished file is left.
+/// Returns the ids.
 fn found_in(left: &Memory, story: &str) -> Vec<SnapshotId> {
     let (log, found) = try_open(left).unwrap_or_else(|e| panic!("{story}: {e}"));
     assert_eq!(log.contents(), in_term(1, 30, 1), "{story}");
@@ -232,7 +234,8 @@ fn taking_a_snapshot_may_fail_at_any_step() {
             }
             step += 1;
         }
-        // Header, chunks, waiting for the first of them, footer, flush, rename, flush of the folder.
+        // Header, chunks, waiting for the first of them, footer, flush, rename, flush of the
+        // folder.
         assert!(step > 70, "only {step} steps");
     }
 }
@@ -845,8 +848,8 @@ fn a_chunk_from_another_position_is_refused() {
     let mut chunk = vec![0; 520];
     let mut source = snapshots.source(other).expect("it is there");
     source.read_at(512, &mut chunk).expect("read");
-    // Two chunks of a file are exchanged. A third one comes from another file, from the same position, where it had the
-    // same bytes: it passes.
+    // Two chunks of a file are exchanged. A third one comes from another file, from the same
+    // position, where it had the same bytes: it passes.
     let swap: fn(&mut [u8], &[u8]) = |bytes, _| {
         let (first, second) = bytes[512..].split_at_mut(520);
         first.swap_with_slice(&mut second[..520]);
@@ -967,7 +970,8 @@ fn found_index(left: &Memory) -> Option<u64> {
     found.snapshot.map(|(id, _)| id.index)
 }
 
-/// Measures the cost of a snapshot on this machine, and prints it. Run with `--ignored --nocapture`.
+/// Measures the cost of a snapshot on this machine, and prints it. Run with
+/// `--ignored --nocapture`.
 #[test]
 #[ignore = "writes half a GiB"]
 fn what_a_snapshot_costs() {

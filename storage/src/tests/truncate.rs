@@ -57,7 +57,8 @@ fn a_truncation_may_cross_segment_borders() {
 
 #[test]
 fn the_successor_of_a_truncated_record_does_not_return() {
-    // Records 13 and 14 of term 3 are truncated. Another 13 of the same length takes the place of the old one.
+    // Records 13 and 14 of term 3 are truncated. Another 13 of the same length takes the place of
+    // the old one.
     let memory = Memory::new(1);
     let mut log = open(&memory);
     log.append_some(12, 1, 456);
@@ -73,7 +74,8 @@ fn the_successor_of_a_truncated_record_does_not_return() {
 
 #[test]
 fn unflushed_truncated_records_do_not_return_either() {
-    // The power fails: the page with 13 is lost, the one with 14 is not. Then another 13 is written.
+    // The power fails: the page with 13 is lost, the one with 14 is not. Then another 13 is
+    // written.
     let memory = Memory::new(1);
     let mut log = open(&memory);
     log.append_some(12, 1, 456);

@@ -1,5 +1,5 @@
-//! Tests of pages that the disk cannot read: each is reported as damage with its place, like a wrong checksum, and never raises
-//! a signal.
+//! Tests of pages that the disk cannot read: each is reported as damage with its place, like a
+//! wrong checksum, and never raises a signal.
 
 use super::record_repair::repair_all;
 use super::rot::{flip, offset_of, open_small, open_with, settled, settled_small};
@@ -14,7 +14,8 @@ use std::ops::ControlFlow;
 /// Folios of 64 KiB: each file of these tests is in a single one.
 const LARGE_FOLIOS: u32 = 4;
 
-/// Checks that the page cache can hold every segment. Otherwise reading its map would end the process.
+/// Checks that the page cache can hold every segment. Otherwise reading its map would end the
+/// process.
 fn assert_mappable(memory: &Memory, log: &Log<Memory>) {
     for segment in &log.segments {
         let name = segment_name(segment.view.seq);
@@ -24,7 +25,8 @@ fn assert_mappable(memory: &Memory, log: &Log<Memory>) {
     }
 }
 
-/// A log whose first segment has a whole page after its seal, and whose second one has a page after its end.
+/// A log whose first segment has a whole page after its seal, and whose second one has a page after
+/// its end.
 fn with_unused_pages() -> (Memory, Log<Memory>) {
     let memory = Memory::new(3);
     let mut log = open(&memory);
@@ -166,7 +168,8 @@ fn any_unreadable_page_is_refused_or_harmless_without_peers() {
 
 #[test]
 fn an_unreadable_end_is_not_a_torn_tail() {
-    // Records 1..=7 are durable, and a marker says so. 8..=10 are durable too, but no marker says so yet.
+    // Records 1..=7 are durable, and a marker says so. 8..=10 are durable too, but no marker says
+    // so yet.
     let memory = Memory::new(3);
     let mut log = open(&memory);
     log.append_some(7, 1, 700);

@@ -39,13 +39,15 @@ impl Subscriber for Collector {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// Called before each warning: `tracing` disables a line that is first reached without a subscriber.
+/// Called before each warning: `tracing` disables a line that is first reached without a
+/// subscriber.
 pub(crate) fn subscribe() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| tracing::subscriber::set_global_default(Collector).expect("the first one"));
 }
 
-/// Checks that this thread has logged exactly one line with these first words, and that it names `file` and EIO.
+/// Checks that this thread has logged exactly one line with these first words, and that it names
+/// `file` and EIO.
 #[track_caller]
 pub(crate) fn assert_warned_once(first_words: &str, file: &str) {
     let lines = LINES.with_borrow(Vec::clone);

@@ -1,4 +1,5 @@
-//! Tests of the journal (`src/journal/`) on real file systems: power cuts, and the write path of a single log's short flushes.
+//! Tests of the journal (`src/journal/`) on real file systems: power cuts, and the write path of a
+//! single log's short flushes.
 #![cfg(target_os = "linux")]
 
 mod power_cut;

@@ -1,4 +1,5 @@
-//! Tests of power cuts on each file system of `docs/file-systems.md`, with and without a write cache.
+//! Tests of power cuts on each file system of `docs/file-systems.md`, with and without a write
+//! cache.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -122,7 +123,8 @@ fn loses_nothing(kind: Kind, rounds: Rounds) {
     }
 }
 
-/// Flushes many logs together and one alone, and cuts the power meanwhile. Returns the number of direct writes.
+/// Flushes many logs together and one alone, and cuts the power meanwhile. Returns the number of
+/// direct writes.
 fn work(
     volume: &Volume,
     (cache, backend, rounds): (&str, FlushBackend, Rounds),

@@ -1,4 +1,5 @@
-//! A file system in an image on a loop device. Data that it has not written to the device is missing in a copy of the image.
+//! A file system in an image on a loop device. Data that it has not written to the device is
+//! missing in a copy of the image.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -54,7 +55,8 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// A new file system in the file `image`. Skips the test if this user or this machine cannot make it.
+    /// A new file system in the file `image`. Skips the test if this user or this machine cannot
+    /// make it.
     pub(crate) fn new(image: &Path, kind: Kind, cache: &str) -> Option<Self> {
         let file = fs::File::create(image).expect("created");
         file.set_len(kind.bytes).expect("longer");

@@ -136,8 +136,9 @@ impl Nemesis for WallClockJump {
     }
 }
 
-/// A leader with a slow clock believes in its leadership long after the others elected a new one. Its reads must not
-/// depend on the clock: one that it does not confirm with a quorum could be stale.
+/// A leader with a slow clock believes in its leadership long after the others elected a new one.
+/// Its reads must not depend on the clock: one that it does not confirm with a quorum could be
+/// stale.
 struct SlowClock;
 
 impl Nemesis for SlowClock {
@@ -182,8 +183,9 @@ impl Nemesis for SlowClock {
     }
 }
 
-/// Makes the slow node leader. Its election timeout would expire last, so one of the others is made to miss some
-/// writes and then the leader is killed, which leaves the slow node with the longest log. Returns whether it won.
+/// Makes the slow node leader. Its election timeout would expire last, so one of the others is made
+/// to miss some writes and then the leader is killed, which leaves the slow node with the longest
+/// log. Returns whether it won.
 fn make_leader(world: &mut World, slow: usize, rng: &mut Rng) -> Fallible<bool> {
     let ids = world.cluster().ids();
     let leader = poll(TIMEOUT, || Ok(world.cluster().leader()))?;

@@ -1,5 +1,5 @@
-//! Full, failing and slow disks. A node whose disk fails sends no more acknowledgements or votes, logs the reason and
-//! exits; its directory remains usable.
+//! Full, failing and slow disks. A node whose disk fails sends no more acknowledgements or votes,
+//! logs the reason and exits; its directory remains usable.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -39,7 +39,8 @@ pub(super) fn all() -> Vec<Box<dyn Nemesis>> {
     ]
 }
 
-/// Verifies an orderly exit after a disk failure: exit status 1, not a signal, and the reason in the log.
+/// Verifies an orderly exit after a disk failure: exit status 1, not a signal, and the reason in
+/// the log.
 fn check_exit(world: &mut World, id: usize, status: ExitStatus, because: &[&str]) -> Fallible<()> {
     let log = world.cluster().log_since_start(id);
     let says_why =
@@ -108,7 +109,8 @@ fn fill(world: &mut World, id: usize) -> Fallible<()> {
 /// Writes until each of these nodes needs a new segment, cannot create it, and exits.
 fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
     let mut left = victims.to_vec();
-    // Values are only eight bytes, so a long key fills the segments. Reusing one key keeps the state small.
+    // Values are only eight bytes, so a long key fills the segments. Reusing one key keeps the
+    // state small.
     let key = "k".repeat(60_000);
     let nodes = world.cluster().ids().len();
     let mut at = 0;
@@ -232,8 +234,8 @@ struct IoError {
 }
 
 impl IoError {
-    /// A node warns of an error in a snapshot, in the feed or in a segment that it preallocates, and goes on.
-    /// If one of these may have used up the one error, the device fails again.
+    /// A node warns of an error in a snapshot, in the feed or in a segment that it preallocates,
+    /// and goes on. If one of these may have used up the one error, the device fails again.
     fn fail_until_exit(&self, world: &mut World, id: usize) -> Fallible<ExitStatus> {
         let is_survived = |line: &&str| {
             let is_beside_log = ["/snap", "/feed", "segment preallocation failed"]
@@ -249,7 +251,8 @@ impl IoError {
         loop {
             attempts += 1;
             let before = survived(world);
-            // Pause the node and flush: the daemon may reorder requests that are in flight while it is reconfigured.
+            // Pause the node and flush: the daemon may reorder requests that are in flight while it
+            // is reconfigured.
             world.cluster().pause(id)?;
             let disk = world.disks.disk(id);
             run(&["sync", "-f", text(disk.mount_point())])?;
@@ -308,8 +311,8 @@ impl Nemesis for IoError {
     }
 }
 
-/// Throttled disks. The kernel's limit is removed on drop, also after an interruption. After a `kill -9` of the
-/// harness it remains until another run reuses the device.
+/// Throttled disks. The kernel's limit is removed on drop, also after an interruption. After a
+/// `kill -9` of the harness it remains until another run reuses the device.
 #[derive(Default)]
 struct SlowDisk {
     throttled: Vec<String>,

@@ -1,4 +1,5 @@
-//! Faults in one of several groups that share their processes. The other groups must not be affected.
+//! Faults in one of several groups that share their processes. The other groups must not be
+//! affected.
 
 use test_support::error::{Error, Fallible};
 use test_support::rng::Rng;

@@ -142,7 +142,8 @@ impl Nemesis for ForeignNode {
     }
 }
 
-/// A member that lost its directory does not know its own votes and acknowledgements. The others must refuse it.
+/// A member that lost its directory does not know its own votes and acknowledgements. The others
+/// must refuse it.
 struct WipedNode;
 
 impl Nemesis for WipedNode {

@@ -102,7 +102,8 @@ impl Nemesis for Link {
             .collect();
         let proxies = LinkProxies::open(&links, self.faults(rng), rng.next())?;
         let redirect = |&(from, to): &(usize, usize)| ((from, to), Fault::Redirect(port(from, to)));
-        // Existing connections have to end before the redirect applies: their next heartbeat gets a reset.
+        // Existing connections have to end before the redirect applies: their next heartbeat gets a
+        // reset.
         world.network.set(between(&ids, &ids, Fault::Reset))?;
         sleep(rng.millis(120, 200))?;
         world.network.set(links.iter().map(redirect))?;

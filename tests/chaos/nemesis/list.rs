@@ -1,4 +1,5 @@
-//! Operators who only edit lists and restart nodes (`--follow-list`), under load. They run no command.
+//! Operators who only edit lists and restart nodes (`--follow-list`), under load. They run no
+//! command.
 
 use test_support::error::{Error, Fallible};
 use test_support::rng::Rng;

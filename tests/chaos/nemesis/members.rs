@@ -96,7 +96,8 @@ fn change(world: &mut World, rng: &mut Rng, id: usize, words: &[&str]) -> Fallib
     asked.map_err(Error::Violation)
 }
 
-/// Sends a request to the server on one host, and after a lost reply or a time without a leader to the next one.
+/// Sends a request to the server on one host, and after a lost reply or a time without a leader to
+/// the next one.
 fn ask(first: usize, ids: &[usize], request: &[String]) -> Result<(), String> {
     let words: Vec<&str> = request.iter().map(String::as_str).collect();
     let deadline = Instant::now() + TIMEOUT;

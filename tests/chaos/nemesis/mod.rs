@@ -1,7 +1,7 @@
 //! The nemeses. A nemesis injects one kind of fault.
 //!
-//! Each call of [`Nemesis::inject`] injects one fault. It may leave behind what [`World::heal`] can undo: network
-//! faults, paused nodes, and nodes that it killed. Everything else it undoes itself.
+//! Each call of [`Nemesis::inject`] injects one fault. It may leave behind what [`World::heal`] can
+//! undo: network faults, paused nodes, and nodes that it killed. Everything else it undoes itself.
 
 mod clock;
 mod disk;
@@ -37,7 +37,8 @@ pub(crate) trait Nemesis {
         3
     }
 
-    /// Number of groups on each node. With more than one, something happens to [`groups::VICTIM`] only.
+    /// Number of groups on each node. With more than one, something happens to [`groups::VICTIM`]
+    /// only.
     fn groups(&self) -> usize {
         1
     }

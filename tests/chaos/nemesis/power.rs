@@ -1,8 +1,8 @@
 //! Power cuts: a node restarts from exactly what its disk held at one instant.
 //!
-//! `kill -9` preserves everything written, flushed or not. Here the image below the file system is copied at one
-//! instant (XFS shares the blocks), the process is killed, and the node restarts from the copy. No message may leave
-//! the node after that instant, so it is paused first.
+//! `kill -9` preserves everything written, flushed or not. Here the image below the file system is
+//! copied at one instant (XFS shares the blocks), the process is killed, and the node restarts from
+//! the copy. No message may leave the node after that instant, so it is paused first.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -77,7 +77,8 @@ impl Nemesis for PowerCut {
     }
 }
 
-/// A log flushes by direct writes only after many short flushes, and a power cut makes it start anew.
+/// A log flushes by direct writes only after many short flushes, and a power cut makes it start
+/// anew.
 struct DuringDirectWrites;
 
 impl Nemesis for DuringDirectWrites {

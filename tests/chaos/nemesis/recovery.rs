@@ -39,7 +39,8 @@ impl Nemesis for BitRot {
         }
         sleep(rng.millis(0, 300))?;
         world.cluster().start_node(id)?;
-        // One node at a time: with two, no majority might be left that holds every acknowledged entry.
+        // One node at a time: with two, no majority might be left that holds every acknowledged
+        // entry.
         let healed = poll(TIMEOUT, || {
             world.cluster().check_health()?;
             let fields = info(id, "snapshot").unwrap_or_default();
@@ -91,8 +92,9 @@ fn choose_byte(group: &Path, rng: &mut Rng) -> Fallible<Option<(PathBuf, u64)>> 
     })
 }
 
-/// The offset of a record that was certainly flushed. The last records may not have been; recovery would treat a
-/// corrupt one among them as a torn tail, which is correct, since it was never acknowledged.
+/// The offset of a record that was certainly flushed. The last records may not have been; recovery
+/// would treat a corrupt one among them as a torn tail, which is correct, since it was never
+/// acknowledged.
 fn durable_record(segment: &Path) -> Fallible<Option<u64>> {
     /// Far more records than one flush covers under this workload.
     const LAST: usize = 256;
@@ -122,8 +124,8 @@ fn flip_bit(file: &Path, offset: u64) -> Fallible<()> {
     Ok(())
 }
 
-/// A node stays down until the others have compacted the entries it needs next. It then receives a snapshot, during
-/// which the leader is sometimes killed.
+/// A node stays down until the others have compacted the entries it needs next. It then receives a
+/// snapshot, during which the leader is sometimes killed.
 struct Lagging;
 
 impl Nemesis for Lagging {

@@ -1,4 +1,5 @@
-//! Blocking user code: consensus continues and time limits are kept, wherever it blocks. User code cannot wait for its own node.
+//! Blocking user code: consensus continues and time limits are kept, wherever it blocks. User code
+//! cannot wait for its own node.
 
 use std::sync::mpsc;
 
@@ -148,7 +149,8 @@ impl Group {
         &self.three.nodes[(self.leader + 1) % 3]
     }
 
-    /// The leader's heartbeats reach the follower, and its answers the leader, repeatedly, and no other leader is elected.
+    /// The leader's heartbeats reach the follower, and its answers the leader, repeatedly, and no
+    /// other leader is elected.
     fn heartbeats_go_on(&self, what: &str) {
         let follower = self.follower().status().id;
         for round in 0..ROUNDS {
@@ -229,8 +231,8 @@ fn a_blocking_callback_delays_no_heartbeat() {
                     pending.on_complete(move |_| its.pass(what));
                     drop(at_apply);
                 }
-                // The consensus stage itself answers refused commands. If it does so before the callback is attached, the
-                // callback runs here.
+                // The consensus stage itself answers refused commands. If it does so before the
+                // callback is attached, the callback runs here.
                 "refused callback" => until("a thread of the node runs the callback", || {
                     let (its, (ran_here, here)) = (its.clone(), mpsc::channel());
                     let test = std::thread::current().id();
@@ -340,7 +342,8 @@ fn time_limits_are_kept_while_user_code_blocks() {
                     let opener = barrier.shut(what);
                     let command = (what == "apply").then(|| node.propose(b"x"));
                     let query = (what == "query").then(|| node.read(b"", Consistency::Stale));
-                    // A snapshot that has begun has no time limit, because writing it may take long.
+                    // A snapshot that has begun has no time limit, because writing it may take
+                    // long.
                     let begun = (what == "snapshot").then(|| node.snapshot());
                     barrier.until_user_code_blocks();
                     let proposed = node.propose(b"y");
@@ -489,7 +492,8 @@ fn user_code_that_would_wait_for_its_own_node_is_refused_at_once() {
             node.propose_to(id, 1, b"x").expect("it is taken");
             expect_call("notify");
         });
-        // The machine holds a handle on its own node, so dropping the others does not shut the node down.
+        // The machine holds a handle on its own node, so dropping the others does not shut the node
+        // down.
         node.shutdown().expect("an orderly shutdown");
         drop(driving);
     }

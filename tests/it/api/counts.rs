@@ -1,4 +1,5 @@
-//! The counts in a node's status: requests without a reply, events, flushes, calls of the state machine.
+//! The counts in a node's status: requests without a reply, events, flushes, calls of the state
+//! machine.
 
 use std::time::Instant;
 

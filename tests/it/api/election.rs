@@ -85,7 +85,8 @@ fn each_leader_has_a_term_of_its_own_and_is_told_when_it_ends() {
     assert!(terms[0] < terms[1], "{terms:?}");
 }
 
-/// The only voter elects itself each time that the group is opened. Then a learner comes and goes, which also takes entries.
+/// The only voter elects itself each time that the group is opened. Then a learner comes and goes,
+/// which also takes entries.
 #[test]
 fn the_log_is_compacted_after_many_elections() {
     let dir = tempfile::tempdir().expect("a temporary directory");

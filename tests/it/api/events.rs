@@ -20,7 +20,8 @@ fn until_event(events: &mut Events, is_last: impl Fn(&EventKind) -> bool) -> Vec
     }
 }
 
-/// Checks that no event is left out, that each leadership ends before the next one begins, and that terms rise.
+/// Checks that no event is left out, that each leadership ends before the next one begins, and that
+/// terms rise.
 fn check_order(events: &[Event]) {
     let (mut next, mut last_term, mut current) = (0, 0, None);
     for Event { number, kind, .. } in events {

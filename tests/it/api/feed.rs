@@ -17,7 +17,8 @@ use ringraft::{
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
 use super::{DEADLINE, Places, Three, answer, commit, lead, until, until_some};
 
-/// Emits each word of a command. `wait` sets a timer of a minute for its session, `now` one that is due at once.
+/// Emits each word of a command. `wait` sets a timer of a minute for its session, `now` one that is
+/// due at once.
 #[derive(Default)]
 pub(super) struct Words {
     /// The last entry, where the state is on disk.

@@ -49,8 +49,8 @@ pub(super) const PLANS: [Threads; 3] = [
     Threads::PerStage { cores: Vec::new() },
 ];
 
-/// Listens on a free port, and returns the address too. A test that needs its address again takes [`Places`]: a child that another
-/// test has forked can keep this socket listening.
+/// Listens on a free port, and returns the address too. A test that needs its address again
+/// takes [`Places`]: a child that another test has forked can keep this socket listening.
 pub(super) fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("it is bound").to_string();

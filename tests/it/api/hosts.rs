@@ -1,4 +1,5 @@
-//! Many groups in one process: they share a host, and nothing that happens to one of them affects another.
+//! Many groups in one process: they share a host, and nothing that happens to one of them affects
+//! another.
 
 use std::io;
 use std::path::PathBuf;
@@ -91,7 +92,8 @@ pub(super) fn commit(node: &Node, command: &[u8]) -> u64 {
     }
 }
 
-/// The append thread of this plan is not woken by the end of a flush, so it has to know that a direct write runs.
+/// The append thread of this plan is not woken by the end of a flush, so it has to know that a
+/// direct write runs.
 #[test]
 fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
     use storage::medium::file_system::FileSystem;
@@ -112,7 +114,8 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
     let open = |id| group_on(&host, id, &members[..1]).start(Machine::default());
     let groups: Vec<Node> = (0..16).map(|id| open(id).expect("it opens")).collect();
     groups.iter().for_each(|node| _ = commit(node, b"first"));
-    // A single group gets a journal only at a certain rate of flushes. Groups that flush together get one at any speed.
+    // A single group gets a journal only at a certain rate of flushes. Groups that flush together
+    // get one at any speed.
     until("the host has a journal", || {
         let propose = |node: &Node| node.propose(b"short").expect("it is taken");
         for pending in groups.iter().map(propose).collect::<Vec<_>>() {
@@ -332,7 +335,8 @@ fn user_code_cannot_wait_for_another_group_of_its_host() {
     assert_eq!(refused.map(drop), Err(ProposeError::WouldDeadlock));
 }
 
-/// The groups block the thread that they share, so each of them is still running when the time is up.
+/// The groups block the thread that they share, so each of them is still running when the time is
+/// up.
 #[test]
 fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     let places = Places::new();

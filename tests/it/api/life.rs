@@ -1,4 +1,5 @@
-//! The life of a node: start, faults of the state machine, leadership, restart, shutdown, and an embedder's own loop.
+//! The life of a node: start, faults of the state machine, leadership, restart, shutdown, and an
+//! embedder's own loop.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -28,8 +29,9 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
             gate.until_apply_blocks();
             let guilty = node.propose(bad).expect("it is taken");
             let after = node.propose(b"after").expect("it is taken");
-            // Both are appended before the first of them is applied: now, after the term's own entry, the seats and `good`, or,
-            // where one thread runs all stages, together once it continues.
+            // Both are appended before the first of them is applied: now, after the term's own
+            // entry, the seats and `good`, or, where one thread runs all stages, together once it
+            // continues.
             if threads != Threads::Shared {
                 until("all are in the log", || node.status().last == 5);
             }
@@ -155,7 +157,8 @@ fn a_peer_with_an_unknown_host_name_counts_as_down() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut ports = Ports::claim();
     let machine = || Machine::default();
-    let unknown = format!("{}:7103", "x".repeat(64)); // A label of a host name has at most 63 bytes.
+    // A label of a host name has at most 63 bytes.
+    let unknown = format!("{}:7103", "x".repeat(64));
     let addrs = [ports.next(), ports.next()].map(|port| format!("127.0.0.1:{port}"));
     let members: Vec<Member> = (1..)
         .zip(addrs.iter().chain([&unknown]))

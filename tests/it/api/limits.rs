@@ -7,7 +7,8 @@ use ringraft::ProposeError;
 use super::*;
 
 const SHORT: Duration = Duration::from_millis(50);
-/// How late an expired request may be answered here: the promise is 10 ms, on a machine with time to spare.
+/// How late an expired request may be answered here: the promise is 10 ms, on a machine with time
+/// to spare.
 const LATE: Duration = Duration::from_secs(2);
 
 /// The time that this request needs to expire.

@@ -39,7 +39,8 @@ fn repair(group: &Path) {
     log.close().expect("closed");
 }
 
-/// 1 leads alone, has everything, and takes two new nodes. Then the old majority comes back, and disturbs nobody.
+/// 1 leads alone, has everything, and takes two new nodes. Then the old majority comes back, and
+/// disturbs nobody.
 fn grows_again_and_refuses_the_others(nodes: &mut Nodes) {
     commit(nodes.leader(), b"alone");
     for id in [4, 5] {

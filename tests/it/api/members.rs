@@ -11,7 +11,8 @@ use ringraft::{
 use crate::api::{Nodes, answer, commit};
 use crate::{DEADLINE, until};
 
-/// Proposes numbered commands until it is told to stop. Returns those that were acknowledged, and those whose outcome is unknown.
+/// Proposes numbered commands until it is told to stop. Returns those that were acknowledged, and
+/// those whose outcome is unknown.
 fn load(nodes: &[Node], is_over: &AtomicBool) -> (Vec<u64>, Vec<u64>) {
     let (mut done, mut unknown) = (Vec::new(), Vec::new());
     let mut next = 0_u64;
@@ -46,7 +47,8 @@ fn a_group_grows_replaces_a_dead_node_and_its_leader_and_loses_nothing() {
         }
         nodes.until_agreed(&[1, 2, 3]);
 
-        // Node 2 is dead, and 4 takes its place. Without 2, two of three nodes have to agree all the time.
+        // Node 2 is dead, and 4 takes its place. Without 2, two of three nodes have to agree all
+        // the time.
         nodes.stop(2);
         nodes.start(4, &[]);
         let addr = nodes.addr(4);
@@ -182,7 +184,8 @@ fn a_change_that_cannot_be_made_is_refused_and_changes_nothing() {
 #[test]
 fn the_status_shows_a_change_the_nodes_it_waits_for_and_who_has_caught_up() {
     let mut nodes = Nodes::new();
-    nodes.election_timeout = Duration::from_secs(10); // The leader keeps leading when the other voter is gone.
+    // The leader keeps leading when the other voter is gone.
+    nodes.election_timeout = Duration::from_secs(10);
     nodes.start(1, &[1]);
     nodes.start(2, &[]);
     nodes.add(2);
@@ -315,7 +318,8 @@ fn a_change_whose_new_voter_dies_is_taken_back() {
     assert!(!node.members().list[1].votes);
 }
 
-/// With so long an election timeout, the leader would wait for the new voter for longer than the test may take.
+/// With so long an election timeout, the leader would wait for the new voter for longer than the
+/// test may take.
 #[test]
 fn an_operator_takes_back_a_change_that_waits_for_a_dead_voter() {
     let nodes = a_voter_and_a_learner(10 * DEADLINE);

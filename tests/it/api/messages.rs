@@ -14,7 +14,8 @@ fn the_leader_receives_messages_of_every_member_and_appends_nothing() {
     for (at, node) in three.nodes.iter().enumerate() {
         let long = vec![at as u8; MAX_ENTRY];
         for message in [&b"short"[..], &long] {
-            // Until a follower knows the leader, its messages are lost. Those sent before may arrive late.
+            // Until a follower knows the leader, its messages are lost. Those sent before may
+            // arrive late.
             until("the message arrives", || {
                 node.message_leader(message).expect("there is room");
                 let mut received = std::iter::from_fn(|| three.nodes[leader].next_message());

@@ -1,4 +1,5 @@
-//! Tests of the public API, with nodes in this process. This file has the tests' state machine, and `harness` starts nodes.
+//! Tests of the public API, with nodes in this process. This file has the tests' state machine, and
+//! `harness` starts nodes.
 
 mod admin;
 mod answers;
@@ -84,7 +85,8 @@ enum Call {
     LeaderStop(Term),
 }
 
-/// The record of a state machine, shared with the test. It replies with the number of commands applied so far.
+/// The record of a state machine, shared with the test. It replies with the number of commands
+/// applied so far.
 #[derive(Clone, Debug, Default)]
 struct Journal(Arc<Inside>);
 

@@ -1,4 +1,5 @@
-//! State machines that store their state themselves, by checkpoints; and snapshots that are slow or limited.
+//! State machines that store their state themselves, by checkpoints; and snapshots that are slow or
+//! limited.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -168,7 +169,8 @@ pub(super) fn start_single(
     short_log(places.sole_founder()).start(machine)
 }
 
-/// Fills three segments with 24 commands, and takes two snapshots: the log is compacted up to the older one.
+/// Fills three segments with 24 commands, and takes two snapshots: the log is compacted up to the
+/// older one.
 pub(super) fn fill_and_snapshot(node: &Node) {
     for commands in [23, 1] {
         (0..commands).for_each(|_| _ = commit(node, &[0; 8000]));
@@ -462,7 +464,8 @@ fn a_follower_catches_up_by_one_snapshot_under_load() {
     };
     let follower = NodeId(leader.0 % 3 + 1);
     cluster.disconnect(follower);
-    cluster.run_for(Duration::from_secs(10)); // A connection that lasts would deliver the entries late.
+    // A connection that lasts would deliver the entries late.
+    cluster.run_for(Duration::from_secs(10));
     (0..50).for_each(|_| _ = propose(&mut cluster));
     cluster.run_for(Duration::from_secs(1));
     cluster.reconnect(follower);

@@ -1,4 +1,5 @@
-//! Panics on a node's threads: those in callbacks and wakers are contained, all others stop the node with a fault.
+//! Panics on a node's threads: those in callbacks and wakers are contained, all others stop the
+//! node with a fault.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -102,7 +103,8 @@ fn builder(dir: &Path, addr: String) -> Builder {
     small(Node::builder(NodeId(NODE), dir, members))
 }
 
-/// Checks a node after a panic in a stage: all requests are answered, it has no leader, and the status has the fault.
+/// Checks a node after a panic in a stage: all requests are answered, it has no leader, and the
+/// status has the fault.
 fn check_end(node: &Node, stage: &str) {
     let fault = node.status().error.expect("it says why");
     let text = fault.to_string();

@@ -7,7 +7,8 @@ use ringraft::{Consistency, Node, Role};
 use super::hosts::{Hosts, commit, group_on};
 use super::{DEADLINE, Machine, answer, until};
 
-/// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a command.
+/// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a
+/// command.
 fn open_quiescent(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
         let open = |host| {

@@ -1,4 +1,5 @@
-//! Sessions on real nodes: leaders stop and restart, clients send each command to all nodes and retry, and each command is applied once.
+//! Sessions on real nodes: leaders stop and restart, clients send each command to all nodes and
+//! retry, and each command is applied once.
 
 use std::collections::HashSet;
 use std::net::TcpListener;
@@ -79,7 +80,8 @@ fn running(nodes: &RwLock<Vec<Option<Node>>>) -> Vec<Node> {
     nodes.iter().flatten().cloned().collect()
 }
 
-/// Sends one command to every node at once, and repeats that until one answers. All answers must be the same.
+/// Sends one command to every node at once, and repeats that until one answers. All answers must be
+/// the same.
 fn storm(nodes: &RwLock<Vec<Option<Node>>>, bytes: &[u8]) -> Vec<u8> {
     until_some("a command of a session is answered", || {
         let pending: Vec<Pending> = running(nodes)
@@ -126,7 +128,8 @@ fn retries_during_leader_changes_apply_each_command_once() {
                 }
                 let mut session =
                     Session::open(running(&nodes), DEADLINE).expect("a session is opened");
-                // Every third client waits for one node at a time; the last third does not wait at all.
+                // Every third client waits for one node at a time; the last third does not wait at
+                // all.
                 if client % 3 == 0 {
                     while !stop.load(Ordering::Relaxed) {
                         *session.nodes() = running(&nodes);
@@ -150,7 +153,8 @@ fn retries_during_leader_changes_apply_each_command_once() {
             })
         })
         .collect();
-    // Of each client, which tries the nodes that ran when its command began: all of these could stop while it pauses between two attempts.
+    // Of each client, which tries the nodes that ran when its command began: all of these could
+    // stop while it pauses between two attempts.
     let until_more = || {
         let counts = || done.iter().map(|count| count.load(Ordering::Relaxed));
         let before: Vec<usize> = counts().collect();

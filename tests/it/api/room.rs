@@ -44,7 +44,8 @@ fn a_task_sleeps_until_there_is_room() {
                 assert!(has_room.load(Ordering::SeqCst), "64 are under way");
             });
             until("the task waits", || polls.load(Ordering::SeqCst) > 0);
-            // The thread that lets tasks continue also ends requests. This one keeps its place, because nobody takes the answer.
+            // The thread that lets tasks continue also ends requests. This one keeps its place,
+            // because nobody takes the answer.
             until("a request has expired", || {
                 node.status().failed.unknown == 1
             });

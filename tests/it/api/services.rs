@@ -195,8 +195,8 @@ impl Rolling {
         self.nodes[at] = self.open(at, machine);
     }
 
-    /// Upgrades the first two nodes while the third is away, until that one needs a snapshot. Returns the last index that it has, and
-    /// the sum.
+    /// Upgrades the first two nodes while the third is away, until that one needs a snapshot.
+    /// Returns the last index that it has, and the sum.
     fn upgrade_without_the_third(&mut self, machine: Lengths) -> (Index, u64) {
         let last = commit(&self.nodes[0], b"1").index;
         until("all have it", || {

@@ -1,4 +1,5 @@
-//! Settings that decide the results of commands come from the log: those of `Sessions`, and of the machine inside.
+//! Settings that decide the results of commands come from the log: those of `Sessions`, and of the
+//! machine inside.
 
 use std::fs::File;
 

@@ -1,4 +1,5 @@
-//! Shutdown: the same result with every thread plan, from every thread and for every call; afterwards the node is gone.
+//! Shutdown: the same result with every thread plan, from every thread and for every call;
+//! afterwards the node is gone.
 
 use std::io::{self, Read, Write};
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! A command at which the state machine fails on every node, and the way out that docs/operating.md describes.
+//! A command at which the state machine fails on every node, and the way out that docs/operating.md
+//! describes.
 
 use std::io;
 use std::path::Path;
@@ -37,8 +38,9 @@ fn skip(nodes: &Nodes, id: u32, index: u64) {
     assert!(output.contains("is skipped: panic"), "{output}");
 }
 
-/// Waits until the state machines of a majority have failed, and stops all nodes. Returns the index that the faults name. The last
-/// node may not learn that the command is committed, and waits for a leader.
+/// Waits until the state machines of a majority have failed, and stops all nodes. Returns the index
+/// that the faults name. The last node may not learn that the command is committed, and waits for a
+/// leader.
 fn until_failed(nodes: &mut Nodes) -> u64 {
     let indexes = until_some("a majority has failed", || {
         let faults = nodes

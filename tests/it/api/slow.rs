@@ -19,8 +19,8 @@ impl StateMachine for Slow {
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 }
 
-/// Where all stages share a thread, the node does nothing else during `apply`: a single batch of all committed
-/// commands would stop heartbeats for 600 milliseconds.
+/// Where all stages share a thread, the node does nothing else during `apply`: a single batch of
+/// all committed commands would stop heartbeats for 600 milliseconds.
 #[test]
 fn a_slow_state_machine_gets_small_batches() {
     let dir = TempDir::new().expect("a temporary directory");

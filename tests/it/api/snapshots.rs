@@ -1,4 +1,5 @@
-//! Snapshots: on request, by size and at an exact index; restored at a start; log compaction; states with a disk of their own.
+//! Snapshots: on request, by size and at an exact index; restored at a start; log compaction;
+//! states with a disk of their own.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -237,7 +238,8 @@ fn a_state_machine_without_snapshots_is_warned_about_once() {
         .with_writer(file)
         .finish();
     let lines = tracing::Dispatch::new(lines);
-    // As long as there is only one subscriber, another test's thread, which has none, could turn the event off for all threads.
+    // As long as there is only one subscriber, another test's thread, which has none, could turn
+    // the event off for all threads.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     // The stages of a driven node run on this thread, and so does its log.
     tracing::dispatcher::with_default(&lines, || {

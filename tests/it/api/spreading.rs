@@ -1,4 +1,5 @@
-//! Leaders are spread, by the hosts and by the tool, while one host's state machines are behind in most groups.
+//! Leaders are spread, by the hosts and by the tool, while one host's state machines are behind in
+//! most groups.
 
 use std::io::{self, Read};
 use std::process::Command;

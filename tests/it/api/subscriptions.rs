@@ -52,7 +52,8 @@ fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
         let readers: Vec<_> = readers.collect();
         let sent = (0..100).map(|n| (commit(&three.nodes[0], &[n]).index, vec![n]));
         let sent: Vec<_> = sent.collect();
-        // A follower learns of the last commit from the leader, so no node stops before all have read.
+        // A follower learns of the last commit from the leader, so no node stops before all have
+        // read.
         let read = readers.into_iter().map(|reader| reader.join());
         let read: Vec<_> = read.map(|read| read.expect("no panic")).collect();
         for (node, (got, mut feed)) in three.nodes.iter().zip(read) {

@@ -1,4 +1,5 @@
-//! Leadership transfers: because a caller asks for it, or because the leader shuts down. No request fails meanwhile.
+//! Leadership transfers: because a caller asks for it, or because the leader shuts down. No request
+//! fails meanwhile.
 
 use std::sync::RwLock;
 
@@ -58,8 +59,8 @@ impl Loaded {
         })
     }
 
-    /// Runs clients on all nodes that serve, until `during` returns. No request may fail. Returns how many commands each has
-    /// proposed.
+    /// Runs clients on all nodes that serve, until `during` returns. No request may fail. Returns
+    /// how many commands each has proposed.
     fn under_load(&self, during: impl FnOnce()) -> Vec<u64> {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {

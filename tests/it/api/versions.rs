@@ -1,4 +1,5 @@
-//! Versions of the commands: upgrades of an application, their way back, and programs that are too old.
+//! Versions of the commands: upgrades of an application, their way back, and programs that are too
+//! old.
 
 use std::sync::atomic::AtomicU64;
 

@@ -1,4 +1,5 @@
-//! `Node::watch`: awaited, waited for, and ended with its node; and what the handles promise about threads.
+//! `Node::watch`: awaited, waited for, and ended with its node; and what the handles promise about
+//! threads.
 
 use std::sync::atomic::AtomicUsize;
 

@@ -1,5 +1,6 @@
-//! The golden directories and backups of the library. `library.tar.gz` has a folder for each case, with the data directories, the
-//! backups, and `case.json`. Each group has a snapshot and log after it, and the process was ended by SIGKILL.
+//! The golden directories and backups of the library. `library.tar.gz` has a folder for each case,
+//! with the data directories, the backups, and `case.json`. Each group has a snapshot and log after
+//! it, and the process was ended by SIGKILL.
 //!
 //! | case | what it adds |
 //! |---|---|
@@ -9,7 +10,8 @@
 //! | `members` | a named cluster with changes of the members before and after the snapshot |
 //! | `three` | of c85b340: three nodes with a cluster id, and a group other than 0 |
 //!
-//! From f7023cfe on, `groups` has a deleted group and one of a later generation, and there are these cases:
+//! From f7023cfe on, `groups` has a deleted group and one of a later generation, and there are
+//! these cases:
 //!
 //! | case | what it adds |
 //! |---|---|
@@ -74,7 +76,8 @@ struct Case {
     settings: Vec<String>,
     /// The groups that were deleted in generation 0.
     deleted: Vec<u32>,
-    /// The index of an entry that precedes the newest snapshot and a retry, and the position of its note.
+    /// The index of an entry that precedes the newest snapshot and a retry, and the position of its
+    /// note.
     subscribe_from: Option<(u64, usize)>,
     groups: Vec<Group>,
     /// The backups of the first group: each file and its contents.
@@ -198,7 +201,8 @@ impl Case {
         notes.partition(|note| note.starts_with(FIRED))
     }
 
-    /// Each timer that is due fires once. The others do not, and are pending unless they were cancelled. Cancels them.
+    /// Each timer that is due fires once. The others do not, and are pending unless they were
+    /// cancelled. Cancels them.
     fn check_timers(&self, node: &Node, timers: &mut [Option<u64>]) {
         let mut fired = Vec::new();
         for (key, timer) in timers.iter_mut().enumerate() {
@@ -252,8 +256,9 @@ impl Running {
     }
 }
 
-/// Repeats a start while its port or directory is in use. Other tests start processes, and each has a copy of all descriptors until it
-/// executes its program, also of those that a node has closed meanwhile.
+/// Repeats a start while its port or directory is in use. Other tests start processes, and each has
+/// a copy of all descriptors until it executes its program, also of those that a node has closed
+/// meanwhile.
 fn when_free<T>(mut start: impl FnMut() -> Result<T, StartError>) -> Result<T, StartError> {
     Processes::new().until("the port and the directory are free", || {
         let is_in_use = |error: &StartError| error.to_string().contains("already in use");

@@ -1,4 +1,5 @@
-//! The state machine of the golden directories. Its commands and its files are part of them, so their form never changes.
+//! The state machine of the golden directories. Its commands and its files are part of them, so
+//! their form never changes.
 //!
 //! | command | effect | reply |
 //! |---|---|---|

@@ -32,7 +32,8 @@ const CASES: [&str; 11] = [
 ];
 const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
 
-/// Writes the cases with the library of this tree, which the script `run` has compared with the release.
+/// Writes the cases with the library of this tree, which the script `run` has compared with the
+/// release.
 #[test]
 #[ignore = "tests/released/run record"]
 fn record() {
@@ -85,7 +86,8 @@ fn write_case(case: &Case, dir: &Path) {
     fs::write(dir.join("case.json"), text).expect("written");
 }
 
-/// Does what a power failure may do: a segment that was not flushed loses its last note, which the journal has.
+/// Does what a power failure may do: a segment that was not flushed loses its last note, which the
+/// journal has.
 fn keep_only_in_journal(case: &Case, dir: &Path) {
     let find = |bytes: &[u8], note: &str| {
         let mut places = bytes.windows(note.len());
@@ -203,7 +205,8 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
                 node.snapshot().expect("accepted").wait().expect("taken");
             }
         }
-        // A backup takes a whole snapshot, and the newest one of a state on disk is to mark a checkpoint.
+        // A backup takes a whole snapshot, and the newest one of a state on disk is to mark a
+        // checkpoint.
         if round == u32::from(!case.is_on_disk) {
             let mut file = fs::File::create(dir.join("running.backup")).expect("created");
             first.export_snapshot(&mut file).expect("exported");
@@ -255,7 +258,8 @@ fn delete_groups(case: &mut Case, running: &mut Running, dir: &Path) {
     });
 }
 
-/// Adds a timer that has fired, one that is due soon, one that is due in years, and a cancelled one.
+/// Adds a timer that has fired, one that is due soon, one that is due in years, and a cancelled
+/// one.
 fn set_timers(case: &mut Case, node: &Node) {
     let first = case.groups[0].timers.len();
     for (key, delay_us) in (first..).zip([1_000, SOON_US, FOUR_YEARS_US]) {
@@ -272,7 +276,8 @@ fn set_timers(case: &mut Case, node: &Node) {
     });
 }
 
-/// A command in a run and a timer stop the node, and are skipped. Then the node starts with a changed setting.
+/// A command in a run and a timer stop the node, and are skipped. Then the node starts with a
+/// changed setting.
 fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
     case.settings = vec!["setting that stays".into(), "setting at first".into()];
     case.groups[0].notes.clone_from(&case.settings);
@@ -337,7 +342,8 @@ fn propose_run(node: &Node, commands: [Vec<u8>; 3]) -> bool {
     })
 }
 
-/// Node 4 joins and votes, node 3 leaves, and after the last snapshot node 5 joins and node 2 gets a priority.
+/// Node 4 joins and votes, node 3 leaves, and after the last snapshot node 5 joins and node 2 gets
+/// a priority.
 fn change_members(case: &Case, nodes: &[Node], round: u32) {
     let learner = |id| Member::learner(NodeId(id), case.member(id).addr);
     let voters = |ids: &[u32]| ids.iter().map(|id| case.member(*id)).collect::<Vec<_>>();
@@ -352,7 +358,8 @@ fn change_members(case: &Case, nodes: &[Node], round: u32) {
     Processes::new().until("node 1 leads, and has changed the members", || {
         let transfer = |node: &Node| node.transfer_leadership(Some(NodeId(1))).ok();
         for pending in nodes.iter().filter_map(transfer) {
-            let _ = pending.wait(); // Only the leader takes it, and the change fails unless node 1 leads.
+            // Only the leader takes it, and the change fails unless node 1 leads.
+            let _ = pending.wait();
         }
         let node = &nodes[0];
         let pending = node.change_members(&list, node.members().index);
@@ -361,7 +368,8 @@ fn change_members(case: &Case, nodes: &[Node], round: u32) {
     });
 }
 
-/// Adds a run to each group, and then notes to all at the same time, so that their logs share flushes.
+/// Adds a run to each group, and then notes to all at the same time, so that their logs share
+/// flushes.
 fn write_round(case: &mut Case, running: &Running, round: u32) {
     for (at, nodes) in running.groups.iter().enumerate() {
         let id = case.groups[at].id;

@@ -36,7 +36,8 @@ fn count(old_size: usize, new_size: usize) {
     PEAK_BYTES.fetch_max(live, Relaxed);
 }
 
-// SAFETY: every call is forwarded unchanged to the system allocator; counting does not touch allocated memory.
+// SAFETY: every call is forwarded unchanged to the system allocator; counting does not touch
+// allocated memory.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(0, layout.size());

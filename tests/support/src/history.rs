@@ -10,7 +10,8 @@ use ringraft::sim::linear::{self, counter, register};
 /// Search limit of the register checker. A valid history needs a few thousand steps.
 const MAX_SEARCH_STEPS: u64 = 4_000_000;
 
-/// Orders calls and returns: if one operation returned before another was called, its number is smaller.
+/// Orders calls and returns: if one operation returned before another was called, its number is
+/// smaller.
 static EVENTS: AtomicU64 = AtomicU64::new(1);
 
 pub fn event() -> u64 {
@@ -128,7 +129,8 @@ pub fn render(records: &[Record]) -> String {
         } else {
             ret.to_string()
         };
-        let _ = writeln!(text, "{key} {call} {ret} {client} {operation:?}"); // Writing to a String cannot fail.
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "{key} {call} {ret} {client} {operation:?}");
     }
     text
 }

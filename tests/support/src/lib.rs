@@ -1,9 +1,12 @@
 //! Code that the tests of several crates share. This crate is never published.
 //!
-//! - For any test: certificates (`authority`), `ports`, the workspace's `programs`, servers as `processes`, a `wait` for a
-//!   condition, the corpus of a fuzz target (`replay`), a client for `zookeeper`, a counting `allocator`, and a way to `skip` a test.
-//! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their `tools`, `error` and `rng`.
-//! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the clients' `history`.
+//! - For any test: certificates (`authority`), `ports`, the workspace's `programs`, servers as
+//!   `processes`, a `wait` for a condition, the corpus of a fuzz target (`replay`), a client for
+//!   `zookeeper`, a counting `allocator`, and a way to `skip` a test.
+//! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their
+//!   `tools`, `error` and `rng`.
+//! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the
+//!   clients' `history`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
 
 #![expect(

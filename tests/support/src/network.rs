@@ -1,7 +1,8 @@
 //! The hosts: one network namespace each, joined by a bridge, and the faults between them.
 //!
-//! Clients and proxies run in the sandbox's own namespace, which is on the bridge as [`HUB`], so faults between nodes
-//! do not affect them. Drop rules sit at the receiver's input, so the sender sees no error.
+//! Clients and proxies run in the sandbox's own namespace, which is on the bridge as [`HUB`], so
+//! faults between nodes do not affect them. Drop rules sit at the receiver's input, so the sender
+//! sees no error.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,9 +1,9 @@
-//! Ports for servers with fixed port numbers. They lie below the ephemeral range, so a killed server finds its port
-//! free when it restarts.
+//! Ports for servers with fixed port numbers. They lie below the ephemeral range, so a killed
+//! server finds its port free when it restarts.
 //!
-//! Invariant: on this machine, a block of ports has one holder at a time, which listens on the block's first port
-//! while it uses the others. Blocks lie only in odd thousands, so the ports that are 1,000 higher are the holder's too:
-//! a Nacos server takes one for gRPC.
+//! Invariant: on this machine, a block of ports has one holder at a time, which listens on the
+//! block's first port while it uses the others. Blocks lie only in odd thousands, so the ports that
+//! are 1,000 higher are the holder's too: a Nacos server takes one for gRPC.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
@@ -29,7 +29,8 @@ impl Ports {
         let firsts: Vec<u16> = (FIRST..LAST).step_by(BLOCK.into()).filter(is_odd).collect();
         let blocks = firsts.len() as u16;
         // Processes start searching at different places; only the claim guarantees exclusion.
-        // So does each claim: a node of an earlier test may still be ending, and dial its peers' ports.
+        // So does each claim: a node of an earlier test may still be ending, and dial its peers'
+        // ports.
         static CLAIMS: AtomicU16 = AtomicU16::new(0);
         let start = (std::process::id() as u16).wrapping_mul(31);
         let start = start.wrapping_add(CLAIMS.fetch_add(1, Ordering::Relaxed)) % blocks;

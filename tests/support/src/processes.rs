@@ -1,6 +1,8 @@
-//! The harness for processes: numbered servers and clients, with one directory for their data and logs.
+//! The harness for processes: numbered servers and clients, with one directory for their data and
+//! logs.
 //!
-//! Invariant: dropping [`Processes`] kills them. If the test has failed, the end of each log is printed.
+//! Invariant: dropping [`Processes`] kills them. If the test has failed, the end of each log is
+//! printed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,8 +1,9 @@
 //! The sandbox: separate network, mount and process namespaces for everything that a run creates.
 //!
-//! Invariant: nothing created inside outlives this program, however it ends. Network namespaces, links and rules
-//! belong to the sandbox's network namespace, file systems to its mount namespace, loop devices to their mounts.
-//! Every process dies with the sandbox's init process, which dies with the program that created the sandbox.
+//! Invariant: nothing created inside outlives this program, however it ends. Network namespaces,
+//! links and rules belong to the sandbox's network namespace, file systems to its mount namespace,
+//! loop devices to their mounts. Every process dies with the sandbox's init process, which dies
+//! with the program that created the sandbox.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

@@ -20,7 +20,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Starts all servers. `prepare` gets a directory and the id of a server, and returns the arguments of its command line.
+    /// Starts all servers. `prepare` gets a directory and the id of a server, and returns the
+    /// arguments of its command line.
     pub fn start(prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>) -> Fallible<Self> {
         let processes = Processes::new();
         let arguments = (1..=SERVERS).map(|id| prepare(&processes.path(""), id));

@@ -1,17 +1,21 @@
-//! Reports that a test is skipped because this machine lacks something. The gate counts these lines.
+//! Reports that a test is skipped because this machine lacks something. The gate counts these
+//! lines.
 //!
-//! Crates whose tests need nothing else from here include this file by its path, which spares them the build of the certificates.
+//! Crates whose tests need nothing else from here include this file by its path, which spares them
+//! the build of the certificates.
 
 use std::fmt::Display;
 use std::io::Write;
 
-/// Prints `skipped: TEST: REASON`, also where the harness hides the output of tests that pass. The caller leaves out the check.
+/// Prints `skipped: TEST: REASON`, also where the harness hides the output of tests that pass. The
+/// caller leaves out the check.
 pub fn skip(reason: impl Display) {
     let thread = std::thread::current();
     let line = match thread.name().filter(|name| *name != "main") {
         Some(test) => format!("skipped: {test}: {reason}\n"),
         None => format!("skipped: {reason}\n"),
     };
-    // The harness captures only `eprintln!` and its like. One write keeps the line whole among those of other tests.
+    // The harness captures only `eprintln!` and its like. One write keeps the line whole among
+    // those of other tests.
     let _ = std::io::stderr().write_all(line.as_bytes());
 }

@@ -1,6 +1,7 @@
 //! Tests of the behaviour that all servers share: the log, signals, secrets, metrics and probes.
 //!
-//! A server's tests describe it as a [`Program`], and pass that to [`server_suite!`](crate::server_suite).
+//! A server's tests describe it as a [`Program`], and pass that to
+//! [`server_suite!`](crate::server_suite).
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -43,7 +44,8 @@ macro_rules! server_suite {
 
 pub struct Program {
     pub executable: &'static str,
-    /// The arguments for the server with the id 1. It may write a configuration into [`Places::dir`].
+    /// The arguments for the server with the id 1. It may write a configuration into
+    /// [`Places::dir`].
     pub arguments: fn(&Places) -> Vec<String>,
     /// Bytes for which the server ends a connection, and a part of the reason that it logs.
     pub bad_request: (&'static [u8], &'static str),
@@ -58,7 +60,8 @@ pub struct Places {
     pub host: &'static str,
     /// For each member, the port for clients and that for peers. Only the first member runs.
     pub members: Vec<(u16, u16)>,
-    /// With TLS for clients and peers: a PEM file with key and certificate, and one with the authority.
+    /// With TLS for clients and peers: a PEM file with key and certificate, and one with the
+    /// authority.
     pub tls: Option<(String, String)>,
 }
 
@@ -140,7 +143,8 @@ impl Server {
         values.collect::<Option<_>>().expect("whole numbers")
     }
 
-    /// Sends bytes, and waits until the server ends the connection. Returns the address of the client.
+    /// Sends bytes, and waits until the server ends the connection. Returns the address of the
+    /// client.
     fn offend(&self, bytes: &[u8]) -> SocketAddr {
         let connect = || TcpStream::connect(("127.0.0.1", self.places.members[0].0)).ok();
         let mut stream = self.processes.until("the server listens", connect);
@@ -163,7 +167,8 @@ impl Server {
         assert!(status.success(), "{status}\n{}", self.processes.log());
     }
 
-    /// Replaces the certificate as Kubernetes does: the file is a link through another link, and only that one is replaced.
+    /// Replaces the certificate as Kubernetes does: the file is a link through another link, and
+    /// only that one is replaced.
     fn mount(&self, version: &str, pem: &str) {
         let path = |name: &str| self.processes.path(name);
         fs::create_dir(path(version)).expect("a new directory");
@@ -342,7 +347,8 @@ pub fn without_its_peers_a_server_lives_is_not_ready_and_says_why(program: &Prog
 
 pub fn a_server_lives_while_it_waits_for_its_own_name(program: &Program) {
     let mut server = Server::prepare(1);
-    // The C library resolves this name to 203.0.113.1 without a name server. Nothing is sent there: the server has no peers.
+    // The C library resolves this name to 203.0.113.1 without a name server. Nothing is sent there:
+    // the server has no peers.
     server.places.host = "0xcb007101";
     server.processes.start(0, &mut server.command(program));
     server.until_logged("own name does not resolve to this machine yet");

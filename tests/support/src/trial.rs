@@ -1,4 +1,5 @@
-//! A trial records the history of a service's clients. This file has the shared parts: the command line, the sandbox, and the faults while clients work.
+//! A trial records the history of a service's clients. This file has the shared parts: the command
+//! line, the sandbox, and the faults while clients work.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -25,7 +26,8 @@ pub struct Options {
     pub clients: usize,
 }
 
-/// Runs a trial in network namespaces of its own. `server`: the program. `run` gets the options and the seed, and returns a summary.
+/// Runs a trial in network namespaces of its own. `server`: the program. `run` gets the options and
+/// the seed, and returns a summary.
 pub fn main(server: &str, run: fn(&Options, u64) -> Fallible<String>) -> ExitCode {
     let options = Options::parse();
     if !sandbox::is_inside() {
@@ -50,7 +52,8 @@ pub fn main(server: &str, run: fn(&Options, u64) -> Fallible<String>) -> ExitCod
 }
 
 impl Options {
-    /// Injects faults until the time is over or a client has ended, which means a failure. Returns their number.
+    /// Injects faults until the time is over or a client has ended, which means a failure. Returns
+    /// their number.
     pub fn inject(
         &self,
         seed: u64,

@@ -23,7 +23,8 @@ pub fn until_some<T>(what: impl Display, mut find: impl FnMut() -> Option<T>) ->
             Instant::now() < deadline,
             "timed out after {DEADLINE:?} waiting until {what}"
         );
-        // A poll that asks servers costs CPU time, so it is repeated less often than one that reads a variable.
+        // A poll that asks servers costs CPU time, so it is repeated less often than one that reads
+        // a variable.
         let pause = 5 * begin.elapsed();
         std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(20)));
     }

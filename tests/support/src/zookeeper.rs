@@ -1,4 +1,5 @@
-//! A client that speaks ZooKeeper's protocol byte by byte, so that the tests see what a server really sends.
+//! A client that speaks ZooKeeper's protocol byte by byte, so that the tests see what a server
+//! really sends.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -83,7 +84,8 @@ pub struct Client {
 pub type Reply = (i32, Packet);
 
 impl Client {
-    /// Connects, with a session that exists or a new one. The id of the session is 0 if it has expired.
+    /// Connects, with a session that exists or a new one. The id of the session is 0 if it has
+    /// expired.
     pub fn connect(port: u16, session: Session, timeout_ms: i32) -> io::Result<Self> {
         Self::connect_to(&format!("127.0.0.1:{port}"), session, 0, timeout_ms)
     }

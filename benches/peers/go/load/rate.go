@@ -88,7 +88,8 @@ func offer(due chan<- planned, rate int, length time.Duration, measured bool) in
 		offset := seconds(float64(i) / float64(rate))
 		elapsed := time.Since(start)
 		for ; elapsed < offset; elapsed = time.Since(start) {
-			// In an idle process, time.Sleep rounds up to a millisecond. The loop repeats an interrupted sleep.
+			// In an idle process, time.Sleep rounds up to a millisecond. The loop repeats an interrupted
+			// sleep.
 			pause := syscall.NsecToTimespec(int64(offset - elapsed))
 			_ = syscall.Nanosleep(&pause, nil)
 		}

@@ -16,7 +16,8 @@ class Valkey(redis.Server):
     key = "valkey"
     name = "Valkey"
     conditions = "{version}; a primary and two replicas, no failover; appendfsync always, WAITAOF 1 1 0 after each pipeline"
-    # Without other writes, a WAITAOF takes up to a second. A single client would measure only that wait.
+    # Without other writes, a WAITAOF takes up to a second. A single client would measure only that
+    # wait.
     cases = base.SERVER[1:]
     # A name on the PATH, or an absolute path.
     program = "valkey-server"

@@ -15,7 +15,8 @@ use crate::clients;
 
 /// The token of the first listener. That of a connection is its slot.
 pub(super) const FIRST_LISTENER: usize = usize::MAX / 2;
-/// Clients accepted from a listener before existing ones are served again. Tests need more than this in the listener's queue, which holds 128.
+/// Clients accepted from a listener before existing ones are served again. Tests need more than
+/// this in the listener's queue, which holds 128.
 pub(super) const MAX_ACCEPTS_PER_TURN: usize = if cfg!(test) { 16 } else { 256 };
 
 /// A port for clients, with TLS or without.
@@ -26,7 +27,8 @@ pub struct Listener {
     tls: Option<TlsServer>,
     /// A client may do without TLS.
     is_unified: bool,
-    /// The accept queue may contain clients. Set by its event, which does not repeat for clients already queued.
+    /// The accept queue may contain clients. Set by its event, which does not repeat for clients
+    /// already queued.
     is_ready: bool,
 }
 
@@ -79,7 +81,8 @@ impl Listener {
 #[derive(Debug)]
 pub(super) struct Acceptor {
     listeners: Vec<Listener>,
-    /// Accepting failed at this number of connections. It is tried again when there are fewer, and periodically.
+    /// Accepting failed at this number of connections. It is tried again when there are fewer, and
+    /// periodically.
     failed_at: Option<usize>,
     /// Released when no descriptor is left, to accept a client and reject it.
     spare: Option<File>,

@@ -1,14 +1,17 @@
-//! One thread that serves thousands of clients. A [`Service`] adds the protocol and talks to the node.
+//! One thread that serves thousands of clients. A [`Service`] adds the protocol and talks to the
+//! node.
 //!
 //! A turn has these steps, none of which allocates or locks once its lists have grown:
 //!
 //! 1. The service delivers the node's answers to their connections.
 //! 2. The loop polls the sockets. It sleeps there only if it has been idle for a moment.
 //! 3. It accepts new clients.
-//! 4. The service reads, submits and writes once for each connection that is ready, or whose retry is due.
+//! 4. The service reads, submits and writes once for each connection that is ready, or whose retry
+//!    is due.
 //! 5. It submits what it has gathered.
 //!
-//! Events are edge-triggered. [`Socket`] and [`Listener`] remember them until a call to the system has used them up.
+//! Events are edge-triggered. [`Socket`] and [`Listener`] remember them until a call to the system
+//! has used them up.
 
 mod listener;
 mod service;
@@ -37,7 +40,8 @@ use crate::clients;
 const WAKER: Token = Token(usize::MAX);
 /// Interval between retries of requests that the node refused.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// With fewer cores, a loop that polls without work takes the core that the node needs for the answer.
+/// With fewer cores, a loop that polls without work takes the core that the node needs for the
+/// answer.
 const SPIN_CORES: usize = 4;
 /// Bytes read from a client at once.
 const READ_BYTES: usize = 64 << 10;
@@ -71,7 +75,8 @@ pub struct EventLoop {
     waker: Waker,
     acceptor: Acceptor,
     turn: Turn,
-    /// The ready slots of this turn. It changes places with the list in [`Slots`], so both keep their capacity.
+    /// The ready slots of this turn. It changes places with the list in [`Slots`], so both keep
+    /// their capacity.
     serving: Vec<usize>,
 }
 
@@ -127,7 +132,8 @@ impl EventLoop {
             let slots = service.slots();
             // Retries do not count as work: without a leader, the loop sleeps between them.
             let mut work = slots.ready_count();
-            // They come before new requests, which would otherwise take the room that an answer has made.
+            // They come before new requests, which would otherwise take the room that an answer has
+            // made.
             if slots.has_retries()
                 && (S::RETRIES_IN_EVERY_TURN || delivered > 0 || now - last_retry >= RETRY_INTERVAL)
             {

@@ -1,6 +1,7 @@
 //! The connections of a server, and the lists of those that need a turn.
 //!
-//! A slot is in each list once at most. It may be empty or have another connection by its turn, so being listed is only a hint.
+//! A slot is in each list once at most. It may be empty or have another connection by its turn, so
+//! being listed is only a hint.
 
 use std::mem;
 
@@ -14,7 +15,8 @@ struct Slot<C> {
     has_retry: bool,
 }
 
-/// Connections by slot. Slots are reused, so they stay below the highest number of connections that there have been at once.
+/// Connections by slot. Slots are reused, so they stay below the highest number of connections that
+/// there have been at once.
 ///
 /// A method panics for a slot that has never had a connection, unless it returns an `Option`.
 #[derive(Debug)]
@@ -64,7 +66,8 @@ impl<C> Slots<C> {
         self.slots.get_mut(slot)?.connection.as_deref_mut()
     }
 
-    /// The number of earlier connections in a slot. A request carries it, so that its answer reaches no later connection.
+    /// The number of earlier connections in a slot. A request carries it, so that its answer
+    /// reaches no later connection.
     pub fn generation(&self, slot: usize) -> u64 {
         self.slots[slot].generation
     }
@@ -99,7 +102,8 @@ impl<C> Slots<C> {
         }
     }
 
-    /// Has a connection served again soon, because the node has refused its request for now. The loop may sleep until then.
+    /// Has a connection served again soon, because the node has refused its request for now. The
+    /// loop may sleep until then.
     pub fn retry_later(&mut self, slot: usize) {
         if !mem::replace(&mut self.slots[slot].has_retry, true) {
             self.retries.push(slot);
@@ -128,12 +132,14 @@ impl<C> Slots<C> {
         self.retries = retries;
     }
 
-    /// Exchanges the list of ready slots for an empty one. Call [`take_ready`](Self::take_ready) for each of them.
+    /// Exchanges the list of ready slots for an empty one. Call [`take_ready`](Self::take_ready)
+    /// for each of them.
     pub(super) fn swap_ready(&mut self, empty: &mut Vec<usize>) {
         mem::swap(&mut self.ready, empty);
     }
 
-    /// Takes a connection out to serve it. [`put_back`](Self::put_back) or [`release`](Self::release) has to follow.
+    /// Takes a connection out to serve it. [`put_back`](Self::put_back) or
+    /// [`release`](Self::release) has to follow.
     pub(super) fn take_ready(&mut self, slot: usize) -> Option<Box<C>> {
         let slot = &mut self.slots[slot];
         slot.is_ready = false;

@@ -6,11 +6,12 @@ use std::net::{SocketAddr, TcpStream};
 use mio::event::Event;
 use net::Stream;
 
-/// Sent bytes are removed from the front of the buffer once they exceed this size and half of the buffer, so on average each byte is
-/// moved at most once.
+/// Sent bytes are removed from the front of the buffer once they exceed this size and half of the
+/// buffer, so on average each byte is moved at most once.
 const COMPACT_BYTES: usize = 64 << 10;
 
-/// A non-blocking socket with its buffers. Its owner limits their sizes, and releases their capacity.
+/// A non-blocking socket with its buffers. Its owner limits their sizes, and releases their
+/// capacity.
 #[derive(Debug)]
 pub struct Socket {
     stream: Stream,
@@ -18,7 +19,8 @@ pub struct Socket {
     pub peer: SocketAddr,
     /// Received bytes.
     pub input: Vec<u8>,
-    /// The number of bytes at the front of `input` that were used. [`read`](Self::read) removes them.
+    /// The number of bytes at the front of `input` that were used. [`read`](Self::read) removes
+    /// them.
     pub begin: usize,
     /// Bytes to send. Only append to it: a part of it may be sent already.
     pub out: Vec<u8>,
@@ -65,7 +67,8 @@ impl Socket {
         self.is_readable
     }
 
-    /// Whether the client has closed its side, and everything is read. The client may still wait for replies.
+    /// Whether the client has closed its side, and everything is read. The client may still wait
+    /// for replies.
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -97,7 +100,8 @@ impl Socket {
                     self.input.drain(..self.begin);
                     self.begin = 0;
                     self.input.extend_from_slice(&buffer[..count]);
-                    // A short read empties the socket for now. But if the end of the stream follows, no further event reports it.
+                    // A short read empties the socket for now. But if the end of the stream
+                    // follows, no further event reports it.
                     let is_short = count < buffer.len() && self.stream.reads_all();
                     self.is_readable = !is_short || self.is_ending;
                     return Ok(count);
@@ -110,7 +114,8 @@ impl Socket {
         }
     }
 
-    /// Sends until the socket is full. Returns whether everything is sent; if not, an event follows when there is room.
+    /// Sends until the socket is full. Returns whether everything is sent; if not, an event follows
+    /// when there is room.
     ///
     /// # Errors
     /// The connection has failed.
@@ -136,7 +141,8 @@ impl Socket {
         }
     }
 
-    /// Removes sent bytes although others remain: a client that always lags a little never empties the buffer.
+    /// Removes sent bytes although others remain: a client that always lags a little never empties
+    /// the buffer.
     fn compact(&mut self) {
         if self.written >= COMPACT_BYTES && self.written * 2 >= self.out.len() {
             self.out.drain(..self.written);

@@ -25,8 +25,8 @@ struct Shared {
     closed: AtomicUsize,
 }
 
-/// Greets a client with the digits of its listener, slot and generation, and then echoes. With `CHECK_MS` above the deadline, no
-/// periodic turn hides a lost event.
+/// Greets a client with the digits of its listener, slot and generation, and then echoes. With
+/// `CHECK_MS` above the deadline, no periodic turn hides a lost event.
 struct Echo<const CHECK_MS: u64> {
     slots: Slots<Client>,
     max_clients: usize,

@@ -1,4 +1,5 @@
-//! Reads `spec.replicas` of one StatefulSet from the API server of Kubernetes, with the service account of the pod.
+//! Reads `spec.replicas` of one StatefulSet from the API server of Kubernetes, with the service
+//! account of the pod.
 //!
 //! The request has no `resourceVersion`, so the answer is never an old one from a cache.
 
@@ -10,10 +11,12 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
-/// Where Kubernetes mounts the token and the authority of the API server. It replaces both from time to time.
+/// Where Kubernetes mounts the token and the authority of the API server. It replaces both from
+/// time to time.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests at the start of a pod, if none is answered in time. Together they take less than a pod's liveness probe allows.
+/// Requests at the start of a pod, if none is answered in time. Together they take less than a
+/// pod's liveness probe allows.
 const START_ATTEMPTS: u32 = 4;
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
 
@@ -61,8 +64,8 @@ impl Api {
         Ok(self.ask()?)
     }
 
-    /// Asks again after a timeout: a start has no later chance, and its first request is slow on a busy machine, because TLS then seeds
-    /// its random generator.
+    /// Asks again after a timeout: a start has no later chance, and its first request is slow on a
+    /// busy machine, because TLS then seeds its random generator.
     pub(super) fn replicas_at_start(&mut self) -> Result<u32, String> {
         Ok(repeat_after_timeout(|| self.ask())?)
     }

@@ -1,10 +1,13 @@
-//! A server as one of numbered replicas, such as the pods of a StatefulSet: its id comes from its name, and its list from a count.
+//! A server as one of numbered replicas, such as the pods of a StatefulSet: its id comes from its
+//! name, and its list from a count.
 //!
-//! Pod `NAME-N` is node `N + 1`, and the list has the pods from `NAME-0` up to the count. The count is `spec.replicas` of the
-//! StatefulSet (`api.rs`), or `--replicas`. Kubernetes restarts no pod when that field changes, so each pod reads it again and again,
-//! and gives its node the new list (`scaler.rs`). The members follow the lists.
+//! Pod `NAME-N` is node `N + 1`, and the list has the pods from `NAME-0` up to the count. The count
+//! is `spec.replicas` of the StatefulSet (`api.rs`), or `--replicas`. Kubernetes restarts no pod
+//! when that field changes, so each pod reads it again and again, and gives its node the new list
+//! (`scaler.rs`). The members follow the lists.
 //!
-//! Invariants: only a count removes a member, never a pod or a DNS record that is missing. Only all pods together found a cluster.
+//! Invariants: only a count removes a member, never a pod or a DNS record that is missing. Only all
+//! pods together found a cluster.
 
 mod api;
 mod name;
@@ -27,8 +30,9 @@ const GROUP: u32 = 0;
 #[derive(Clone, Debug, Args)]
 #[command(about = None, long_about = None)]
 pub struct PodOptions {
-    /// The host name of this pod of a StatefulSet, in place of an id and a list: NAME-N.SERVICE.NAMESPACE.svc is server N+1, and the
-    /// members follow the replicas of the StatefulSet
+    /// The host name of this pod of a StatefulSet, in place of an id and a list:
+    /// NAME-N.SERVICE.NAMESPACE.svc is server N+1, and the members follow the replicas of the
+    /// StatefulSet
     #[arg(long, value_name = "HOST", value_parser = PodName::parse)]
     pod: Option<PodName>,
     /// With --pod, outside of Kubernetes: the servers are the hosts from NAME-0 on, so many of them
@@ -46,8 +50,8 @@ pub struct Pod {
 }
 
 impl PodOptions {
-    /// Finds the number of replicas. While Kubernetes does not answer, that is the length of the last list of the node in `node_dir`.
-    /// `None` without `--pod`.
+    /// Finds the number of replicas. While Kubernetes does not answer, that is the length of the
+    /// last list of the node in `node_dir`. `None` without `--pod`.
     ///
     /// # Errors
     /// The number is unknown, or this pod is beyond it.
@@ -73,7 +77,8 @@ impl PodOptions {
     }
 }
 
-/// An unchanged list asks for no change of the members. A new directory has none, and must not guess.
+/// An unchanged list asks for no change of the members. A new directory has none, and must not
+/// guess.
 fn last_count(node_dir: &Path, why: &str) -> Result<u32, String> {
     let stored = StoredNode::read(node_dir, GROUP);
     match stored.map_or(0, |stored| stored.last_list.len()) {
@@ -104,8 +109,9 @@ impl Pod {
         self.name.hosts(self.replicas)
     }
 
-    /// `NAME.NAMESPACE`, for `Builder::cluster`. The address of a deleted pod may go to a pod of another cluster while DNS still has
-    /// it, and only clusters with different names never take each other for their own past.
+    /// `NAME.NAMESPACE`, for `Builder::cluster`. The address of a deleted pod may go to a pod of
+    /// another cluster while DNS still has it, and only clusters with different names never take
+    /// each other for their own past.
     pub fn cluster_name(&self) -> String {
         let mut name = self.name.set.clone();
         if let Some(namespace) = self.name.namespace() {
@@ -115,7 +121,8 @@ impl Pod {
         name
     }
 
-    /// How its node starts. A pod that is silent may be the one with the data, so no majority of empty ones founds a cluster.
+    /// How its node starts. A pod that is silent may be the one with the data, so no majority of
+    /// empty ones founds a cluster.
     pub fn apply(&self, node: Builder) -> Builder {
         node.follow_list(true)
             .found_with_all(true)
@@ -137,8 +144,9 @@ impl Pod {
         }
     }
 
-    /// Lets the members of `node` follow the replicas of the StatefulSet, until the result is dropped. All servers have `raft_port`.
-    /// `None` with `--replicas`, which only a restart changes. Call it right after the start: it also logs what an empty node waits for.
+    /// Lets the members of `node` follow the replicas of the StatefulSet, until the result is
+    /// dropped. All servers have `raft_port`. `None` with `--replicas`, which only a restart
+    /// changes. Call it right after the start: it also logs what an empty node waits for.
     ///
     /// # Errors
     /// The process has no thread left.

@@ -1,7 +1,9 @@
-//! A pod reads the replicas of its StatefulSet, and gives its node the list that follows from them. The leader changes the members when
-//! a majority of the voters has the new list, as it does for any server.
+//! A pod reads the replicas of its StatefulSet, and gives its node the list that follows from them.
+//! The leader changes the members when a majority of the voters has the new list, as it does for
+//! any server.
 //!
-//! An empty node founds its group with the list of its start. So a pod without entries starts its process again.
+//! An empty node founds its group with the list of its start. So a pod without entries starts its
+//! process again.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -17,7 +19,8 @@ use super::name::{MAX_REPLICAS, PodName};
 /// Between two requests to the API server.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The thread that reads the replicas. Drop it after the node's shutdown: that waits for a request to the API server.
+/// The thread that reads the replicas. Drop it after the node's shutdown: that waits for a request
+/// to the API server.
 #[derive(Debug)]
 pub struct Scaler(Option<(Sender<()>, JoinHandle<()>)>);
 
@@ -97,7 +100,8 @@ impl Scaled {
     }
 }
 
-/// Replaces this process by a new one with the same arguments. For the node that is a crash, which loses nothing. Returns only on failure.
+/// Replaces this process by a new one with the same arguments. For the node that is a crash, which
+/// loses nothing. Returns only on failure.
 fn restart() -> std::io::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();

@@ -1,10 +1,12 @@
-//! Serves the clients, as the protocol of the event loop that the servers share (`common::event_loop`).
+//! Serves the clients, as the protocol of the event loop that the servers share
+//! (`common::event_loop`).
 //!
-//! A turn drains the node's completion queue, submits the parsed requests to the node, and writes once to each
-//! connection that has replies. While the node is busy or has no leader, requests wait in their connection, which is
-//! not read further, so TCP slows the client down.
+//! A turn drains the node's completion queue, submits the parsed requests to the node, and writes
+//! once to each connection that has replies. While the node is busy or has no leader, requests wait
+//! in their connection, which is not read further, so TCP slows the client down.
 //!
-//! If the node is driven, this thread also runs its stages: at the beginning of each turn, and in between if a turn is long.
+//! If the node is driven, this thread also runs its stages: at the beginning of each turn, and in
+//! between if a turn is long.
 
 mod submit;
 
@@ -36,11 +38,12 @@ use crate::saves::Saves;
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(MAX_CLIENTS <= 1 << SLOT_BITS);
 /// 36 bits, which cannot wrap while a completion is outstanding. A completion arrives within
-/// `Builder::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing one slot
-/// 68,719,476,736 times takes 19 hours at a million connections per second, and eight days at the rate that one
-/// thread can accept.
+/// `Builder::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing
+/// one slot 68,719,476,736 times takes 19 hours at a million connections per second, and eight days
+/// at the rate that one thread can accept.
 const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
-/// Commands of one client that this thread answers by itself, such as `INFO`, before the other clients have their turn.
+/// Commands of one client that this thread answers by itself, such as `INFO`, before the other
+/// clients have their turn.
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
 /// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
@@ -85,7 +88,8 @@ pub struct Server {
     work: usize,
     light: LightRequests,
     busy_since: Option<Instant>,
-    /// How long a request is retried while the node is busy or has no leader, before the client gets an error.
+    /// How long a request is retried while the node is busy or has no leader, before the client
+    /// gets an error.
     retry_timeout: Duration,
     limits: Limits,
     access: Access,
@@ -261,13 +265,15 @@ impl Server {
         Ok((server, event_loop))
     }
 
-    /// Shuts the node down, and delivers the replies that it gives meanwhile. Does not wait for slow clients.
+    /// Shuts the node down, and delivers the replies that it gives meanwhile. Does not wait for
+    /// slow clients.
     pub fn finish(mut self) -> Result<(), ShutdownError> {
         let driven = self.driver.take().map_or(Ok(()), |it| it.0.shutdown());
         let left = driven.and_then(|()| self.node.shutdown());
         while self.deliver() > 0 {}
         for connection in self.slots.connections_mut() {
-            let _ = connection.socket.write(); // An error or a full socket: the client loses its replies.
+            // An error or a full socket: the client loses its replies.
+            let _ = connection.socket.write();
         }
         left
     }
@@ -340,7 +346,8 @@ impl Server {
         true
     }
 
-    /// Handles all complete requests in the buffer. Returns false if one has to wait; it stays in the buffer.
+    /// Handles all complete requests in the buffer. Returns false if one has to wait; it stays in
+    /// the buffer.
     fn handle_requests(&mut self, connection: &mut Connection, index: usize, now: Instant) -> bool {
         while connection.socket.begin < connection.socket.input.len() {
             if !connection.has_room() {

@@ -1,4 +1,5 @@
-//! Submits requests to the node, resubmits those that it has refused, and passes the outcomes to their connections.
+//! Submits requests to the node, resubmits those that it has refused, and passes the outcomes to
+//! their connections.
 
 use std::time::Instant;
 
@@ -143,7 +144,8 @@ pub(super) fn answer(
     };
     let resp3 = connection.client.resp3;
     match outcome {
-        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other nodes.
+        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other
+        // nodes.
         Err(
             error @ (RequestError::Propose(
                 ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,

@@ -138,7 +138,8 @@ fn a_command_that_cannot_be_executed_says_why_and_changes_nothing() {
     assert!(text.contains("no node answers"), "{text}");
 }
 
-/// A shared key protects peers and administration, and is replaced under load on one server after the other.
+/// A shared key protects peers and administration, and is replaced under load on one server after
+/// the other.
 #[test]
 fn a_shared_key_is_replaced_without_an_error() {
     let mut cluster = Cluster::prepare(3);

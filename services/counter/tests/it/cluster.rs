@@ -89,7 +89,8 @@ impl Cluster {
         }
     }
 
-    /// Like [`prepare`](Cluster::prepare), but only the first servers found the cluster. The others know them, and join it.
+    /// Like [`prepare`](Cluster::prepare), but only the first servers found the cluster. The others
+    /// know them, and join it.
     pub(crate) fn prepare_to_grow(founders: usize, count: usize) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.members = members(&cluster.servers[..founders]);
@@ -216,7 +217,8 @@ impl Cluster {
         self.processes.path("")
     }
 
-    /// Runs a separate server process that is expected to exit by itself; returns its exit code and output.
+    /// Runs a separate server process that is expected to exit by itself; returns its exit code and
+    /// output.
     pub(crate) fn run_to_end(
         &self,
         id: usize,
@@ -265,7 +267,8 @@ impl Cluster {
         self.processes.log_of(id)
     }
 
-    /// Waits until the server has logged `what` and returns its log. Log lines are written by a separate thread.
+    /// Waits until the server has logged `what` and returns its log. Log lines are written by a
+    /// separate thread.
     pub(crate) fn until_logs(&self, id: usize, what: &str) -> String {
         until_some(format_args!("server {id} logs {what:?}"), || {
             Some(self.log(id)).filter(|log| log.contains(what))
@@ -370,7 +373,8 @@ impl Cluster {
         self.ask::<Option<i64>>(id, &["GET", key]).unwrap_or(0)
     }
 
-    /// Increments exactly once: retries refused attempts and fails the test if an outcome is unknown.
+    /// Increments exactly once: retries refused attempts and fails the test if an outcome is
+    /// unknown.
     pub(crate) fn incr(&self, id: usize, key: &str) -> i64 {
         let mut connection = self.client(id);
         until_some(

@@ -1,5 +1,6 @@
-//! Tests of corruption: one flipped byte in each kind of file of a stopped node. The tool reports the place, the others keep serving, and
-//! the node starts, reports the damage and recovers everything.
+//! Tests of corruption: one flipped byte in each kind of file of a stopped node. The tool reports
+//! the place, the others keep serving, and the node starts, reports the damage and recovers
+//! everything.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -24,7 +25,8 @@ const KEEP: [&str; 4] = [
 
 /// The long writes before the first snapshot, before the second, and after it.
 type Writes = [usize; 3];
-/// The first three segments are short. Of the others, the newest snapshot covers two and a part of the third.
+/// The first three segments are short. Of the others, the newest snapshot covers two and a part of
+/// the third.
 const EIGHT_SEGMENTS: Writes = [90, 90, 150];
 /// Enough for damage outside of the log.
 const FEW: Writes = [10, 10, 10];
@@ -124,7 +126,8 @@ fn take_snapshot(cluster: &Cluster, id: usize) {
     });
 }
 
-/// Damages a file of a stopped follower, and follows it through detection, restart and recovery while clients write.
+/// Damages a file of a stopped follower, and follows it through detection, restart and recovery
+/// while clients write.
 fn check_recovery(
     tool: &str,
     recovery: Recovery,
@@ -225,7 +228,8 @@ fn assert_reported(cluster: &Cluster, victim: usize, recovery: Recovery, damage:
     );
 }
 
-/// A corrupt snapshot is set aside for the operator. It no longer counts as damage, but is reported until it is removed.
+/// A corrupt snapshot is set aside for the operator. It no longer counts as damage, but is reported
+/// until it is removed.
 fn remove_quarantined_snapshots(data: &Path) {
     for file in files(data.join("group-0/snap"), "bad") {
         for what in ["log", "snapshot"] {
@@ -236,8 +240,8 @@ fn remove_quarantined_snapshots(data: &Path) {
     }
 }
 
-/// Damages a file of a running node, which finds it, fetches the data from a peer and repairs the file without a
-/// restart.
+/// Damages a file of a running node, which finds it, fetches the data from a peer and repairs the
+/// file without a restart.
 fn check_online_repair(find: impl FnOnce(&Path) -> Damage) {
     let args = [&KEEP[..], &["--scrub-every", "500ms"]].concat();
     let mut cluster = Cluster::start_with_args(3, &args);

@@ -1,4 +1,5 @@
-//! Tests of the counter server in normal operation: commands, transactions, sessions, restarts, and limits for clients.
+//! Tests of the counter server in normal operation: commands, transactions, sessions, restarts, and
+//! limits for clients.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -498,7 +499,8 @@ fn a_transaction_is_applied_atomically() {
             Ok(Value::Array(vec![]))
         );
 
-        // Too large for one log entry: refused at the command that exceeds the limit, and nothing is applied.
+        // Too large for one log entry: refused at the command that exceeds the limit, and nothing
+        // is applied.
         assert_eq!(ask_all(&mut client, &["MULTI"]), [Ok(Value::Okay)]);
         let long = "k".repeat(60_000);
         let outcomes: Vec<_> = (0..18)
@@ -590,8 +592,8 @@ fn a_transaction_in_a_session_is_applied_once() {
     assert!(error.contains("EXEC without MULTI"), "{error}");
 }
 
-/// Sends every command with invalid, oversized and missing arguments. Each gets a reply, and the server keeps
-/// running.
+/// Sends every command with invalid, oversized and missing arguments. Each gets a reply, and the
+/// server keeps running.
 #[test]
 fn no_request_crashes_the_server() {
     let cluster = Cluster::start(1);
@@ -760,8 +762,8 @@ fn descriptors_are_reserved_for_the_node_and_every_client_gets_a_reply() {
     }
 }
 
-/// Whatever took the last descriptor, a client in the listener's queue gets an error without another client having to
-/// connect.
+/// Whatever took the last descriptor, a client in the listener's queue gets an error without
+/// another client having to connect.
 #[cfg(target_os = "linux")]
 #[test]
 fn without_a_free_descriptor_clients_get_an_error() {
@@ -865,8 +867,8 @@ fn clients_with_the_largest_buffers_are_disconnected_first() {
     cluster.until_logs(1, "client disconnected: it has the largest buffers");
 }
 
-/// After a pause, a server finds much input from many clients at once. Their buffers must not exceed the limit even
-/// then.
+/// After a pause, a server finds much input from many clients at once. Their buffers must not
+/// exceed the limit even then.
 #[test]
 fn the_client_memory_limit_holds_within_one_turn() {
     const LIMIT: u64 = 8 << 20;

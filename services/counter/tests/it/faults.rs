@@ -1,4 +1,5 @@
-//! Tests of the counter under faults: killed and paused processes, full disks, lost quorums and directories.
+//! Tests of the counter under faults: killed and paused processes, full disks, lost quorums and
+//! directories.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -90,7 +91,8 @@ fn kill_9_of_all_under_load_loses_nothing() {
     load.stop_and_check(&cluster);
 }
 
-/// Writes `count` counters with keys of 60,000 bytes, each of which takes that much space in the log.
+/// Writes `count` counters with keys of 60,000 bytes, each of which takes that much space in the
+/// log.
 fn write_long_keys(cluster: &Cluster, id: usize, from: usize, count: usize) {
     for n in from..from + count {
         let key = long_key(n);
@@ -298,7 +300,8 @@ fn without_a_quorum_clients_get_tryagain() {
     for id in others(&cluster, leader) {
         cluster.kill(id);
     }
-    // This write goes to a leader that has not noticed yet: its outcome is open until there is a new leader.
+    // This write goes to a leader that has not noticed yet: its outcome is open until there is a
+    // new leader.
     let outcome = std::thread::spawn(move || incr(&mut doubtful, "a"));
     until("the leader has stepped down", || {
         let info = cluster.info(leader).expect("the server answers");

@@ -1,10 +1,12 @@
-//! Tests of the commands that Redis clients send when they connect, and those of tools. Each reply is byte for byte that of Redis 7, unless
-//! its comment says otherwise. `tests/clients` runs the clients themselves.
+//! Tests of the commands that Redis clients send when they connect, and those of tools. Each reply
+//! is byte for byte that of Redis 7, unless its comment says otherwise. `tests/clients` runs the
+//! clients themselves.
 
 use crate::cluster::Cluster;
 use crate::counter::raw;
 
-/// Sends inline commands over one connection, and returns the replies without that to the last one, `QUIT`.
+/// Sends inline commands over one connection, and returns the replies without that to the last one,
+/// `QUIT`.
 fn replies(cluster: &Cluster, commands: &str) -> String {
     let lines = commands.replace(" ; ", "\r\n");
     let all = raw(cluster, 1, format!("{lines}\r\nQUIT\r\n").as_bytes());
@@ -51,7 +53,8 @@ fn a_handshake_is_answered_as_by_redis() {
     assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n"));
 }
 
-/// Clients read ten fields, some of which are sets in RESP3. Redis has more flags, and fills the last four fields.
+/// Clients read ten fields, some of which are sets in RESP3. Redis has more flags, and fills the
+/// last four fields.
 #[test]
 fn commands_are_described_as_by_redis_7() {
     let cluster = Cluster::start(1);

@@ -1,5 +1,5 @@
-//! Tests of a cluster's defences against garbage on the ports, a second process on a data directory, a changed member list, a node of
-//! another cluster, and wiped nodes.
+//! Tests of a cluster's defences against garbage on the ports, a second process on a data
+//! directory, a changed member list, a node of another cluster, and wiped nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -219,8 +219,8 @@ fn a_node_whose_directory_was_wiped_is_refused() {
     let kept = directory.with_extension("kept");
     std::fs::rename(&directory, &kept).expect("moved away");
 
-    // With only the wiped node as its peer, a node must not become leader: the wiped one may have voted otherwise
-    // before.
+    // With only the wiped node as its peer, a node must not become leader: the wiped one may have
+    // voted otherwise before.
     cluster.start_node(others[0]);
     cluster.start_node(wiped);
     until("the wiped node is refused", || {

@@ -9,9 +9,11 @@ use std::time::Duration;
 use crate::cluster::{Cluster, Outcome, connect, incr};
 use crate::until;
 
-/// A client's pause after a refusal, and between its increments while the test waits for something else.
+/// A client's pause after a refusal, and between its increments while the test waits for something
+/// else.
 const PAUSE: Duration = Duration::from_millis(25);
-/// The number of increments at full speed after the start and each [`Load::until_more`], so that the next fault meets requests in flight.
+/// The number of increments at full speed after the start and each [`Load::until_more`], so that
+/// the next fault meets requests in flight.
 const BURST: usize = 150;
 
 /// Clients that increment one counter; each switches servers when its own fails.
@@ -98,8 +100,8 @@ impl Load {
         });
     }
 
-    /// Stops the clients, and checks the counter on every running server: no acknowledged increment is lost, and none is
-    /// applied twice.
+    /// Stops the clients, and checks the counter on every running server: no acknowledged increment
+    /// is lost, and none is applied twice.
     pub(crate) fn stop_and_check(mut self, cluster: &Cluster) {
         let tally = self.stop();
         let running = cluster.running();
@@ -132,7 +134,8 @@ impl Drop for Load {
     }
 }
 
-/// Checks that no acknowledged increment is lost, none is applied twice, and no two clients got the same value.
+/// Checks that no acknowledged increment is lost, none is applied twice, and no two clients got the
+/// same value.
 fn check(tally: &Tally, final_value: i64) {
     let acknowledged = tally.values.len();
     let distinct: HashSet<i64> = tally.values.iter().copied().collect();

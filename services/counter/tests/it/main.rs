@@ -1,9 +1,10 @@
 //! Tests of the counter server as real processes, and through it of the library beneath.
 //!
-//! The servers answer commands (`counter`, `handshake`, `ordinary`, `reads`), are killed, paused and starved of disk (`faults`), lose their
-//! directories (`rejoin`) or single bits (`corruption`), meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`),
-//! join and leave (`members`), and are administered (`admin`, `monitoring`, `runbook`). `cluster` and `load` are the tools for that.
-//! This file runs the suite that every server passes.
+//! The servers answer commands (`counter`, `handshake`, `ordinary`, `reads`), are killed, paused
+//! and starved of disk (`faults`), lose their directories (`rejoin`) or single bits (`corruption`),
+//! meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`), join and leave
+//! (`members`), and are administered (`admin`, `monitoring`, `runbook`). `cluster` and `load` are
+//! the tools for that. This file runs the suite that every server passes.
 
 mod admin;
 mod cluster;

@@ -225,7 +225,8 @@ fn a_removed_server_says_at_once_where_the_others_are() {
     assert_eq!(cluster.incr(left, "a"), 2);
 }
 
-/// With so long an election timeout, the leader would wait for the new voter for longer than the test may take.
+/// With so long an election timeout, the leader would wait for the new voter for longer than the
+/// test may take.
 #[test]
 fn a_change_that_waits_for_a_silent_server_is_shown_and_taken_back() {
     let mut cluster = Cluster::prepare_to_grow(1, 2);

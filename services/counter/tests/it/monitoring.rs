@@ -1,4 +1,5 @@
-//! Tests of the endpoint for metrics and health on real servers, and of the document about the metrics.
+//! Tests of the endpoint for metrics and health on real servers, and of the document about the
+//! metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -331,7 +332,8 @@ fn bad_requests_and_slow_clients_harm_nothing() {
         431
     );
 
-    // These say nothing, and one says a little all the time. They are closed, although none of them ends.
+    // These say nothing, and one says a little all the time. They are closed, although none of them
+    // ends.
     let connect = || TcpStream::connect(("127.0.0.1", port)).expect("it listens");
     let mut slow: Vec<TcpStream> = (0..200).map(|_| connect()).collect();
     let begin = Instant::now();

@@ -50,8 +50,8 @@ fn every_read_mode_returns_what_it_promises() {
     }
 }
 
-/// While the leader is paused, another one is elected and acknowledges increments. A client then sends the paused
-/// leader a read; after it resumes, it must not answer by its expired lease.
+/// While the leader is paused, another one is elected and acknowledges increments. A client then
+/// sends the paused leader a read; after it resumes, it must not answer by its expired lease.
 #[test]
 fn a_lease_does_not_outlast_a_pause() {
     let mut cluster = Cluster::prepare(3);

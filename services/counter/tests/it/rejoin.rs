@@ -1,4 +1,5 @@
-//! Tests that a server that lost its directory rejoins under its own id, but only with its operator's consent.
+//! Tests that a server that lost its directory rejoins under its own id, but only with its
+//! operator's consent.
 
 use crate::cluster::{Cluster, Info};
 use crate::load::Load;

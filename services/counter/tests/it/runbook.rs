@@ -1,4 +1,5 @@
-//! Runs the commands of docs/operating.md, from top to bottom, with a directory and two ports for each machine.
+//! Runs the commands of docs/operating.md, from top to bottom, with a directory and two ports for
+//! each machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,8 @@ struct Step {
     machine: usize,
 }
 
-/// The commands in the blocks for a shell, and in comments `<!-- run: … -->` what happens to the machines in between.
+/// The commands in the blocks for a shell, and in comments `<!-- run: … -->` what happens to the
+/// machines in between.
 fn steps(document: &str) -> Vec<Step> {
     let (mut steps, mut is_shell) = (Vec::new(), false);
     // A command may continue on the next line.

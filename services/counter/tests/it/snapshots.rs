@@ -1,4 +1,5 @@
-//! Tests of snapshots and log compaction of the counter: followers that are behind the log, restarts from a snapshot, disk usage.
+//! Tests of snapshots and log compaction of the counter: followers that are behind the log,
+//! restarts from a snapshot, disk usage.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,8 +37,9 @@ pub(crate) fn snapshot_number(cluster: &Cluster, id: usize, field: &str) -> u64 
     until_some(format_args!("server {id} reports its {field}"), section).number(field)
 }
 
-/// Waits until a server's log starts after entry `had`. The timing of compaction depends on the timing of snapshots,
-/// so this keeps setting the first long key; the entries of a load are too small to fill segments in time.
+/// Waits until a server's log starts after entry `had`. The timing of compaction depends on the
+/// timing of snapshots, so this keeps setting the first long key; the entries of a load are too
+/// small to fill segments in time.
 fn until_compacted(cluster: &Cluster, id: usize, had: u64) -> u64 {
     let what = format_args!("server {id} has compacted its log beyond {had}");
     until_some(what, || {
@@ -57,7 +59,8 @@ fn snapshots(data: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Asserts that all servers have byte-identical state: snapshots at the same index are the same files.
+/// Asserts that all servers have byte-identical state: snapshots at the same index are the same
+/// files.
 pub(crate) fn assert_same_state(cluster: &Cluster) {
     cluster.until_caught_up();
     let indexes: BTreeMap<usize, u64> = until_some("all have a snapshot at the same index", || {
@@ -193,8 +196,8 @@ fn a_follower_behind_the_log_receives_a_snapshot_under_load() {
     assert_eq!(cluster.get(away, &long_key(39)), 239);
 }
 
-/// Damages the leader's snapshots before it needs them. No writes happen meanwhile, so no other snapshot is due, and
-/// the next scrub is an hour away.
+/// Damages the leader's snapshots before it needs them. No writes happen meanwhile, so no other
+/// snapshot is due, and the next scrub is an hour away.
 fn a_follower_recovers_although_the_leaders_snapshots_are(damage: fn(&Path)) {
     let mut args = OFTEN.to_vec();
     args[3] = "0"; // The follower needs a snapshot.
@@ -294,7 +297,8 @@ fn all_servers_restart_from_snapshots_without_losing_acknowledged_writes() {
     assert_eq!(cluster.get(2, &long_key(19)), 199);
 }
 
-/// JRaft issue 1049: after a restart the commit index was not taken from the snapshot, so reads failed.
+/// JRaft issue 1049: after a restart the commit index was not taken from the snapshot, so reads
+/// failed.
 #[test]
 fn a_single_node_answers_reads_after_a_restart_from_a_snapshot() {
     let mut cluster = Cluster::start_with_args(1, &OFTEN);
@@ -325,8 +329,8 @@ fn bytes_below(dir: &Path) -> u64 {
     entries.flatten().map(size).sum()
 }
 
-/// Writes sixty times the snapshot interval and checks that each directory stays within its promised size throughout.
-/// `RINGRAFT_IT_INTERVALS` sets another number of intervals.
+/// Writes sixty times the snapshot interval and checks that each directory stays within its
+/// promised size throughout. `RINGRAFT_IT_INTERVALS` sets another number of intervals.
 #[test]
 fn disk_use_is_bounded() {
     let intervals = std::env::var("RINGRAFT_IT_INTERVALS")
@@ -345,11 +349,11 @@ fn disk_use_is_bounded() {
         }
         for id in cluster.ids() {
             let snapshot = snapshot_number(&cluster, id, "snapshot_bytes");
-            // Two snapshots and one in progress; the log they leave, which starts and ends within a segment; the
-            // spare segment and four that wait for reuse; the small files.
+            // Two snapshots and one in progress; the log they leave, which starts and ends within a
+            // segment; the spare segment and four that wait for reuse; the small files.
             let bound = 3 * snapshot.max(20 * 60_100) + 3 * interval + 7 * segment + 64 * 1024;
-            // Entries written during a snapshot wait for the next one, so usage may exceed the bound by that much,
-            // but only briefly and never without limit.
+            // Entries written during a snapshot wait for the next one, so usage may exceed the
+            // bound by that much, but only briefly and never without limit.
             let bytes = bytes_below(&cluster.data(id));
             assert!(
                 bytes <= 2 * bound,

@@ -1,4 +1,5 @@
-//! The gRPC connections of this server, with what they have registered and subscribe to, at the routes of Nacos 2 and 3.
+//! The gRPC connections of this server, with what they have registered and subscribe to, at the
+//! routes of Nacos 2 and 3.
 
 use std::sync::Arc;
 

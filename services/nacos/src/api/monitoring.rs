@@ -1,6 +1,7 @@
 //! Nacos's routes for health probes and Prometheus.
 //!
-//! Probes are open to everybody, and give no reason. If operators have to log in, metrics and targets are for administrators.
+//! Probes are open to everybody, and give no reason. If operators have to log in, metrics and
+//! targets are for administrators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,7 +110,8 @@ async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response())
 }
 
-/// The instances of all services, of a namespace or of a service, for the HTTP service discovery of Prometheus.
+/// The instances of all services, of a namespace or of a service, for the HTTP service discovery of
+/// Prometheus.
 async fn targets(
     State(app): State<Arc<App>>,
     Path(only): Path<BTreeMap<String, String>>,

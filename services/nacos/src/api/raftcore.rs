@@ -1,6 +1,7 @@
-//! The interface between the servers of old Nacos versions (`RaftCore`), below `/nacos/v1/ns/raft`. The reads and writes of other programs
-//! are answered from the log: data by key, and the real state of the servers. Votes, heartbeats and commits of that protocol are refused,
-//! because ringraft decides on them. `docs/nacos/design.md` compares the two.
+//! The interface between the servers of old Nacos versions (`RaftCore`), below `/nacos/v1/ns/raft`.
+//! The reads and writes of other programs are answered from the log: data by key, and the real
+//! state of the servers. Votes, heartbeats and commits of that protocol are refused, because
+//! ringraft decides on them. `docs/nacos/design.md` compares the two.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The beats that this server takes, and the message that reports them to the leader (`tasks/leases.rs`).
+//! The beats that this server takes, and the message that reports them to the leader
+//! (`tasks/leases.rs`).
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};

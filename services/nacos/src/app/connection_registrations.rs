@@ -1,5 +1,6 @@
-//! Brings the instances that a connection wants into the log (`store/naming/connection_registrations.rs`), and reports this server's
-//! incarnation to the leader.
+//! Brings the instances that a connection wants into the log
+//! (`store/naming/connection_registrations.rs`), and reports this server's incarnation to the
+//! leader.
 
 use super::App;
 use super::connections::connection::Connection;
@@ -12,7 +13,8 @@ use crate::store::naming::state::{Answer, Change};
 
 /// The first byte of a message with an incarnation. That of beats is 1 (`app/beats.rs`).
 const INCARNATION: u8 = 2;
-/// Most proposals for one request. Each further one needs a concurrent deregistration on the same connection.
+/// Most proposals for one request. Each further one needs a concurrent deregistration on the same
+/// connection.
 const MAX_TRIES: usize = 16;
 
 impl App {
@@ -27,7 +29,8 @@ impl App {
     /// Proposes what a connection wants in a service now.
     ///
     /// # Errors
-    /// As [`propose`](Self::propose). `tasks/connection_registrations.rs` then tries again, for as long as the connection is open.
+    /// As [`propose`](Self::propose). `tasks/connection_registrations.rs` then tries again, for as
+    /// long as the connection is open.
     pub(crate) async fn register_by_connection(
         &self,
         connection: &Connection,
@@ -36,7 +39,8 @@ impl App {
         connection.wanted().in_flight += 1;
         let _in_flight = InFlight(self, connection);
         for _ in 0..MAX_TRIES {
-            // Take the number and the desired instances under one lock, so that the highest number has the latest instances.
+            // Take the number and the desired instances under one lock, so that the highest number
+            // has the latest instances.
             let registration = {
                 let mut wanted = connection.wanted();
                 wanted.sequence += 1;
@@ -58,7 +62,8 @@ impl App {
         Err(Refusal::down())
     }
 
-    /// Renews the lease of this server's incarnation (`tasks/incarnations.rs`). If the message is lost, the next one comes soon.
+    /// Renews the lease of this server's incarnation (`tasks/incarnations.rs`). If the message is
+    /// lost, the next one comes soon.
     pub(crate) fn report_incarnation(&self) {
         let message = [
             &[INCARNATION][..],
@@ -69,8 +74,9 @@ impl App {
     }
 }
 
-/// Counts a proposal as in flight. On drop it asks `tasks/connection_registrations.rs` to check the connection: the proposal may
-/// have failed or been cancelled, and a successful one may have expired since.
+/// Counts a proposal as in flight. On drop it asks `tasks/connection_registrations.rs` to check the
+/// connection: the proposal may have failed or been cancelled, and a successful one may have
+/// expired since.
 struct InFlight<'a>(&'a App, &'a Connection);
 
 impl Drop for InFlight<'_> {

@@ -1,6 +1,8 @@
-//! The cost of a request: its memory is charged to the budget before it is taken, and its slow work is offloaded.
+//! The cost of a request: its memory is charged to the budget before it is taken, and its slow work
+//! is offloaded.
 //!
-//! Each request of HTTP and gRPC runs within [`meter`], where the other functions find it. Outside of a request they charge nothing.
+//! Each request of HTTP and gRPC runs within [`meter`], where the other functions find it. Outside
+//! of a request they charge nothing.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -23,7 +25,8 @@ pub(crate) const WAITER_BYTES: usize = 640;
 /// Work that takes more memory is slow.
 const SLOW_BYTES: usize = 1 << 20;
 
-/// The budgets of the server or of a connection. Waiting clients have their own, so that they never stop requests.
+/// The budgets of the server or of a connection. Waiting clients have their own, so that they never
+/// stop requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Budgets {
     pub(crate) requests: Budget,
@@ -110,7 +113,8 @@ async fn enter(queue: Queue) {
     }
 }
 
-/// Prepares for work that takes this much memory: charges it, and offloads the request if it is much.
+/// Prepares for work that takes this much memory: charges it, and offloads the request if it is
+/// much.
 pub(crate) async fn prepare(bytes: usize) -> Result<(), Refusal> {
     offload_if_large(bytes).await;
     charge(bytes)
@@ -189,7 +193,8 @@ pub(crate) fn json_bytes(json: &[u8]) -> usize {
     bytes
 }
 
-/// The memory that a parser may take at a byte: the first node of a map or of a list, or a place in one that doubles.
+/// The memory that a parser may take at a byte: the first node of a map or of a list, or a place in
+/// one that doubles.
 fn node_bytes(byte: u8) -> usize {
     match byte {
         b'{' => 704,

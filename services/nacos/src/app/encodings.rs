@@ -121,7 +121,8 @@ impl Encodings {
         Box::pin(self.get(subject, wanted, encode, Content::Long)).await
     }
 
-    /// Passes an encoding to `take`. If none is new enough, `encode` makes one from the current state.
+    /// Passes an encoding to `take`. If none is new enough, `encode` makes one from the current
+    /// state.
     ///
     /// `take` runs under the slot's lock, so a later call never gets an older encoding.
     pub(super) async fn get<T>(

@@ -1,4 +1,5 @@
-//! Finds the members that are down. The leader hears from all members; another server has to ask them.
+//! Finds the members that are down. The leader hears from all members; another server has to ask
+//! them.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,8 @@ pub(crate) struct Liveness(Mutex<Survey>);
 
 #[derive(Debug, Default)]
 struct Survey {
-    /// The questions in flight. They outlive a request that is given up, so that the next one takes their answers.
+    /// The questions in flight. They outlive a request that is given up, so that the next one takes
+    /// their answers.
     questions: JoinSet<Option<NodeId>>,
     silent: Vec<NodeId>,
     begun: Option<Instant>,

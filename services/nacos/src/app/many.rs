@@ -8,8 +8,9 @@ const WINDOW: usize = 256;
 /// The reply to a command, or why there is none.
 pub(super) type Outcome = Result<Vec<u8>, ProposeError>;
 
-/// Proposes commands whose tags are their positions, and blocks until they have their outcomes. It proposes no more once one has
-/// failed or was refused, so the last commands may have no outcome: they were not proposed.
+/// Proposes commands whose tags are their positions, and blocks until they have their outcomes. It
+/// proposes no more once one has failed or was refused, so the last commands may have no outcome:
+/// they were not proposed.
 pub(super) fn propose(node: &Node, commands: &[(u64, Vec<u8>)]) -> Vec<Outcome> {
     let thread = std::thread::current();
     let Some(mut queue) = node.completion_queue(move || thread.unpark()) else {

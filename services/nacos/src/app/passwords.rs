@@ -1,4 +1,5 @@
-//! Hashes of passwords (bcrypt, as in Nacos). They take long on purpose, so only a few are computed at a time.
+//! Hashes of passwords (bcrypt, as in Nacos). They take long on purpose, so only a few are computed
+//! at a time.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

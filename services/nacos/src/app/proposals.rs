@@ -17,8 +17,9 @@ const USUAL_BYTES: usize = 2 << 10;
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl App {
-    /// Proposes a change, and returns its answer once it is durable and applied here. It is proposed again only after it is certain that
-    /// it was not applied, so it is applied at most once.
+    /// Proposes a change, and returns its answer once it is durable and applied here. It is
+    /// proposed again only after it is certain that it was not applied, so it is applied at most
+    /// once.
     ///
     /// # Errors
     /// Nacos's answer of a server that cannot work now, or the text that the outcome is unknown.
@@ -27,13 +28,14 @@ impl App {
         self.until_version(change.version()).await?;
         let command = Vec::with_capacity(USUAL_BYTES);
         let command = postcard::to_extend(&change, command).map_err(Refusal::internal)?;
-        // Other requests that have arrived are read first. So their changes come at once, and share a write of the log.
+        // Other requests that have arrived are read first. So their changes come at once, and share
+        // a write of the log.
         yield_now().await;
         self.answer::<C>(&command, None).await
     }
 
-    /// Proposes changes like [`propose`](Self::propose), but does not wait for one before the next. Their order must not matter: one
-    /// that has to be proposed again comes after the others.
+    /// Proposes changes like [`propose`](Self::propose), but does not wait for one before the next.
+    /// Their order must not matter: one that has to be proposed again comes after the others.
     ///
     /// # Errors
     /// That of the first change that fails. Later ones may have been made.
@@ -60,7 +62,8 @@ impl App {
         Ok(answers)
     }
 
-    /// Waits until all members apply the commands of a version. A new cluster needs a moment to find that out.
+    /// Waits until all members apply the commands of a version. A new cluster needs a moment to
+    /// find that out.
     pub(crate) async fn until_version(&self, version: Version) -> Result<(), Refusal> {
         if version == Version::BASE {
             return Ok(());
@@ -76,7 +79,8 @@ impl App {
         Ok(())
     }
 
-    /// Proposes a command until it has an answer. `first`: the outcome of the first attempt, if that was made already.
+    /// Proposes a command until it has an answer. `first`: the outcome of the first attempt, if
+    /// that was made already.
     async fn answer<C: Proposal>(
         &self,
         command: &[u8],

@@ -1,8 +1,9 @@
 //! Readiness: whether this server may answer from its state.
 //!
-//! A server that has just started has applied only a part of the changes that it and others had acknowledged before. Until it has caught up
-//! it does not answer from its state: clients would take a configuration for removed, or forget the instances of a service. The same holds
-//! while it is not a member: it waits to join, was removed, or is excluded.
+//! A server that has just started has applied only a part of the changes that it and others had
+//! acknowledged before. Until it has caught up it does not answer from its state: clients would
+//! take a configuration for removed, or forget the instances of a service. The same holds while it
+//! is not a member: it waits to join, was removed, or is excluded.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,7 +20,8 @@ use crate::error::Refusal;
 pub(crate) struct Readiness {
     pub(crate) is_ready: AtomicBool,
     pub(crate) has_caught_up: Notify,
-    /// Whether the port for gRPC is open. Without it the server answers by HTTP, and tells probes that it is not ready.
+    /// Whether the port for gRPC is open. Without it the server answers by HTTP, and tells probes
+    /// that it is not ready.
     pub(crate) serves_grpc: AtomicBool,
 }
 

@@ -1,5 +1,5 @@
-//! A clock that leaves out the server's pauses, to measure the silence of clients. A server hears nobody while it is paused, so that time
-//! must not count against them.
+//! A clock that leaves out the server's pauses, to measure the silence of clients. A server hears
+//! nobody while it is paused, so that time must not count against them.
 
 use std::time::{Duration, Instant};
 

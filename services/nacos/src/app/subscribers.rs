@@ -1,5 +1,6 @@
-//! Tells subscribers by UDP that a service has changed. A client subscribes with each list that it asks for with its `udpPort`, and has to
-//! ask again before the answer is out of date. So a lost datagram costs it some time, and nothing else.
+//! Tells subscribers by UDP that a service has changed. A client subscribes with each list that it
+//! asks for with its `udpPort`, and has to ask again before the answer is out of date. So a lost
+//! datagram costs it some time, and nothing else.
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
@@ -24,7 +25,8 @@ use crate::store::naming::views::ListRequest;
 
 /// A service that changes all the time is pushed so often.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// A datagram without an answer is repeated after this time, then after twice this time, and no more.
+/// A datagram without an answer is repeated after this time, then after twice this time, and no
+/// more.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_ATTEMPTS: u32 = 3;
 /// Longer ones are compressed.
@@ -39,7 +41,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
-/// The most different lists of one service that are pushed. The subscribers of others find out when they ask.
+/// The most different lists of one service that are pushed. The subscribers of others find out when
+/// they ask.
 const MAX_LISTS: usize = 64;
 
 /// The UDP subscribers of this server, and the state that each knows.
@@ -172,7 +175,8 @@ impl Subscribers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Subscribes a client, or renews its subscription. It gets an answer from `state`. `false`: there are too many.
+    /// Subscribes a client, or renews its subscription. It gets an answer from `state`. `false`:
+    /// there are too many.
     pub(crate) fn subscribe(
         &self,
         subscriber: Subscriber,

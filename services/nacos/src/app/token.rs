@@ -1,5 +1,5 @@
-//! Tokens as Nacos makes them (JSON Web Tokens, RFC 7519, signed with HMAC): any server of the cluster accepts them, and so
-//! does a Nacos with the same key.
+//! Tokens as Nacos makes them (JSON Web Tokens, RFC 7519, signed with HMAC): any server of the
+//! cluster accepts them, and so does a Nacos with the same key.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -60,7 +60,8 @@ pub(crate) fn verify(key: &[u8], token: &str, now_s: u64) -> Result<Login, Inval
     let (signed, signature) = token.rsplit_once('.').ok_or(Invalid::Wrong)?;
     let decode = |text| URL_SAFE_NO_PAD.decode(text).map_err(|_| Invalid::Wrong);
     let signature = decode(signature)?;
-    // The length tells the algorithm, so nothing is parsed before it is verified. The comparison takes constant time.
+    // The length tells the algorithm, so nothing is parsed before it is verified. The comparison
+    // takes constant time.
     let verified = match signature.len() {
         48 => mac_with::<Hmac<Sha384>>(key, signed).verify_slice(&signature),
         64 => mac_with::<Hmac<Sha512>>(key, signed).verify_slice(&signature),

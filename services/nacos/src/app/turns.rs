@@ -1,8 +1,9 @@
-//! Runs the slow work of requests apart from the threads that serve connections and probes, on at most half of the cores. A turn is the
-//! permission to use one of those cores.
+//! Runs the slow work of requests apart from the threads that serve connections and probes, on at
+//! most half of the cores. A turn is the permission to use one of those cores.
 //!
-//! A request computes only while it has a turn. It gives the turn up while it awaits something, and passes it on when it checks its
-//! [`Deadline`]. So a short job does not wait for the end of a long one.
+//! A request computes only while it has a turn. It gives the turn up while it awaits something, and
+//! passes it on when it checks its [`Deadline`]. So a short job does not wait for the end of a long
+//! one.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,7 +20,8 @@ use tokio::task::block_in_place;
 
 use crate::error::Refusal;
 
-/// The most requests of one [`Queue`] that take turns, each on a thread. Further ones wait without a thread.
+/// The most requests of one [`Queue`] that take turns, each on a thread. Further ones wait without
+/// a thread.
 pub(super) const MAX_THREADS: usize = 32;
 /// A turn lasts as long as its request has waited for it, within these bounds.
 const MIN_TURN_TIME: Duration = Duration::from_micros(100);
@@ -59,7 +61,8 @@ impl Drop for EndsTurn {
     }
 }
 
-/// Awaits `request`, with a turn for each poll. The request may change its `queue` between two polls.
+/// Awaits `request`, with a turn for each poll. The request may change its `queue` between two
+/// polls.
 pub(super) async fn run<F: Future>(
     mut request: Pin<&mut F>,
     queue: impl Fn() -> Queue,
@@ -101,8 +104,8 @@ fn next_turn() {
     YIELD_AT.set(Some(Instant::now() + interval));
 }
 
-/// Offers the core to other threads now and then, and keeps the turn. Otherwise a thread that the kernel wakes on this core waits for a
-/// whole time slice, which lasts milliseconds.
+/// Offers the core to other threads now and then, and keeps the turn. Otherwise a thread that the
+/// kernel wakes on this core waits for a whole time slice, which lasts milliseconds.
 pub(crate) fn share_core() {
     if YIELD_AT.get().is_some_and(|at| at <= Instant::now()) {
         let interval = offer_core();
@@ -137,7 +140,8 @@ impl Deadline {
         Self { end, seconds, job }
     }
 
-    /// Passes the turn on if it is over. The caller must hold no lock: the next request may need it.
+    /// Passes the turn on if it is over. The caller must hold no lock: the next request may need
+    /// it.
     ///
     /// # Errors
     /// The deadline has passed.

@@ -1,6 +1,7 @@
 //! Reads a client's YAML within the budget and the deadline of its request.
 //!
-//! The parser keeps all tokens of a collection in brackets before it gives the first event. So its input is charged as it is read.
+//! The parser keeps all tokens of a collection in brackets before it gives the first event. So its
+//! input is charged as it is read.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-// The clients of the server that has sent the page: who listens to a configuration, who subscribes to a service, and who is connected.
+// The clients of the server that has sent the page: who listens to a configuration, who subscribes
+// to a service, and who is connected.
 
 import { live, read } from "./api.js";
 import { h } from "./dom.js";

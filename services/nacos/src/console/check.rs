@@ -1,4 +1,5 @@
-//! Finds the first mistake in the syntax of a content. No parser here follows a reference, or recurses without a bound.
+//! Finds the first mistake in the syntax of a content. No parser here follows a reference, or
+//! recurses without a bound.
 
 use std::collections::BTreeSet;
 
@@ -132,8 +133,8 @@ fn json(content: &str) -> Result<(), Problem> {
     })
 }
 
-/// Shortens the value of each declared entity to at most a letter, and keeps the numbers of the lines. The parser would expand
-/// entities in attributes and in other entities without a limit.
+/// Shortens the value of each declared entity to at most a letter, and keeps the numbers of the
+/// lines. The parser would expand entities in attributes and in other entities without a limit.
 fn without_entity_values(mut content: &str) -> String {
     let mut short = String::new();
     while let Some(start) = content.find("<!ENTITY")
@@ -207,9 +208,11 @@ fn xml(content: &str, deadline: Deadline) -> Result<(), End> {
     Err(Problem::new(reader.position().row as usize + 1, text).into())
 }
 
-/// Java refuses only a malformed escape. Of a key that is there twice it silently takes the last value.
+/// Java refuses only a malformed escape. Of a key that is there twice it silently takes the last
+/// value.
 fn properties(content: &str, deadline: Deadline) -> Result<(), End> {
-    // The crate refuses two things that Java reads: any backslash in a comment, and a character in two escapes.
+    // The crate refuses two things that Java reads: any backslash in a comment, and a character in
+    // two escapes.
     let lines = content.lines();
     let lines = lines.map(|line| {
         if line.trim_start().starts_with(['#', '!']) {

@@ -1,5 +1,5 @@
-// The texts of the console in Chinese, by their English ones. `{0}` is the first value of a text. A test compares them with the scripts,
-// and needs each on one line.
+// The texts of the console in Chinese, by their English ones. `{0}` is the first value of a text. A
+// test compares them with the scripts, and needs each on one line.
 
 /** @type {Record<string, string>} */
 export const CHINESE = {

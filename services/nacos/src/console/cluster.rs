@@ -1,4 +1,5 @@
-//! The console's view of all servers. Each server knows only its own state exactly, so this one asks the others, as `ringraft admin` does.
+//! The console's view of all servers. Each server knows only its own state exactly, so this one
+//! asks the others, as `ringraft admin` does.
 
 use std::sync::Arc;
 

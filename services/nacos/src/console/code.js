@@ -1,4 +1,5 @@
-// The field for a content: line numbers, colours, and the check of its syntax. The server finds both (`syntax.rs`).
+// The field for a content: line numbers, colours, and the check of its syntax. The server finds
+// both (`syntax.rs`).
 
 import { live, send } from "./api.js";
 import { h } from "./dom.js";

@@ -56,7 +56,8 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// The first `pageSize` of those that have the text `search` in their address, application or version.
+/// The first `pageSize` of those that have the text `search` in their address, application or
+/// version.
 pub(super) async fn read(
     State(app): State<Arc<App>>,
     parameters: Parameters,

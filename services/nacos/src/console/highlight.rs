@@ -1,4 +1,5 @@
-//! Divides the lines of a content into spans, which the console colours by their classes. The grammars are those of `syntect`.
+//! Divides the lines of a content into spans, which the console colours by their classes. The
+//! grammars are those of `syntect`.
 
 use std::sync::LazyLock;
 
@@ -17,7 +18,8 @@ const MAX_SECONDS: u64 = 2;
 
 static GRAMMARS: LazyLock<SyntaxSet> = LazyLock::new(SyntaxSet::load_defaults_newlines);
 
-/// The first scope that a grammar's scope begins with gives the class. Without one, the enclosing scope does.
+/// The first scope that a grammar's scope begins with gives the class. Without one, the enclosing
+/// scope does.
 static CLASSES: LazyLock<[(Scope, &str); 11]> = LazyLock::new(|| {
     [
         ("comment", "comment"),

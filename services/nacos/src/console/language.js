@@ -1,4 +1,5 @@
-// The language of the console: Chinese or English, whichever comes first among those of the browser.
+// The language of the console: Chinese or English, whichever comes first among those of the
+// browser.
 
 import { CHINESE, CHINESE_OF_SERVER } from "./chinese.js";
 

@@ -1,5 +1,5 @@
-//! The web page for operators, at the context path. Its files are part of the binary. It uses the requests of Nacos's clients, and some of
-//! its own ([`routes`]).
+//! The web page for operators, at the context path. Its files are part of the binary. It uses the
+//! requests of Nacos's clients, and some of its own ([`routes`]).
 
 mod check;
 mod cluster;
@@ -20,7 +20,8 @@ use axum::routing::{get, post};
 
 use crate::app::App;
 
-/// The page loads nothing from elsewhere, runs no script but its own, and is shown in no other page.
+/// The page loads nothing from elsewhere, runs no script but its own, and is shown in no other
+/// page.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
 
@@ -92,7 +93,8 @@ pub(crate) fn routes() -> Router<Arc<App>> {
         .route("/console/syntax", post(syntax::read))
 }
 
-/// The page names its files relative to its directory. So does this answer: a proxy may use another path.
+/// The page names its files relative to its directory. So does this answer: a proxy may use another
+/// path.
 async fn add_slash(State(app): State<Arc<App>>) -> Response {
     let directory = app.options.context_path.rsplit('/').next();
     let location = format!("{}/", directory.unwrap_or_default());

@@ -1,4 +1,5 @@
-// The configurations that are ticked in the list. The selection outlasts a search, and ends with its namespace.
+// The configurations that are ticked in the list. The selection outlasts a search, and ends with
+// its namespace.
 
 import { h } from "./dom.js";
 import { adjust } from "./parts.js";

@@ -16,7 +16,8 @@ use crate::store::pattern::is_like;
 
 #[derive(Serialize)]
 struct Session<'a> {
-    /// The namespaces in which the user may read something. `None` if no permissions limit the user.
+    /// The namespaces in which the user may read something. `None` if no permissions limit the
+    /// user.
     namespaces: Option<Vec<Permitted<'a>>>,
 }
 

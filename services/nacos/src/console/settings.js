@@ -1,4 +1,5 @@
-// The forms for the settings of a service and the metadata of an instance. One of them is open at a time.
+// The forms for the settings of a service and the metadata of an instance. One of them is open at a
+// time.
 
 import { send } from "./api.js";
 import { forget, form, isUnderWay } from "./changes.js";

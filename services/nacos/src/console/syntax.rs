@@ -1,4 +1,5 @@
-//! Checks and highlights the content in the editor. The server does both, so that the page needs no library of its own.
+//! Checks and highlights the content in the editor. The server does both, so that the page needs no
+//! library of its own.
 
 use std::sync::Arc;
 

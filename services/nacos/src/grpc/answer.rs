@@ -1,4 +1,5 @@
-//! The JSON of answers. Nothing in it is `null`, and no failure has the `errorCode` 0: some clients cannot read either.
+//! The JSON of answers. Nothing in it is `null`, and no failure has the `errorCode` 0: some clients
+//! cannot read either.
 
 use std::fmt::Display;
 

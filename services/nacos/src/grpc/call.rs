@@ -1,4 +1,5 @@
-//! The sender of a request, and its rights. The rights are those of HTTP: each handler checks the key that it really uses.
+//! The sender of a request, and its rights. The rights are those of HTTP: each handler checks the
+//! key that it really uses.
 
 use super::answer::Failure;
 use super::envelope::Message;

@@ -159,7 +159,8 @@ impl Request {
         let all = batch
             .config_listen_contexts
             .map_or_else(Vec::new, |it| it.0);
-        // No configuration can have an invalid name, and the client's other listeners still have to work.
+        // No configuration can have an invalid name, and the client's other listeners still have to
+        // work.
         let valid = all.iter().filter_map(|fields| {
             let md5 = given(&fields.md5).unwrap_or_default();
             Some((fields.listened().ok()?, md5.chars().take(33).collect()))

@@ -1,9 +1,11 @@
 //! A cork: a buffer that holds a connection's writes until its task has nothing more to do.
 //!
-//! `h2` flushes after a message of 256 B or more, and again after the trailers. With a cork, an answer leaves in one write.
+//! `h2` flushes after a message of 256 B or more, and again after the trailers. With a cork, an
+//! answer leaves in one write.
 //!
-//! The cork also limits reads. `h2` reads all that a socket has before it hands out a call, and closes a connection on which too many
-//! calls were reset until then. After a stall the socket may have any number of these, so `h2` gets them in portions.
+//! The cork also limits reads. `h2` reads all that a socket has before it hands out a call, and
+//! closes a connection on which too many calls were reset until then. After a stall the socket may
+//! have any number of these, so `h2` gets them in portions.
 
 use std::future::poll_fn;
 use std::io;
@@ -53,7 +55,8 @@ impl<S> Cork<S> {
         }))
     }
 
-    /// Allows the next portion. Returns whether the last one was used up: then nothing wakes the reader, and it has to read again.
+    /// Allows the next portion. Returns whether the last one was used up: then nothing wakes the
+    /// reader, and it has to read again.
     pub(super) fn next_portion(&self) -> bool {
         std::mem::replace(&mut self.lock().readable, PORTION_BYTES) == 0
     }
@@ -65,7 +68,8 @@ impl<S> Cork<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Cork<S> {
-    /// Awaits `future`, and writes what is held after each of its polls. Its end does not wait for a full socket.
+    /// Awaits `future`, and writes what is held after each of its polls. Its end does not wait for
+    /// a full socket.
     pub(super) async fn around<F: Future>(&self, mut future: Pin<&mut F>) -> io::Result<F::Output> {
         poll_fn(|context| {
             let polled = future.as_mut().poll(context);
@@ -160,7 +164,8 @@ mod tests {
         }
     }
 
-    /// The writes of a socket that has this room before each poll of a task. The task flushes after each part.
+    /// The writes of a socket that has this room before each poll of a task. The task flushes after
+    /// each part.
     fn writes(parts: &[Vec<u8>], room: usize) -> Vec<Vec<u8>> {
         let cork = Cork::new(Socket {
             writes: Vec::new(),

@@ -11,7 +11,8 @@ use crate::app::spliced::Spliced;
 /// The type, the headers and the client's address together.
 const MAX_METADATA: usize = 32 << 10;
 
-/// `metadata` is declared as bytes, which has the same encoding, so that its size is known before it is decoded.
+/// `metadata` is declared as bytes, which has the same encoding, so that its size is known before
+/// it is decoded.
 #[derive(prost::Message)]
 struct Payload {
     #[prost(bytes = "bytes", tag = "2")]

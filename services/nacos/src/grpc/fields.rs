@@ -1,4 +1,5 @@
-//! Reads the values of requests as clients send them, with a bound on the memory that a short request can ask for.
+//! Reads the values of requests as clients send them, with a bound on the memory that a short
+//! request can ask for.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! gRPC's messages on a stream of HTTP/2, and the memory that they take. A message follows a byte that says whether it is compressed,
-//! and four bytes of length.
+//! gRPC's messages on a stream of HTTP/2, and the memory that they take. A message follows a byte
+//! that says whether it is compressed, and four bytes of length.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -145,7 +145,8 @@ impl Reader {
         }
     }
 
-    /// The next message; `None` at the end of the stream. `memory` grows as bytes come, not by the length that the client states.
+    /// The next message; `None` at the end of the stream. `memory` grows as bytes come, not by the
+    /// length that the client states.
     pub(super) async fn next(
         &mut self,
         mut memory: Option<&mut Charge>,

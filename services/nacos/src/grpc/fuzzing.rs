@@ -1,4 +1,5 @@
-//! The fuzz checks for gRPC, which the crate's `fuzzing.rs` calls: frames, envelopes, and the JSON of every type of message.
+//! The fuzz checks for gRPC, which the crate's `fuzzing.rs` calls: frames, envelopes, and the JSON
+//! of every type of message.
 
 use prost::bytes::Bytes;
 

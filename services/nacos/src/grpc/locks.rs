@@ -1,4 +1,5 @@
-//! The request that acquires or releases a lock (`store/locks.rs`). As in Nacos, no permission covers locks: every user may use them.
+//! The request that acquires or releases a lock (`store/locks.rs`). As in Nacos, no permission
+//! covers locks: every user may use them.
 
 use serde::Deserialize;
 

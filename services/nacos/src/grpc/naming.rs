@@ -33,7 +33,8 @@ const BATCH_REGISTER: &str = "batchRegisterInstance";
 
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Replaces all that the connection has in a service. The text is the operation, which the answer repeats.
+    /// Replaces all that the connection has in a service. The text is the operation, which the
+    /// answer repeats.
     RegisterByConnection(ServiceKey, Claims, &'static str),
     /// A persistent instance, with a description if it is registered.
     Persistent(ServiceKey, InstanceKey, Option<Description>),
@@ -190,7 +191,8 @@ impl Request {
         }
         let claims = instances.into_iter().map(|it| it.check(true, message));
         let claims: Claims = claims.collect::<Result<_, _>>()?;
-        // Checked here, because a registration that the log refuses would be proposed again and again.
+        // Checked here, because a registration that the log refuses would be proposed again and
+        // again.
         let bytes = postcard::experimental::serialized_size(&claims).unwrap_or(usize::MAX);
         limit("instances", bytes, MAX_BATCH_BYTES)?;
         Ok(Self::RegisterByConnection(service, claims, operation))

@@ -21,7 +21,8 @@ use crate::store::locks::Change as LockChange;
 
 /// A request may overtake the set-up, which comes on another stream, by this time.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Only a user with some permission may send a longer request. The names whose permission counts are within its JSON.
+/// Only a user with some permission may send a longer request. The names whose permission counts
+/// are within its JSON.
 const MAX_UNPERMITTED: usize = 2 << 10;
 
 /// A request whose fields are checked.

@@ -1,7 +1,8 @@
 //! Polls a future again at once when it wakes itself.
 //!
-//! A connection does that with each answer that it queues. tokio takes such a task for one that yields: it goes to the end of the queue,
-//! and a second thread is woken to steal it. On an idle server that costs more than the request.
+//! A connection does that with each answer that it queues. tokio takes such a task for one that
+//! yields: it goes to the end of the queue, and a second thread is woken to steal it. On an idle
+//! server that costs more than the request.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
-//! The one stream of a connection: the client sends its set-up and acknowledgements, and the server its pushes. The connection ends
-//! with it.
+//! The one stream of a connection: the client sends its set-up and acknowledgements, and the server
+//! its pushes. The connection ends with it.
 
 use std::pin::pin;
 use std::sync::LazyLock;
@@ -31,7 +31,8 @@ pub(super) const MAX_MESSAGE: usize = 32 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for the answer of a silent client that was asked whether it is there.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The stream looks for the answer each second. A longer time between two looks than this one is a pause of the server.
+/// The stream looks for the answer each second. A longer time between two looks than this one is a
+/// pause of the server.
 const MAX_CHECK_GAP: Duration = Duration::from_millis(1_500);
 /// A long push for which there is no memory waits for this time.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
@@ -217,7 +218,8 @@ async fn send(stream: &mut SendStream<Bytes>, message: Spliced) -> Result<(), En
     sent.map_err(|status| (status == Status::UNREAD).then_some(status.1))
 }
 
-/// Rounds a time up to the next second of the process, so that many idle connections share one wake-up.
+/// Rounds a time up to the next second of the process, so that many idle connections share one
+/// wake-up.
 fn next_tick(time: Instant) -> Instant {
     static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
     *FIRST + Duration::from_secs(time.saturating_duration_since(*FIRST).as_secs() + 1)
@@ -230,7 +232,8 @@ struct Detection {
 }
 
 impl Detection {
-    /// Whether the client has to be asked now. Its time runs from the question, and only while the server runs.
+    /// Whether the client has to be asked now. Its time runs from the question, and only while the
+    /// server runs.
     fn is_due(&mut self, heard: Instant, now: Instant) -> Result<bool, &'static str> {
         if now < heard + IDLE_TIMEOUT {
             self.asked = None;

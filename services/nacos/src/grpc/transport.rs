@@ -109,20 +109,23 @@ async fn speak<S: AsyncRead + AsyncWrite + Unpin>(
     };
     tokio::select! {
         biased;
-        // A stream that ends alone would leave some clients without their instances: they only notice a closed socket.
+        // A stream that ends alone would leave some clients without their instances: they only
+        // notice a closed socket.
         () = connection.until_ended() => {}
         () = unset => clients::cut_off(connection.peer, "it has sent no set-up in time"),
         accepted = accepting => accepted?,
     }
     if let Some(http) = &mut http {
-        // The GOAWAY names the last call that may have had an effect. The client can repeat later ones elsewhere.
+        // The GOAWAY names the last call that may have had an effect. The client can repeat later
+        // ones elsewhere.
         http.abrupt_shutdown(Reason::NO_ERROR);
         let _ = timeout(GOAWAY_TIMEOUT, poll_fn(|context| http.poll_closed(context))).await;
     }
     Ok(())
 }
 
-/// Calls run in the task of their connection, so most are read, answered and written in one turn. The stream has a task of its own.
+/// Calls run in the task of their connection, so most are read, answered and written in one turn.
+/// The stream has a task of its own.
 async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     http: &mut h2::server::Connection<&Cork<S>, Bytes>,
     socket: &Cork<S>,
@@ -162,7 +165,8 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         match request.uri().path() {
             _ if !is_grpc => refuse(respond, Status::NOT_GRPC),
             _ if request.method() != Method::POST => refuse(respond, Status::NOT_POST),
-            // A call that its client has reset no longer counts for HTTP/2, but may still wait for the log.
+            // A call that its client has reset no longer counts for HTTP/2, but may still wait for
+            // the log.
             "/Request/request" if calls.len() >= 2 * MAX_STREAMS as usize => {
                 refuse(respond, Status::BUSY)
             }

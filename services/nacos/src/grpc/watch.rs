@@ -1,4 +1,5 @@
-//! The requests for fuzzy watches, by which a client hears of all configurations or services that match a pattern.
+//! The requests for fuzzy watches, by which a client hears of all configurations or services that
+//! match a pattern.
 
 use std::time::Instant;
 
@@ -73,7 +74,8 @@ impl Request {
         call.authorize(Action::Read, || pattern.resource())?;
         let watched = connections.watch(connection, pattern.clone(), known, is_initializing);
         watched.map_err(|_| Failure::new(TOO_MANY_PATTERNS, "fuzzy watch pattern over limit"))?;
-        // A search reads many names, so it runs beside the threads of the connections, and one at a time.
+        // A search reads many names, so it runs beside the threads of the connections, and one at a
+        // time.
         let turn = connections.search_turn.clone().lock_owned().await;
         let (state, searched) = (call.app.shared.state().clone(), pattern.clone());
         let found =

@@ -27,7 +27,8 @@ impl<'a> Charset<'a> {
         text.map(Into::into)
     }
 
-    /// The text of a parameter. Valid UTF-8 is taken as such: Nacos ignores the header, so some clients state a wrong charset.
+    /// The text of a parameter. Valid UTF-8 is taken as such: Nacos ignores the header, so some
+    /// clients state a wrong charset.
     ///
     /// # Errors
     /// The parameter is neither in UTF-8 nor in this encoding.

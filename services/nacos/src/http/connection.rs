@@ -1,8 +1,9 @@
 //! The connection of a client, from its first request to its end.
 //!
-//! An answer may come before the client has sent its whole request: the body is too long, or the client may not send it. If the server
-//! closed the connection then, the bytes that still come would make the operating system reset it, and the client would never read the
-//! answer. So the server ends only its own side, and drops what comes until the client has closed the other.
+//! An answer may come before the client has sent its whole request: the body is too long, or the
+//! client may not send it. If the server closed the connection then, the bytes that still come
+//! would make the operating system reset it, and the client would never read the answer. So the
+//! server ends only its own side, and drops what comes until the client has closed the other.
 
 use std::error::Error;
 use std::io;
@@ -34,14 +35,16 @@ use super::{limits, path, readiness};
 use crate::app::App;
 use crate::app::cost;
 
-/// How long a client may take to begin with TLS, and for the head of a request, and stay idle between two.
+/// How long a client may take to begin with TLS, and for the head of a request, and stay idle
+/// between two.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may leave an answer unread, or be gone without a word.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may go on sending a request that is answered already.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sets the limits that the operating system keeps: for clients that are gone without a word, or do not read.
+/// Sets the limits that the operating system keeps: for clients that are gone without a word, or do
+/// not read.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
     net::set_client_options(stream)?;
     #[cfg(target_os = "linux")]
@@ -69,7 +72,8 @@ pub(crate) async fn serve(
         let mut request = request.map(|body| Body::new(body, unread.clone()));
         request.extensions_mut().insert(peer);
         path::normalize(request.uri_mut());
-        // Here and not in a layer of the router, which would take time for each request. The answer is not begun before it is awaited.
+        // Here and not in a layer of the router, which would take time for each request. The answer
+        // is not begun before it is awaited.
         let unready = (!app.is_serving()).then(|| (app.clone(), request.uri().clone()));
         let is_slow = limits::is_slow(request.method(), request.uri().path());
         let (answer, unread, budget) = (service.call(request), unread.clone(), budget.clone());
@@ -119,7 +123,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// Logs why a connection has ended. Clients that leave, or are idle between two requests, are no reason for a warning.
+/// Logs why a connection has ended. Clients that leave, or are idle between two requests, are no
+/// reason for a warning.
 fn log_end(client: SocketAddr, error: &hyper::Error, has_begun_request: bool) {
     if error.is_parse() {
         clients::cut_off_with(client, "it has sent what is no request", error);
@@ -130,8 +135,9 @@ fn log_end(client: SocketAddr, error: &hyper::Error, has_begun_request: bool) {
     }
 }
 
-/// Keeps a browser from running an answer. Answers contain what users have stored, also as HTML and XML, and they have the origin of the
-/// console, which keeps its token there. Only the console's own files come with another policy.
+/// Keeps a browser from running an answer. Answers contain what users have stored, also as HTML and
+/// XML, and they have the origin of the console, which keeps its token there. Only the console's
+/// own files come with another policy.
 fn forbid_scripts(headers: &mut HeaderMap) {
     let sandbox = const { HeaderValue::from_static("sandbox; default-src 'none'") };
     headers

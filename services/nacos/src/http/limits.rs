@@ -1,4 +1,5 @@
-//! The limits that apply to all routes before a handler runs: the length and the memory of parameters, and which requests are slow.
+//! The limits that apply to all routes before a handler runs: the length and the memory of
+//! parameters, and which requests are slow.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ pub(super) const MAX_SENDER: usize = 512;
 /// The trees of shorter parameters are not charged.
 const SHORT_VALUE: usize = 1 << 10;
 
-/// The longest value of a parameter. `None`: it is a text whose handlers limit it, and charge what they make of it.
+/// The longest value of a parameter. `None`: it is a text whose handlers limit it, and charge what
+/// they make of it.
 fn max_bytes(name: &str) -> Option<usize> {
     match name {
         "content" | "Listening-Configs" | "schema" => None,
@@ -58,8 +60,9 @@ pub(super) fn check(values: &[(String, String)]) -> Result<usize, Refusal> {
     Ok(bytes)
 }
 
-/// Whether a request may go through much of the state, however short it is. That holds for every read but the probes, the
-/// console's files, the lists of servers, and the reads of clients, whose handlers decide by themselves.
+/// Whether a request may go through much of the state, however short it is. That holds for every
+/// read but the probes, the console's files, the lists of servers, and the reads of clients, whose
+/// handlers decide by themselves.
 pub(super) fn is_slow(method: &Method, path: &str) -> bool {
     const QUICK_READS: &[&str] = &[
         "/cs/configs",

@@ -1,4 +1,5 @@
-//! The HTTP layer that all routes share: connections, the parameters of requests, and the forms of answers.
+//! The HTTP layer that all routes share: connections, the parameters of requests, and the forms of
+//! answers.
 
 pub(crate) mod charset;
 pub(crate) mod connection;

@@ -26,7 +26,8 @@ use crate::error::Refusal;
 
 /// The longest content of a configuration, as in Nacos.
 pub(crate) const MAX_CONTENT: usize = 10 << 20;
-/// The longest body of a request: a content in which each byte takes three, and the other parameters.
+/// The longest body of a request: a content in which each byte takes three, and the other
+/// parameters.
 const MAX_BODY: usize = 3 * MAX_CONTENT + (1 << 20);
 /// How long a client may take for its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +59,8 @@ pub(crate) struct Parameters {
     pub(crate) client: String,
     /// The user who has logged in, if a login is needed.
     pub(crate) user: Option<User>,
-    /// Whether the request came by a route that is only for operators, and is passed on to one that clients use too.
+    /// Whether the request came by a route that is only for operators, and is passed on to one that
+    /// clients use too.
     pub(crate) is_of_operator: bool,
     /// All versions share a handler, which asks for the version where their meanings differ.
     pub(crate) interface: Interface,
@@ -75,7 +77,8 @@ pub(crate) type Names = Arc<[(&'static str, &'static str)]>;
 struct Known(Arc<Mutex<Option<Parameters>>>);
 
 impl Parameters {
-    /// Reads the parameters of a request's head: the query string and the headers. The headers are moved out of `head`.
+    /// Reads the parameters of a request's head: the query string and the headers. The headers are
+    /// moved out of `head`.
     pub(crate) fn of_head(head: &mut Parts) -> Result<Self, Refusal> {
         let mut parameters = Self {
             values: Vec::new(),
@@ -105,7 +108,8 @@ impl Parameters {
         values.next().map(|(_, value)| value.as_str())
     }
 
-    /// A parameter; if it was sent more than once, its values with commas between them, as Nacos's configuration service gets it.
+    /// A parameter; if it was sent more than once, its values with commas between them, as Nacos's
+    /// configuration service gets it.
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'_, str>> {
         let mut values = self.values.iter().filter(|(is, _)| is == name);
         let mut joined = Cow::Borrowed(values.next()?.1.as_str());
@@ -182,7 +186,8 @@ impl Parameters {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Reads a form. `form_urlencoded` does the same, but looks at each byte of a content several times, and knows only UTF-8.
+    /// Reads a form. `form_urlencoded` does the same, but looks at each byte of a content several
+    /// times, and knows only UTF-8.
     fn add(&mut self, form: &[u8]) -> Result<(), Refusal> {
         let count = self.values.len();
         match self.add_as(form, |bytes| String::from_utf8(bytes).ok())? {

@@ -1,11 +1,13 @@
-//! Normalizes paths: Nacos's web server accepts doubled slashes, and one at the end. Scripts that join addresses send both.
+//! Normalizes paths: Nacos's web server accepts doubled slashes, and one at the end. Scripts that
+//! join addresses send both.
 
 use axum::http::Uri;
 
 /// The versions of Nacos's interface, as they stand in a path.
 pub(crate) const VERSIONS: [&str; 3] = ["/v1/", "/v2/", "/v3/"];
 
-/// Removes these slashes from a path of the interface. The console needs the slash at the end of its own.
+/// Removes these slashes from a path of the interface. The console needs the slash at the end of
+/// its own.
 pub(crate) fn normalize(uri: &mut Uri) {
     let path = uri.path();
     let is_normal = !path.ends_with('/') && !path.contains("//");

@@ -38,8 +38,8 @@ fn is_about_server(path: &str) -> bool {
     )
 }
 
-/// For a request to a server that is not serving: the answer, unless the request may go on. A member lets it wait until it has caught up,
-/// as long as a change waits for a leader.
+/// For a request to a server that is not serving: the answer, unless the request may go on. A
+/// member lets it wait until it has caught up, as long as a change waits for a leader.
 pub(crate) async fn refusal(app: &App, path: &str) -> Option<Response> {
     let path = path.strip_prefix(&app.options.context_path)?;
     let is_of_interface = VERSIONS.iter().any(|version| path.starts_with(version));

@@ -15,7 +15,8 @@ use crate::digest::hash;
 struct Sums {
     source: Option<u64>,
     target: Option<u64>,
-    /// The item's count in the summary: 1 for a configuration, and the number of instances for a service.
+    /// The item's count in the summary: 1 for a configuration, and the number of instances for a
+    /// service.
     count: usize,
     /// The number of a service's instances that only the target has.
     extra_count: usize,
@@ -23,7 +24,8 @@ struct Sums {
     encrypted: Option<Encrypted>,
 }
 
-/// The target's state of a configuration that cannot be copied, because the source gives it only decrypted.
+/// The target's state of a configuration that cannot be copied, because the source gives it only
+/// decrypted.
 #[derive(Clone, Copy)]
 enum Encrypted {
     /// The target lacks it, or has the plain text, which clients would try to decrypt.
@@ -134,7 +136,8 @@ async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Resul
     })
 }
 
-/// Reports the comparison of one kind of item. Items that only the target has are named, and left out of the checksums.
+/// Reports the comparison of one kind of item. Items that only the target has are named, and left
+/// out of the checksums.
 fn summarize(title: &str, unit: &str, all: &[(Name, Sums)], report: &mut Report<'_>) {
     let (mut count, mut source, mut target) = (0, 0, 0);
     for (name, sums) in all {

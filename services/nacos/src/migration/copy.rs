@@ -14,11 +14,13 @@ enum Outcome {
     Created,
     Updated,
     Unchanged,
-    /// The item was removed meanwhile, is a service with only ephemeral instances, or is decrypted, which the comparison reports.
+    /// The item was removed meanwhile, is a service with only ephemeral instances, or is decrypted,
+    /// which the comparison reports.
     NothingToCopy,
 }
 
-/// Copies a namespace with its configurations and services. `present` has the namespaces of the target.
+/// Copies a namespace with its configurations and services. `present` has the namespaces of the
+/// target.
 pub(super) async fn namespace(
     servers: &Arc<Servers>,
     namespace: &Namespace,

@@ -1,6 +1,8 @@
-//! `ringraft-nacos import`: copies namespaces, configurations and persistent instances from a running Nacos, as a client of both servers.
+//! `ringraft-nacos import`: copies namespaces, configurations and persistent instances from a
+//! running Nacos, as a client of both servers.
 //!
-//! It only reads from the source, writes only what differs, and removes nothing. So it can be interrupted and repeated.
+//! It only reads from the source, writes only what differs, and removes nothing. So it can be
+//! interrupted and repeated.
 
 mod client;
 mod compare;
@@ -38,7 +40,8 @@ pub struct ImportOptions {
     /// The user to log in as there. Its password is in the variable NACOS_TO_PASSWORD
     #[arg(long, value_name = "NAME")]
     to_user: Option<String>,
-    /// Only these namespaces, by id and separated by commas; also those that clients use and nobody has created [default: all]
+    /// Only these namespaces, by id and separated by commas; also those that clients use and nobody
+    /// has created [default: all]
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     namespace: Vec<String>,
     /// Copy nothing, and only compare
@@ -49,7 +52,8 @@ pub struct ImportOptions {
     ca: Option<PathBuf>,
 }
 
-/// Copies from a running Nacos to a running server, and compares both afterwards. Writes its progress to `out`.
+/// Copies from a running Nacos to a running server, and compares both afterwards. Writes its
+/// progress to `out`.
 ///
 /// # Errors
 /// A server cannot be used, something was not copied, or the comparison has found a difference.

@@ -35,7 +35,8 @@ impl Reader {
         Self { client, api }
     }
 
-    /// Takes v1 if the server has it: only there does a configuration come with all that describes it.
+    /// Takes v1 if the server has it: only there does a configuration come with all that describes
+    /// it.
     pub(super) async fn detect(client: Client) -> Result<Self, String> {
         let mut reader = Self::new(client, Api::V1);
         // Nacos 3 has one switch for the routes of its console, and another for those of operators.
@@ -89,7 +90,8 @@ impl Reader {
         }
     }
 
-    /// Reads the pages of a list, and gives `take` each item. That returns whether the item is a new one.
+    /// Reads the pages of a list, and gives `take` each item. That returns whether the item is a
+    /// new one.
     async fn pages(
         &self,
         (v1, v3): (&str, &str),
@@ -171,8 +173,9 @@ impl Reader {
         namespace: &Namespace,
     ) -> Result<BTreeSet<Name>, Failure> {
         match self.search(namespace, "accurate").await {
-            // With its embedded database, Nacos decrypts the items of this list without their data keys, and a plug-in may fail.
-            // The other list has the keys, but takes the namespace for a pattern.
+            // With its embedded database, Nacos decrypts the items of this list without their data
+            // keys, and a plug-in may fail. The other list has the keys, but takes the namespace
+            // for a pattern.
             Err(failure) if failure.status.is_some_and(|it| it.is_server_error()) => {
                 self.search(namespace, "blur").await
             }

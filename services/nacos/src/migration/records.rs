@@ -29,7 +29,8 @@ pub(super) struct Configuration {
     pub(super) content: String,
     /// All else, as parameters of a publication.
     pub(super) parameters: Vec<(&'static str, String)>,
-    /// The server has decrypted the content for this answer. Its clients expect the encrypted one, which no route of HTTP gives.
+    /// The server has decrypted the content for this answer. Its clients expect the encrypted one,
+    /// which no route of HTTP gives.
     #[serde(skip)]
     pub(super) is_decrypted: bool,
 }
@@ -104,7 +105,8 @@ impl Namespace {
         Self { id, listed_as }
     }
 
-    /// Returns the namespace's id as services and people know it, where the default namespace has a name.
+    /// Returns the namespace's id as services and people know it, where the default namespace has a
+    /// name.
     pub(super) fn label(&self) -> &str {
         match &*self.id {
             "" => DEFAULT_NAMESPACE,

@@ -36,7 +36,8 @@ impl<'a> Report<'a> {
         self.line(format_args!("PROBLEM {text}"));
     }
 
-    /// Does `work` for each name, and returns the results in the order of the names. A refusal is reported, and has no result.
+    /// Does `work` for each name, and returns the results in the order of the names. A refusal is
+    /// reported, and has no result.
     ///
     /// # Errors
     /// A server does not answer or is not ready, so that the other items would fail too.

@@ -10,7 +10,8 @@ const RAFT_PORT_OFFSET: u16 = 1_000;
 const DEFAULT_PORT: u16 = 8848;
 
 impl Options {
-    /// Sets the list of all servers, each as in `cluster.conf`: `host:port`, with `?raft_port=…&id=…` if needed.
+    /// Sets the list of all servers, each as in `cluster.conf`: `host:port`, with
+    /// `?raft_port=…&id=…` if needed.
     ///
     /// # Errors
     /// Names the server that is wrong.
@@ -23,7 +24,8 @@ impl Options {
         self.set_lines(lines.collect())
     }
 
-    /// Sets the list from a text in which line ends, commas or spaces separate the servers, and `#` begins a comment.
+    /// Sets the list from a text in which line ends, commas or spaces separate the servers, and `#`
+    /// begins a comment.
     pub(super) fn set_list(&mut self, text: &str) -> Result<(), String> {
         let servers = (1..).zip(text.lines()).flat_map(|(number, line)| {
             let line = line.split('#').next().unwrap_or_default();
@@ -36,8 +38,8 @@ impl Options {
 
     /// Each line comes with its name for an error.
     fn set_lines(&mut self, lines: Vec<(String, &str)>) -> Result<(), String> {
-        // As in Nacos, a line without a port has that of this server. But if a line names that port, the servers differ in their
-        // ports, and each has to read the same list.
+        // As in Nacos, a line without a port has that of this server. But if a line names that
+        // port, the servers differ in their ports, and each has to read the same list.
         let names_own_port = lines.iter().any(|(_, line)| {
             let address = line.split('?').next().unwrap_or_default().parse();
             address.is_ok_and(|it: Address| it.port == self.listen.port)
@@ -72,7 +74,8 @@ impl Options {
         Ok(())
     }
 
-    /// This server in the list of all: the one with its address for clients. If it listens on all addresses, its port must be enough.
+    /// This server in the list of all: the one with its address for clients. If it listens on all
+    /// addresses, its port must be enough.
     pub(crate) fn own(&self) -> Result<Server, String> {
         let is_any = ["0.0.0.0", "[::]", ""].contains(&self.listen.host.as_str());
         if self.servers.is_empty() {

@@ -1,4 +1,5 @@
-//! The server's options. They also come from Nacos's own files and from the variables of its container image (`settings.rs`).
+//! The server's options. They also come from Nacos's own files and from the variables of its
+//! container image (`settings.rs`).
 
 mod extras;
 mod list;
@@ -24,7 +25,8 @@ pub(crate) use self::extras::Probes;
 pub(crate) use self::sources::letters;
 pub use self::token_key::TokenKey;
 
-/// How long a change waits for a leader and for room, with the default election timeout. Clients give up after a few seconds more.
+/// How long a change waits for a leader and for room, with the default election timeout. Clients
+/// give up after a few seconds more.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host by which the list names this server. The first of these counts.
@@ -69,8 +71,8 @@ pub struct Address {
 /// A line of `cluster.conf`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// The server for its whole life. Without `?id=` its place in the list, from 1; a start gives a server that has
-    /// another id already that one.
+    /// The server for its whole life. Without `?id=` its place in the list, from 1; a start gives a
+    /// server that has another id already that one.
     pub id: u32,
     /// The server's address for clients.
     pub clients: Address,

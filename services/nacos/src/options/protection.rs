@@ -1,8 +1,8 @@
 //! The settings that turn on a login or TLS in Nacos. Each is honoured, or the server does not
 //! start. Any other setting is only logged, whatever its name.
 //!
-//! A switch that any source turns on is on. [`Options`] has no field for most switches, so it lists them as ignored until
-//! [`Options::take_protection`].
+//! A switch that any source turns on is on. [`Options`] has no field for most switches, so it lists
+//! them as ignored until [`Options::take_protection`].
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,8 @@ const TLS: [Tls; 4] = [
     },
 ];
 
-/// The switches that the sources turn on. `implies_https`: a certificate asks for HTTPS without its switch.
+/// The switches that the sources turn on. `implies_https`: a certificate asks for HTTPS without its
+/// switch.
 fn switched_on(sources: &Sources<'_>, implies_https: bool) -> Result<Vec<&'static str>, String> {
     let mut all = Vec::new();
     for (login, variable) in LOGINS {
@@ -129,7 +130,8 @@ impl Options {
         Ok(())
     }
 
-    /// Lists a setting that has no effect, or refuses it if it protects something. Follows [`Self::read_protection`].
+    /// Lists a setting that has no effect, or refuses it if it protects something. Follows
+    /// [`Self::read_protection`].
     pub(super) fn ignore_or_refuse(
         &mut self,
         setting: &Setting,
@@ -233,8 +235,8 @@ impl Options {
             .is_some_and(|tls| tls.files().len() > 2)
     }
 
-    /// Refuses options that protect less than their settings ask for. A program may have made the options by itself, so the
-    /// `environment` counts again.
+    /// Refuses options that protect less than their settings ask for. A program may have made the
+    /// options by itself, so the `environment` counts again.
     pub(super) fn check_protection(&self, environment: &Sources<'_>) -> Result<(), String> {
         let asked = switched_on(environment, false)?;
         for Tls {
@@ -297,7 +299,8 @@ impl Options {
         }
     }
 
-    /// Removes the switches, which are checked by now, from the ignored options. Returns whether operators have to log in.
+    /// Removes the switches, which are checked by now, from the ignored options. Returns whether
+    /// operators have to log in.
     pub(crate) fn take_protection(&mut self) -> bool {
         let operators_log_in = self.operators_log_in();
         for name in TLS

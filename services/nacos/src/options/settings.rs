@@ -15,8 +15,9 @@ const PATH: &str = "server.servlet.contextPath";
 const TOKEN_SECONDS: &str = "nacos.core.auth.plugin.nacos.token.expire.seconds";
 const DATA: &str = "nacos.data.dir";
 
-/// The options that have an effect, each with its names in all versions of Nacos. If a source has several, the first name counts, but for
-/// tokens the last line. Then the variable of the image, which counts if no source has any of them.
+/// The options that have an effect, each with its names in all versions of Nacos. If a source has
+/// several, the first name counts, but for tokens the last line. Then the variable of the image,
+/// which counts if no source has any of them.
 const SETTINGS: [(&[&str], Option<&str>); 7] = [
     (
         &[PORT, "nacos.server.main.port"],
@@ -43,8 +44,8 @@ const SETTINGS: [(&[&str], Option<&str>); 7] = [
 ];
 
 impl Options {
-    /// Reads Nacos's `application.properties`, the `cluster.conf` in the same directory if there is one, and the variables and
-    /// further files that Nacos reads.
+    /// Reads Nacos's `application.properties`, the `cluster.conf` in the same directory if there is
+    /// one, and the variables and further files that Nacos reads.
     ///
     /// # Errors
     /// Names the file and the line, or the variable.
@@ -60,8 +61,9 @@ impl Options {
         Self::from_sources(None, &environment())
     }
 
-    /// The host by which the list names this server, if a source has `nacos.server.ip` or `nacos.inetutils.ip-address`.
-    /// [`Setup::read`](crate::Setup::read) returns it together with the options.
+    /// The host by which the list names this server, if a source has `nacos.server.ip` or
+    /// `nacos.inetutils.ip-address`. [`Setup::read`](crate::Setup::read) returns it together with
+    /// the options.
     ///
     /// # Errors
     /// The file cannot be read, or a placeholder has no value.
@@ -106,7 +108,8 @@ impl Options {
                     options.ignore(name, true);
                 }
                 match sources.value(setting) {
-                    // The file of the image has `${NACOS_AUTH_TOKEN}`. Without a key the servers agree on one.
+                    // The file of the image has `${NACOS_AUTH_TOKEN}`. Without a key the servers
+                    // agree on one.
                     Err(_) if names[0] == TOKEN_KEY => options.ignore(TOKEN_KEY, true),
                     value => options
                         .set(names[0], &value?)
@@ -197,7 +200,8 @@ impl Options {
         self.ignored.iter().any(|ignored| ignored == key)
     }
 
-    /// Refuses options with which the server would fail later, or protect less than Nacos does with the same settings.
+    /// Refuses options with which the server would fail later, or protect less than Nacos does with
+    /// the same settings.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.check_with(&environment())
     }

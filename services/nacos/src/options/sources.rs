@@ -1,5 +1,5 @@
-//! Collects settings from all places in which Nacos, as a program of Spring Boot, looks for them: files, variables, and the options
-//! that its start scripts pass to Java.
+//! Collects settings from all places in which Nacos, as a program of Spring Boot, looks for them:
+//! files, variables, and the options that its start scripts pass to Java.
 //!
 //! [`Sources::in_force`] is the merged view, from which every option comes. A switch for a login or
 //! for TLS also counts where it is overridden. A source that cannot be read is an error if it may

@@ -375,7 +375,8 @@ fn a_context_path_is_plain() {
     assert!(with("/").is_ok() && with("/a/b.c/").is_ok());
 }
 
-/// The outcome of a start with one setting, from each kind of source in turn. The main file turns the login off.
+/// The outcome of a start with one setting, from each kind of source in turn. The main file turns
+/// the login off.
 fn from_each_source(key: &str, value: &str) -> Vec<(String, Result<Options, String>)> {
     let (line, off) = (format!("{key}={value}"), format!("{LOGIN}=false"));
     let (root, rest) = key.split_once('.').expect("a dotted name");

@@ -7,7 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
 const MIN_KEY_BYTES: usize = 32;
-/// The examples in the files and manuals of Nacos and its image, which also have them in Base64. Everybody can sign tokens with them.
+/// The examples in the files and manuals of Nacos and its image, which also have them in Base64.
+/// Everybody can sign tokens with them.
 const PUBLISHED: [&str; 2] = [
     "SecretKey012345678901234567890123456789012345678901234567890123456789",
     "ThisIsMyCustomSecretKey012345678",

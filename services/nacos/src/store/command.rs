@@ -1,4 +1,5 @@
-//! The commands in the log. A later version must still read what an earlier one has written: new variants go to the end.
+//! The commands in the log. A later version must still read what an earlier one has written: new
+//! variants go to the end.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

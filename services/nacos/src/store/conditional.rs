@@ -14,13 +14,15 @@ use crate::digest::Sum;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PublishIf {
     pub(crate) publish: Box<Publish>,
-    /// An existing content is replaced only if it has this MD5 digest. As in Nacos, a missing one is created.
+    /// An existing content is replaced only if it has this MD5 digest. As in Nacos, a missing one
+    /// is created.
     pub(crate) md5: Option<String>,
     /// The encrypted key with which the client has encrypted the content.
     pub(crate) data_key: Option<Arc<str>>,
 }
 
-/// The data keys of published contents: by configuration, and then by the MD5 digest of the content.
+/// The data keys of published contents: by configuration, and then by the MD5 digest of the
+/// content.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Keys", into = "Keys")]
 pub(crate) struct DataKeys {

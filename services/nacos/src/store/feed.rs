@@ -1,5 +1,6 @@
-//! The names of the configurations and services that have changed, on their way from the state machine to the connections of gRPC
-//! (`tasks/dispatch.rs`). A name is added after its change is visible in the state.
+//! The names of the configurations and services that have changed, on their way from the state
+//! machine to the connections of gRPC (`tasks/dispatch.rs`). A name is added after its change is
+//! visible in the state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -9,8 +9,9 @@ use imbl::hashmap::{Entry, HashMap};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A clone costs nothing. To find a name in an ordered map takes a comparison of texts at each of its levels, and changes of many names
-/// took half of their time for that. Here it takes one; only a new name, and one that is removed, are looked for in the order.
+/// A clone costs nothing. To find a name in an ordered map takes a comparison of texts at each of
+/// its levels, and changes of many names took half of their time for that. Here it takes one; only
+/// a new name, and one that is removed, are looked for in the order.
 #[derive(Clone)]
 pub(crate) struct Named<K, V> {
     values: HashMap<K, V>,
@@ -74,7 +75,8 @@ impl<K: Clone + Eq + Hash + Ord, V: Clone> Named<K, V> {
         self.keys.range(first..)
     }
 
-    /// Whether both are clones of one map, and have not changed since. May be `false` for equal ones.
+    /// Whether both are clones of one map, and have not changed since. May be `false` for equal
+    /// ones.
     pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         self.values.ptr_eq(&other.values)
     }

@@ -1,4 +1,5 @@
-//! Nacos's locks: a key is locked until its time is over. A lock has no owner, so any client may release it.
+//! Nacos's locks: a key is locked until its time is over. A lock has no owner, so any client may
+//! release it.
 //!
 //! Invariant: `by_end` has exactly the entries of `ends`.
 

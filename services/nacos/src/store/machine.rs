@@ -1,4 +1,5 @@
-//! The state machine: applies the changes in the order of the log, and notifies the clients that wait for them.
+//! The state machine: applies the changes in the order of the log, and notifies the clients that
+//! wait for them.
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -43,8 +44,9 @@ struct Version3 {
     generations: access::state::Generations,
 }
 
-/// Begins a snapshot of version 3. Earlier servers refuse it, because no number of postcard is so long. [`Service::version`] stays 2: a
-/// later one would keep those servers from reading the snapshots that are written during a rolling upgrade.
+/// Begins a snapshot of version 3. Earlier servers refuse it, because no number of postcard is so
+/// long. [`Service::version`] stays 2: a later one would keep those servers from reading the
+/// snapshots that are written during a rolling upgrade.
 const VERSION_3: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x03";
 
 impl State {

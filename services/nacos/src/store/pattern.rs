@@ -1,6 +1,7 @@
 //! Patterns with `*`, as searches and permissions have them.
 
-/// A client's pattern, prepared for many texts. A match takes time in proportion to the text, however long the pattern is.
+/// A client's pattern, prepared for many texts. A match takes time in proportion to the text,
+/// however long the pattern is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Like(String);
 

@@ -1,4 +1,5 @@
-//! The data that clients of Nacos's `RaftCore` interface write by key, as a function of their changes.
+//! The data that clients of Nacos's `RaftCore` interface write by key, as a function of their
+//! changes.
 
 use std::sync::Arc;
 

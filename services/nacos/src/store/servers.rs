@@ -1,5 +1,5 @@
-//! The addresses at which clients and peers reach each server. A server announces its own after its start: the lists of the others may be
-//! older.
+//! The addresses at which clients and peers reach each server. A server announces its own after its
+//! start: the lists of the others may be older.
 
 use std::sync::Arc;
 

@@ -1,10 +1,12 @@
-//! The cluster's version: the set of commands that the servers may propose. A server skips a command that it cannot read, and would have
-//! another state from then on. So the leader raises the version only when all members have announced it (`tasks/upgrade.rs`), and no server
-//! proposes a command of a later version before that (`app/proposals.rs`).
+//! The cluster's version: the set of commands that the servers may propose. A server skips a
+//! command that it cannot read, and would have another state from then on. So the leader raises the
+//! version only when all members have announced it (`tasks/upgrade.rs`), and no server proposes a
+//! command of a later version before that (`app/proposals.rs`).
 
 use serde::{Deserialize, Serialize};
 
-/// A set of commands, which includes those of all earlier versions. As a change, it raises the version of the cluster.
+/// A set of commands, which includes those of all earlier versions. As a change, it raises the
+/// version of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Version(pub(crate) u8);
 

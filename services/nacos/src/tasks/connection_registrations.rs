@@ -1,8 +1,9 @@
-//! Compares the instances that this server's connections want with their registrations in the state, and proposes the difference until
-//! there is none. That releases closed connections, and repairs a proposal that has failed or came late, and an incarnation that has
-//! expired wrongly.
+//! Compares the instances that this server's connections want with their registrations in the
+//! state, and proposes the difference until there is none. That releases closed connections, and
+//! repairs a proposal that has failed or came late, and an incarnation that has expired wrongly.
 //!
-//! A connection that the server has ended, or that has closed while the server was stalled or cut off, is released only after
+//! A connection that the server has ended, or that has closed while the server was stalled or cut
+//! off, is released only after
 //! [`GRACE_PERIOD`]: its client is probably on its way to another server.
 
 use std::collections::{HashMap, HashSet};
@@ -26,7 +27,8 @@ use crate::store::naming::state::Change;
 const PERIOD: Duration = Duration::from_millis(500);
 /// Clients may give up a server that has not run, or had no leader, for this time.
 const MIN_STALL_TIME: Duration = Duration::from_secs(3);
-/// After this time without a leader, connections with instances are closed, so that they move before the incarnation expires.
+/// After this time without a leader, connections with instances are closed, so that they move
+/// before the incarnation expires.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most connections in one release, and most repairs in flight.
 const MAX_BATCH: usize = 4096;
@@ -178,7 +180,8 @@ pub(crate) async fn keep(app: Arc<App>) {
     }
 }
 
-/// Finds out whether the leader hears this server, while that has registrations. A server may know a leader that gets none of its reports.
+/// Finds out whether the leader hears this server, while that has registrations. A server may know
+/// a leader that gets none of its reports.
 async fn probe(app: Arc<App>, is_heard: Arc<AtomicBool>) {
     loop {
         sleep(PERIOD).await;
@@ -211,7 +214,8 @@ fn send_owners_away(app: &App, now: Instant) {
     }
 }
 
-/// Whether proposals in flight explain the difference in the number of services. A comparison would only propose them a second time.
+/// Whether proposals in flight explain the difference in the number of services. A comparison would
+/// only propose them a second time.
 fn is_catching_up(wanted: &Wanted, registered: Option<&RegisteredServices>) -> bool {
     let registered = registered.map_or(0, |it| it.services.len());
     wanted.in_flight > 0 && wanted.services.len().abs_diff(registered) <= wanted.in_flight

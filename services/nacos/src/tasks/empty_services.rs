@@ -1,5 +1,5 @@
-//! Removes services that nobody uses: they have had no instance for some time, and their owner has set nothing. Otherwise each name that was
-//! ever used would stay.
+//! Removes services that nobody uses: they have had no instance for some time, and their owner has
+//! set nothing. Otherwise each name that was ever used would stay.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Checks persistent instances, which send no beats: the leader connects to each, or asks it by HTTP. Only changes of their health go into
-//! the log.
+//! Checks persistent instances, which send no beats: the leader connects to each, or asks it by
+//! HTTP. Only changes of their health go into the log.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,9 @@
-//! Expires server incarnations. An incarnation is one process of a server, from its start to its end.
+//! Expires server incarnations. An incarnation is one process of a server, from its start to its
+//! end.
 //!
-//! One lease covers all connections of an incarnation, so idle connections add nothing to the log. When an incarnation is no longer
-//! reported, the leader releases its connections. Clients that are alive register their instances on another server before that.
+//! One lease covers all connections of an incarnation, so idle connections add nothing to the log.
+//! When an incarnation is no longer reported, the leader releases its connections. Clients that are
+//! alive register their instances on another server before that.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,15 +11,18 @@ use std::time::{Duration, Instant};
 use crate::store::naming::connection_registrations::Incarnation;
 use crate::store::naming::state::{Change, State};
 
-/// How long the instances of a lost connection wait for their client. Python's client registers again only every 30 s.
+/// How long the instances of a lost connection wait for their client. Python's client registers
+/// again only every 30 s.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(35);
 
-/// When the leader has last heard of each incarnation with a registration. A new leader begins with none, and so grants each its full time.
+/// When the leader has last heard of each incarnation with a registration. A new leader begins with
+/// none, and so grants each its full time.
 #[derive(Debug, Default)]
 pub(super) struct Incarnations(HashMap<Incarnation, Instant>);
 
 impl Incarnations {
-    /// Renews the leases of the `reported` incarnations, and returns the expiries of the silent ones.
+    /// Renews the leases of the `reported` incarnations, and returns the expiries of the silent
+    /// ones.
     pub(super) fn check(
         &mut self,
         state: &State,

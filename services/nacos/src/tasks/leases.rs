@@ -1,8 +1,11 @@
-//! Expires the leases of ephemeral instances, which beats renew. Any server takes beats, and reports them to the leader outside the log.
-//! The leader decides by its own clock which instances were silent for too long, and puts only that into the log.
+//! Expires the leases of ephemeral instances, which beats renew. Any server takes beats, and
+//! reports them to the leader outside the log. The leader decides by its own clock which instances
+//! were silent for too long, and puts only that into the log.
 //!
-//! - A new leader grants every lease its full time, and so does one that was stalled. A shorter pause does not count as silence.
-//! - A decision names a registration. An instance that registers again, or recovers, has another one (`store/naming/state.rs`).
+//! - A new leader grants every lease its full time, and so does one that was stalled. A shorter
+//!   pause does not count as silence.
+//! - A decision names a registration. An instance that registers again, or recovers, has another
+//!   one (`store/naming/state.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,7 +48,8 @@ struct Lease {
 }
 
 impl Leases {
-    /// Renews the leases of those who have sent `beats`, and returns what has changed by them and by silence.
+    /// Renews the leases of those who have sent `beats`, and returns what has changed by them and
+    /// by silence.
     fn check(&mut self, state: &State, beats: &[u64], now: Instant) -> Vec<Change> {
         self.follow(state, now);
         let (mut health, mut expired) = (Vec::new(), Vec::new());
@@ -90,7 +94,8 @@ impl Leases {
         // Passes over the parts that both maps share.
         for change in self.known.diff(&state.ephemeral) {
             match change {
-                // The lease of its server's incarnation covers it. The first connection gives an instance another registration.
+                // The lease of its server's incarnation covers it. The first connection gives an
+                // instance another registration.
                 DiffItem::Add(_, address) if state.connection_registrations.contains(address) => {}
                 DiffItem::Add(registration, address) => {
                     let lease = state.instance(address).map(|instance| Lease {
@@ -133,7 +138,8 @@ impl Expiry {
 
     /// Takes the reports of the servers, and returns the decisions.
     fn check(&mut self, state: &State, messages: &[Box<[u8]>], now: Instant) -> Vec<Change> {
-        // Measured from check to check, because a pause may also begin while a decision is in flight.
+        // Measured from check to check, because a pause may also begin while a decision is in
+        // flight.
         if now.duration_since(self.checked) > MIN_STALL_TIME {
             *self = Self::new(self.term, now);
         }
@@ -235,8 +241,8 @@ mod tests {
             }
         }
 
-        /// Checks the leases at a second, with beats of the instances at these ports, and applies what has changed. Returns the ports of
-        /// the healthy instances and those of the others.
+        /// Checks the leases at a second, with beats of the instances at these ports, and applies
+        /// what has changed. Returns the ports of the healthy instances and those of the others.
         fn check(&mut self, second: u64, beats: &[i32]) -> (Vec<i32>, Vec<i32>) {
             let addresses = self.state.ephemeral.iter();
             let beats = addresses.filter(|(_, (_, key))| beats.contains(&key.port));

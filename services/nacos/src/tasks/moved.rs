@@ -1,8 +1,9 @@
-//! A server that has moved with its directory returns by itself, also if only its own list has the new address.
+//! A server that has moved with its directory returns by itself, also if only its own list has the
+//! new address.
 //!
-//! The others do not count a directory at another address, since it may be a copy. So the server makes the request of
-//! `ringraft admin move`, if its list no longer has the member's address, and no other process of
-//! the member answers there.
+//! The others do not count a directory at another address, since it may be a copy. So the server
+//! makes the request of `ringraft admin move`, if its list no longer has the member's address, and
+//! no other process of the member answers there.
 
 use std::sync::Arc;
 use std::time::Duration;

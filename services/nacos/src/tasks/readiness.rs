@@ -15,7 +15,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the server checks whether it is still a member.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Lets the server answer each time that it is a member and has caught up. Runs as long as the node.
+/// Lets the server answer each time that it is a member and has caught up. Runs as long as the
+/// node.
 pub(crate) async fn keep(app: Arc<App>) {
     let mut watch = app.node.watch();
     loop {

@@ -1,4 +1,5 @@
-//! Warns when a file of settings changes. Nacos turns its login on as soon as its file says so, and this server only at its start.
+//! Warns when a file of settings changes. Nacos turns its login on as soon as its file says so, and
+//! this server only at its start.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Raises the version of the cluster's commands once all members apply them (`store/version.rs`). A server announces its version in its
-//! acknowledgements, which only the leader sees.
+//! Raises the version of the cluster's commands once all members apply them (`store/version.rs`). A
+//! server announces its version in its acknowledgements, which only the leader sees.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -54,7 +54,8 @@ impl Case {
         format!("{} {path}", self.method)
     }
 
-    /// Each varied parameter gets both sizes. Of the plain texts only one gets the second, which is beyond their common limit.
+    /// Each varied parameter gets both sizes. Of the plain texts only one gets the second, which is
+    /// beyond their common limit.
     pub(crate) fn inputs(&self, sizes: [usize; 2], rng: &mut Rng) -> Vec<Input> {
         let mut varied: Vec<_> = self.varied.split_whitespace().chain(["unknown"]).collect();
         rng.shuffle(&mut varied);

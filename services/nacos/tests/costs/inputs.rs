@@ -1,4 +1,5 @@
-//! The most expensive input of a size for each parser: the shortest unit that makes it allocate, repeated.
+//! The most expensive input of a size for each parser: the shortest unit that makes it allocate,
+//! repeated.
 
 use std::io::{Cursor, Write};
 

@@ -1,5 +1,6 @@
-//! Measures the memory of every route and every type of gRPC, with the most expensive inputs of two sizes. The server runs in this process,
-//! whose allocator counts. `cases.txt` has the requests, and `COSTS_SEED` chooses other inputs.
+//! Measures the memory of every route and every type of gRPC, with the most expensive inputs of two
+//! sizes. The server runs in this process, whose allocator counts. `cases.txt` has the requests,
+//! and `COSTS_SEED` chooses other inputs.
 
 mod cases;
 #[path = "../histories/grpc_client.rs"]
@@ -18,7 +19,8 @@ static COUNTING: Counting = Counting;
 
 /// Within the usual limit of a parameter, and ten times that.
 const SIZES: [usize; 2] = [40 << 10, 400 << 10];
-/// The memory that any request may take: the buffers of its connection, and the work of the server's other threads.
+/// The memory that any request may take: the buffers of its connection, and the work of the
+/// server's other threads.
 const BASE_BYTES: usize = 1 << 20;
 /// The README's bounds for each byte of a request: as text, parsed, and as the tokens of YAML.
 const TEXT_FACTOR: usize = 16;
@@ -51,7 +53,8 @@ fn every_request_has_a_case_and_takes_only_the_memory_that_its_size_allows() {
             );
             count += 1;
             if input.name.starts_with("metadata") {
-                // The next change would copy the stored metadata, which is not the cost of its input.
+                // The next change would copy the stored metadata, which is not the cost of its
+                // input.
                 server.remove_instance();
                 server.prepare();
             }

@@ -1,4 +1,5 @@
-//! A server with a login in this process, and clients that allocate next to nothing while they are measured.
+//! A server with a login in this process, and clients that allocate next to nothing while they are
+//! measured.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

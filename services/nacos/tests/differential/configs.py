@@ -25,8 +25,9 @@ def requests(random, namespace, major):
     route = "v1/console/namespaces" if major < 3 else "v3/admin/core/namespace"
     yield http(f"POST {route}", created)
     kinds = [draw.publish] * 4 + [draw.read, draw.search] * 3 + [draw.detail, draw.listen, draw.transfer]
-    # Nacos 2.5 also keeps a history of gray releases, and this server does not. After a removal, Nacos has the gray releases
-    # in its database and not in its cache, so its answers contradict each other.
+    # Nacos 2.5 also keeps a history of gray releases, and this server does not. After a removal,
+    # Nacos has the gray releases in its database and not in its cache, so its answers contradict
+    # each other.
     kinds += [draw.beta] * 2 if draw.is_gray else [draw.history] * 2 + [draw.remove]
     for _ in range(80):
         yield random.choice(kinds)()
@@ -37,7 +38,8 @@ class Draw:
     def __init__(self, random, namespace, major):
         self.random, self.namespace, self.major = random, namespace, major
         self.is_gray = random.random() < 0.4
-        # A clone has the `config_tags` of its original here, and none in Nacos: a round has tags or clones.
+        # A clone has the `config_tags` of its original here, and none in Nacos: a round has tags or
+        # clones.
         self.has_tags = random.random() < 0.5
 
     def maybe(self, *values, chance=0.3):
@@ -88,7 +90,8 @@ class Draw:
             "tag": self.gray("canary", "other"),
         }
         beta = self.gray("127.0.0.1", "127.0.0.7,127.0.0.8")
-        # Nacos's embedded database acknowledges a compare-and-set of a gray release whatever its outcome.
+        # Nacos's embedded database acknowledges a compare-and-set of a gray release whatever its
+        # outcome.
         md5 = None if beta or more["tag"] else self.maybe(*DIGESTS, chance=0.1)
         if self.maybe(True):
             additions = {name: value for name, value in (more | {"betaIps": beta}).items() if value}

@@ -1,4 +1,5 @@
-//! A client of Nacos's gRPC protocol that does only what a test tells it: it neither acknowledges nor connects again by itself.
+//! A client of Nacos's gRPC protocol that does only what a test tells it: it neither acknowledges
+//! nor connects again by itself.
 
 #![allow(dead_code, reason = "each target of tests uses a part of it")]
 

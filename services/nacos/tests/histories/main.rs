@@ -4,11 +4,12 @@
 //! cargo test --release -p ringraft-nacos --test histories -- --seconds 60
 //! ```
 //!
-//! The changes of each configuration and each instance have one order, which contains all that were acknowledged and none that was
-//! refused. No server shows an earlier state than before (`order.rs`), and none loses the instance of a living client of gRPC
-//! (`provider.rs`).
+//! The changes of each configuration and each instance have one order, which contains all that were
+//! acknowledged and none that was refused. No server shows an earlier state than before
+//! (`order.rs`), and none loses the instance of a living client of gRPC (`provider.rs`).
 //!
-//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
+//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the
+//! repository.
 
 mod grpc_client;
 mod order;

@@ -1,7 +1,8 @@
 //! Compares what clients saw of a key with the order in which its changes were made.
 //!
-//! The places in that order are numbered from 1; 0 is the time before the first change. A client's operation has a place too: that of its
-//! change, or of the value that it read. No operation may have an earlier place than what was certain when it began:
+//! The places in that order are numbered from 1; 0 is the time before the first change. A client's
+//! operation has a place too: that of its change, or of the value that it read. No operation may
+//! have an earlier place than what was certain when it began:
 //!
 //! - for a change, what any server had acknowledged
 //! - for a read, what its server had shown or acknowledged

@@ -1,4 +1,5 @@
-//! Clients that change and read configurations and persistent instances on all servers, and the comparison of what they saw.
+//! Clients that change and read configurations and persistent instances on all servers, and the
+//! comparison of what they saw.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,7 +68,8 @@ impl Client {
         }
     }
 
-    /// Sends a request. The history of a configuration names its changes by the address from which a request claims to come.
+    /// Sends a request. The history of a configuration names its changes by the address from which
+    /// a request claims to come.
     fn send(&self, server: usize, method: &str, path: &str, from: &str) -> Option<(u16, String)> {
         let uri = format!("http://{}/nacos/v1/{path}", self.game.servers[server]);
         let request = Request::builder().method(method).uri(uri);

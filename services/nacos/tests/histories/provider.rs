@@ -1,4 +1,5 @@
-//! A client of gRPC that keeps an instance registered while servers fail, and checks that no server loses it.
+//! A client of gRPC that keeps an instance registered while servers fail, and checks that no server
+//! loses it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
@@ -12,7 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const MAX_ABSENCE: Duration = Duration::from_secs(20);
 const SERVICE: &str = "registered";
 
-/// Works until `is_over`, with the servers' addresses for gRPC. Counts the lists that it has `checked`.
+/// Works until `is_over`, with the servers' addresses for gRPC. Counts the lists that it has
+/// `checked`.
 pub(crate) fn stay_registered(
     servers: &[String],
     is_over: &AtomicBool,
@@ -45,7 +47,8 @@ pub(crate) fn stay_registered(
             *has_shown |= ports == [1];
         }
         if confirmed.elapsed() >= MAX_ABSENCE {
-            // It may have been removed, and a server that is behind may show that at any later time.
+            // It may have been removed, and a server that is behind may show that at any later
+            // time.
             return Ok(());
         }
         if is_held {

@@ -115,7 +115,8 @@ impl Browser {
         outcome.is_some_and(|it| it["result"]["value"] == true)
     }
 
-    /// Waits until an expression is true in the page. It is asked from here: a page that may run no script has no timers.
+    /// Waits until an expression is true in the page. It is asked from here: a page that may run no
+    /// script has no timers.
     pub(crate) fn until(&mut self, expression: &str) {
         let end = Instant::now() + DEADLINE / 2;
         while !self.is_true(expression) {

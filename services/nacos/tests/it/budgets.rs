@@ -1,5 +1,5 @@
-//! Tests of the memory budgets as clients meet them: many readers of one long answer are served, and
-//! a refusal has a form that clients notice. `benches/nacos_limits` runs the large sizes.
+//! Tests of the memory budgets as clients meet them: many readers of one long answer are served,
+//! and a refusal has a form that clients notice. `benches/nacos_limits` runs the large sizes.
 
 use std::io::Write;
 

@@ -17,7 +17,8 @@ pub(crate) fn has(value: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Plays lines of `METHOD path?query => status code data`, where `data` is JSON with the fields that matter, or `_`.
+/// Plays lines of `METHOD path?query => status code data`, where `data` is JSON with the fields
+/// that matter, or `_`.
 pub(crate) fn play(servers: &Servers, script: &str) {
     for line in script.trim().lines().map(str::trim) {
         let (request, expected) = line.split_once(" => ").expect("an arrow");

@@ -1,4 +1,5 @@
-//! Tests of invalid gRPC input. The sender gets an error or a closed connection, and other clients notice nothing.
+//! Tests of invalid gRPC input. The sender gets an error or a closed connection, and other clients
+//! notice nothing.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,5 @@
-//! Tests of clients at work while servers are killed and paused. `tests/histories` does the same for longer, and cuts connections.
+//! Tests of clients at work while servers are killed and paused. `tests/histories` does the same
+//! for longer, and cuts connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -80,7 +81,8 @@ fn read(server: usize, begin: u64, value: &str) -> Operation {
     operation("r", server, (begin, begin + 1), What::Read(value))
 }
 
-/// Puts `a` at 1, removes it at 3, and puts `b` at 5. `c` is refused, and the outcome of `d` is unknown.
+/// Puts `a` at 1, removes it at 3, and puts `b` at 5. `c` is refused, and the outcome of `d` is
+/// unknown.
 fn verdict(order: &[&str], reads: &[Operation]) -> Result<(), String> {
     let mut operations = vec![
         operation("a", 0, (1, 2), What::Put),

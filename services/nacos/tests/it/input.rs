@@ -1,4 +1,5 @@
-//! Tests of requests that no client should send, and clients that come in thousands or do not end their requests.
+//! Tests of requests that no client should send, and clients that come in thousands or do not end
+//! their requests.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

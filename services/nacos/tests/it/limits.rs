@@ -1,5 +1,5 @@
-//! Tests of requests at and beyond the limits of the README: a refusal names its limit, and changes nothing. `tests/costs` measures the
-//! memory.
+//! Tests of requests at and beyond the limits of the README: a refusal names its limit, and changes
+//! nothing. `tests/costs` measures the memory.
 
 use std::io::{Cursor, Write};
 

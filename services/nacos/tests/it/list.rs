@@ -18,7 +18,8 @@ fn publish(servers: &Servers, at: usize) {
     });
 }
 
-/// Waits until each of these servers has the configuration, and all are the voters. Returns their ids.
+/// Waits until each of these servers has the configuration, and all are the voters. Returns their
+/// ids.
 fn until_cluster(servers: &Servers, places: &[usize]) -> Vec<u64> {
     let ids_on = |at| {
         let read = servers.send(at, "GET", "cs/configs?dataId=kept&group=G", &[], b"")?;

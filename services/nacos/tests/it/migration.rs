@@ -139,7 +139,8 @@ fn an_import_copies_what_differs_and_compares_both_servers() {
     );
 }
 
-/// Passes requests on to a server, unless `instead` has a status and a body for the head of the request. Returns its port.
+/// Passes requests on to a server, unless `instead` has a status and a body for the head of the
+/// request. Returns its port.
 fn proxy(server: u16, instead: fn(&str) -> Option<(u16, &'static str)>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -235,7 +236,8 @@ fn an_encrypted_configuration_arrives_with_its_key_or_is_named_and_skipped() {
     };
     publish(&source, "a", "1");
     publish(&source, "b", "1");
-    // A Nacos with the plug-in for `b` gives the plain text, and the digest of the stored content. One of its lists fails.
+    // A Nacos with the plug-in for `b` gives the plain text, and the digest of the stored content.
+    // One of its lists fails.
     let from = &url(proxy(source.port(0), |head| {
         let shown = r#"{"dataId":"cipher-b","content":"plain","md5":"c4ca4238a0b923820dcc509a6f75849b","encryptedDataKey":"k"}"#;
         let failure = head

@@ -170,7 +170,8 @@ fn bad_requests_get_nacos_answers() {
     servers.ok(0, "POST", "ns/instance", &twice);
 }
 
-/// Registers an ephemeral instance whose leases end after these times without a beat, in milliseconds.
+/// Registers an ephemeral instance whose leases end after these times without a beat, in
+/// milliseconds.
 fn lease(servers: &Servers, at: usize, port: &str, unhealthy: u32, removed: u32) {
     let metadata =
         format!("preserved.heart.beat.timeout={unhealthy},preserved.ip.delete.timeout={removed}");

@@ -1,4 +1,5 @@
-//! Tests of an operator's changes of instances, and the meaning of naming requests in each version of the interface.
+//! Tests of an operator's changes of instances, and the meaning of naming requests in each version
+//! of the interface.
 
 use serde_json::{Value, json};
 
@@ -17,7 +18,8 @@ fn without_checks() -> Servers {
     servers
 }
 
-/// Plays lines of `METHOD path?query`, each with an optional ` => status JSON`. The JSON has the fields that matter.
+/// Plays lines of `METHOD path?query`, each with an optional ` => status JSON`. The JSON has the
+/// fields that matter.
 fn play(servers: &Servers, script: &str) {
     for line in script.trim().lines().map(str::trim) {
         let (request, expected) = line.split_once(" => ").unwrap_or((line, "200"));

@@ -1,4 +1,5 @@
-//! Tests that each request needs the permission for all that it reads and writes, however it names it.
+//! Tests that each request needs the permission for all that it reads and writes, however it names
+//! it.
 
 use std::io::{Cursor, Write};
 
@@ -12,7 +13,8 @@ const FORM: &str = "application/x-www-form-urlencoded";
 const DB: &str = "tenant=prod&group=G&dataId=db";
 const SERVICE: &str = "namespaceId=prod&serviceName=G@@s";
 
-/// A server with the namespace `prod`, in which the configuration `G/db` has the id 1, and `OWN/a` the id 2.
+/// A server with the namespace `prod`, in which the configuration `G/db` has the id 1, and `OWN/a`
+/// the id 2.
 struct Site {
     servers: Servers,
     admin: String,
@@ -142,7 +144,8 @@ fn every_route_needs_the_permission_for_what_it_does() {
         );
         expect("GET cs/history/configs?tenant=prod", 403);
         expect("GET cs/configs?tenant=prod&group=OWN*&export=true", 403);
-        // A parameter in both the query string and the form names one thing for the check and for the work.
+        // A parameter in both the query string and the form names one thing for the check and for
+        // the work.
         let twice = |request, form: &str| site.send(&ann, request, FORM, form.as_bytes());
         let refused = twice(
             "POST cs/configs?tenant=prod&group=OWN",

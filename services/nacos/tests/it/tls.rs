@@ -1,4 +1,5 @@
-//! Tests of servers whose clients use HTTPS, asked with `curl`, and protected connections between servers.
+//! Tests of servers whose clients use HTTPS, asked with `curl`, and protected connections between
+//! servers.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,17 @@
-//! Sends the same random requests to this server and to another one, such as ZooKeeper's own, and compares every packet that comes back.
-//! `tests/clients/run differential` starts both servers and this program.
+//! Sends the same random requests to this server and to another one, such as ZooKeeper's own, and
+//! compares every packet that comes back. `tests/clients/run differential` starts both servers and
+//! this program.
 //!
-//! Both have to be new and alone, with `extendedTypesEnabled`, all four-letter words, the provider for SASL, and the super user
-//! `super:test`. Times, epochs and the ids of sessions differ, and the order of children; all else has to be equal. Watches are neither
-//! checked nor removed: ZooKeeper 3.8 takes those of other clients for the client's own. A difference is shown with the requests before it.
+//! Both have to be new and alone, with `extendedTypesEnabled`, all four-letter words, the provider
+//! for SASL, and the super user `super:test`. Times, epochs and the ids of sessions differ, and the
+//! order of children; all else has to be equal. Watches are neither checked nor removed: ZooKeeper
+//! 3.8 takes those of other clients for the client's own. A difference is shown with the requests
+//! before it.
 //!
-//! One difference is accepted, so its requests are left out: `exists` and its watch on a node that the client may not read. This server
-//! answers and sends the event, as ZooKeeper 3.9.1 does. 3.9.4 refuses the request, and Debian's 3.8 withholds the event.
-//! The zxid in the reply to `setWatches` differs on purpose, and is not compared.
+//! One difference is accepted, so its requests are left out: `exists` and its watch on a node that
+//! the client may not read. This server answers and sends the event, as ZooKeeper 3.9.1 does. 3.9.4
+//! refuses the request, and Debian's 3.8 withholds the event. The zxid in the reply to `setWatches`
+//! differs on purpose, and is not compared.
 
 mod replies;
 mod requests;
@@ -26,7 +30,8 @@ use crate::requests::{
     CONFIG, Random, Request, SET_WATCHES, bulk, credentials, joined, password, request,
 };
 
-/// Clients that stay. The place after them is that of a guest, who logs in with odd credentials and leaves soon.
+/// Clients that stay. The place after them is that of a guest, who logs in with odd credentials and
+/// leaves soon.
 const CLIENTS: usize = 3;
 /// Requests shown with a difference.
 const SHOWN: usize = 60;
@@ -52,10 +57,12 @@ struct Args {
     /// Requests that a client sends at once, at most
     #[arg(long, default_value_t = 30)]
     at_once: usize,
-    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right to read
+    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right
+    /// to read
     #[arg(long)]
     theirs_is_3_9: bool,
-    /// Both servers have the same nodes, and are in read-only mode. Their zxids and `/zookeeper/config` differ
+    /// Both servers have the same nodes, and are in read-only mode. Their zxids and
+    /// `/zookeeper/config` differ
     #[arg(long)]
     read_only: bool,
 }
@@ -242,7 +249,8 @@ impl<'a> Server<'a> {
         Ok(())
     }
 
-    /// Sends the requests, except those of the accepted difference. A `getData`, which is compared too, finds them.
+    /// Sends the requests, except those of the accepted difference. A `getData`, which is compared
+    /// too, finds them.
     fn ask_comparable(&mut self, by: usize, requests: &[(i32, Request)]) -> io::Result<()> {
         let mut batch = Vec::new();
         for request @ (_, (operation, body)) in requests {
@@ -264,7 +272,8 @@ impl<'a> Server<'a> {
                 may_read &= self.ask(by, &std::mem::take(&mut batch))? != NO_AUTH;
             }
             batch.extend(may_read.then(|| request.clone()));
-            // In read-only mode, ZooKeeper's refusal of a change overtakes the replies to earlier queries.
+            // In read-only mode, ZooKeeper's refusal of a change overtakes the replies to earlier
+            // queries.
             if self.args.read_only {
                 self.ask(by, &std::mem::take(&mut batch))?;
             }

@@ -176,8 +176,8 @@ fn update(random: &mut Random) -> Request {
     }
 }
 
-/// In ZooKeeper 3.8, the last kind of watch that a client sets for a path replaces the others. So each client has its own kind: once,
-/// persistent, and recursive.
+/// In ZooKeeper 3.8, the last kind of watch that a client sets for a path replaces the others. So
+/// each client has its own kind: once, persistent, and recursive.
 fn watch(random: &mut Random, by: usize) -> Request {
     let path = random.path();
     if by > 0 && random.below(2) == 0 {
@@ -237,7 +237,8 @@ pub(crate) fn request(random: &mut Random, by: usize) -> Request {
                     ),
                     _ => update(random),
                 };
-                // ZooKeeper 3.8 answers `create2` like `create` there, and takes no `setACL`. 3.9 cannot read unknown flags there.
+                // ZooKeeper 3.8 answers `create2` like `create` there, and takes no `setACL`. 3.9
+                // cannot read unknown flags there.
                 let has_unknown_flags = part.0 == 1 && part.1.0.ends_with(&[9]);
                 if ![7, 15].contains(&part.0) && !has_unknown_flags {
                     parts = joined(parts.int(part.0).bool(false).int(-1), part.1);

@@ -1,6 +1,7 @@
 //! Checks that the server's limits do not hurt large ordinary use.
 //!
-//! `cargo run --release -p ringraft-zookeeper --example ordinary -- target/release/ringraft-zookeeper`
+//! `cargo run --release -p ringraft-zookeeper --example ordinary --
+//! target/release/ringraft-zookeeper`
 
 mod bulk;
 mod uses;

@@ -1,4 +1,5 @@
-//! Measures a server of ZooKeeper's protocol, this one or another: requests per second, and how long one takes.
+//! Measures a server of ZooKeeper's protocol, this one or another: requests per second, and how
+//! long one takes.
 //!
 //! ```text
 //! cargo run --release -p ringraft-zookeeper --example requests -- --port 2181 --clients 64 --in-flight 16 --operation set
@@ -32,7 +33,8 @@ enum Operation {
     Mixed,
     /// Only keeps the sessions alive
     Ping,
-    /// One client sets data, and connects to the next server if that fails. Prints the longest time without success
+    /// One client sets data, and connects to the next server if that fails. Prints the longest time
+    /// without success
     Outage,
 }
 

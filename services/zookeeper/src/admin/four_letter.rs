@@ -74,9 +74,11 @@ impl Context<'_> {
         }
     }
 
-    /// Whether the server will not serve again by itself. As in ZooKeeper, one that has yet to join is well.
+    /// Whether the server will not serve again by itself. As in ZooKeeper, one that has yet to join
+    /// is well.
     pub(crate) fn is_out(&self) -> bool {
-        // One that was removed before its start. One that joins looks the same only until it has fetched its own entry.
+        // One that was removed before its start. One that joins looks the same only until it has
+        // fetched its own entry.
         let has_left = !self.status.is_member && self.status.last > 0;
         self.status.removed || self.status.excluded.is_some() || has_left
     }

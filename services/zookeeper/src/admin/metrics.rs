@@ -1,4 +1,5 @@
-//! The figures for monitoring, under ZooKeeper's names: for `mntr`, the admin server and Prometheus.
+//! The figures for monitoring, under ZooKeeper's names: for `mntr`, the admin server and
+//! Prometheus.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,8 @@ use crate::clients::counters::{Counters, Summary};
 use crate::clients::latency::Latency;
 use crate::store::notifications::{Figures, Shared};
 
-/// The percentiles of the latencies in `mntr`, each with its name; and the quantiles of all summaries for Prometheus.
+/// The percentiles of the latencies in `mntr`, each with its name; and the quantiles of all
+/// summaries for Prometheus.
 const PERCENTILES: [(f64, &str); 4] = [(0.5, "p50"), (0.95, "p95"), (0.99, "p99"), (0.999, "p999")];
 const QUANTILES: [f64; 3] = [0.5, 0.9, 0.99];
 const HELP: &str = "As ZooKeeper's metric of this name.";
@@ -185,7 +187,8 @@ fn descriptors() -> impl Iterator<Item = (&'static str, u64)> {
 }
 
 impl Figure {
-    /// As in `mntr`. Collectors take the type of a value from its text, so only an average has a point.
+    /// As in `mntr`. Collectors take the type of a value from its text, so only an average has a
+    /// point.
     pub(crate) fn rows(self, name: &str) -> Vec<(String, Value)> {
         let (summary, unit) = match self {
             Self::Whole(value) => return vec![(name.into(), value.into())],
@@ -214,7 +217,8 @@ impl Figure {
             .collect()
     }
 
-    /// All are gauges: the library would add `_total` to the name of a counter, and has no summaries.
+    /// All are gauges: the library would add `_total` to the name of a counter, and has no
+    /// summaries.
     fn encode(&self, name: &str, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut gauge = |name: &str, value: f64| {
             (encoder.encode_descriptor(name, HELP, None, MetricType::Gauge)?).encode_gauge(&value)

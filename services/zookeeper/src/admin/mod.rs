@@ -1,4 +1,5 @@
-//! The interfaces for operators: the four-letter words, the commands of the admin server, and metrics.
+//! The interfaces for operators: the four-letter words, the commands of the admin server, and
+//! metrics.
 
 pub(crate) mod dump;
 pub(crate) mod four_letter;

@@ -27,7 +27,8 @@ enum Token {
     End,
 }
 
-/// The modules of the section `wanted`, if the file has it. `${NAME}` in a value stands for one of the `properties`.
+/// The modules of the section `wanted`, if the file has it. `${NAME}` in a value stands for one of
+/// the `properties`.
 ///
 /// # Errors
 /// Names the line, and none of its text: that may be a password.
@@ -182,7 +183,8 @@ impl Reader<'_> {
         Ok(Token::End)
     }
 
-    /// With the escapes of Java's `StreamTokenizer`, for which the end of the line closes a quote too.
+    /// With the escapes of Java's `StreamTokenizer`, for which the end of the line closes a quote
+    /// too.
     fn quoted(&mut self, quote: char) -> String {
         let mut text = String::new();
         while let Some(char) = self.next_in_line().filter(|char| *char != quote) {

@@ -1,4 +1,5 @@
-//! The mechanism GSSAPI (RFC 4752), without a security layer. The system's library accepts the tickets, and refuses a replayed one.
+//! The mechanism GSSAPI (RFC 4752), without a security layer. The system's library accepts the
+//! tickets, and refuses a replayed one.
 //!
 //! ```text
 //! client                     server
@@ -29,7 +30,8 @@ unsafe extern "C" {
     fn krb5_gss_register_acceptor_identity(keytab: *const c_char) -> u32;
 }
 
-/// The keys of this server. The library reads the keytab for each ticket, so a new key needs no restart.
+/// The keys of this server. The library reads the keytab for each ticket, so a new key needs no
+/// restart.
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor(Cred);
 
@@ -46,7 +48,8 @@ impl Acceptor {
         if let Some(keytab) = keytab {
             File::open(keytab).map_err(|error| format!("the keytab {keytab}: {error}"))?;
             let name = CString::new(format!("FILE:{keytab}")).map_err(|error| error.to_string())?;
-            // SAFETY: `name` ends with a zero and outlives the call, which copies it under a lock of the library.
+            // SAFETY: `name` ends with a zero and outlives the call, which copies it under a lock
+            // of the library.
             if unsafe { krb5_gss_register_acceptor_identity(name.as_ptr()) } != 0 {
                 return Err(format!("the keytab {keytab} cannot be used"));
             }

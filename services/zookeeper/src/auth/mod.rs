@@ -1,5 +1,5 @@
-//! Logins with SASL. As in ZooKeeper, a client names no mechanism: the section `Server` of the JAAS file decides between DIGEST-MD5 and
-//! Kerberos.
+//! Logins with SASL. As in ZooKeeper, a client names no mechanism: the section `Server` of the JAAS
+//! file decides between DIGEST-MD5 and Kerberos.
 
 pub(crate) mod digest_md5;
 pub(crate) mod jaas;
@@ -122,7 +122,8 @@ pub(crate) struct Step {
 }
 
 impl Sasl {
-    /// `None` if no mechanism is configured. `secrets` reads the users again when their file changes.
+    /// `None` if no mechanism is configured. `secrets` reads the users again when their file
+    /// changes.
     ///
     /// # Errors
     /// Names the file that cannot be used.

@@ -1,7 +1,8 @@
 //! The id that a principal, `name/host@REALM`, has in the scheme `sasl`.
 //!
-//! The first rule that fits makes a short name, and the host and the realm follow it unless they are removed. If no rule fits, the
-//! principal stays whole: so `bob@OTHER` never becomes the `bob` of the default realm.
+//! The first rule that fits makes a short name, and the host and the realm follow it unless they
+//! are removed. If no rule fits, the principal stays whole: so `bob@OTHER` never becomes the `bob`
+//! of the default realm.
 
 use regex_lite::Regex;
 

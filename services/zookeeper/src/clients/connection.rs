@@ -22,7 +22,8 @@ use crate::tls::subject;
 /// No further request is taken with this many in flight, or so many bytes of them.
 const MAX_PENDING: usize = 1024;
 const MAX_PENDING_BYTES: usize = 4 << 20;
-/// A request in flight is charged this many times: the reply to a `multi` has up to four times its length.
+/// A request in flight is charged this many times: the reply to a `multi` has up to four times its
+/// length.
 const PENDING_FACTOR: usize = 5;
 /// The memory of an event that waits, beside its packet.
 const EVENT_BYTES: usize = 64;
@@ -57,7 +58,8 @@ pub(crate) enum Phase {
 pub(crate) enum Pending {
     Update,
     Query,
-    /// A query that a majority confirms. It takes longer than others, and those after it have to see what it has waited for.
+    /// A query that a majority confirms. It takes longer than others, and those after it have to
+    /// see what it has waited for.
     Sync,
 }
 
@@ -73,7 +75,8 @@ pub(crate) struct Asked {
     pub(crate) is_heavy: bool,
 }
 
-/// A snapshot on its way from or to a client of the admin server. A worker has the other ends of the channels.
+/// A snapshot on its way from or to a client of the admin server. A worker has the other ends of
+/// the channels.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     /// The body of the request, with the number of bytes that are still to come.
@@ -87,7 +90,8 @@ pub(crate) struct Connection {
     pub(crate) phase: Phase,
     /// The client asks for the state of the server, over HTTP.
     pub(crate) is_admin: bool,
-    /// The connection was made while the server was cut off from the others: it has no session, and may only ask.
+    /// The connection was made while the server was cut off from the others: it has no session, and
+    /// may only ask.
     pub(crate) is_read_only: bool,
     pub(crate) ids: OwnedIds,
     /// Bytes of ids that were checked for events since the last sweep.
@@ -102,12 +106,13 @@ pub(crate) struct Connection {
     pub(crate) transfer: Option<Transfer>,
     /// When bytes were last received or sent. Kept only while it has no session.
     pub(crate) active: Instant,
-    /// Events that wait for the replies in flight, which may be of earlier states, each with the entry that has caused it.
+    /// Events that wait for the replies in flight, which may be of earlier states, each with the
+    /// entry that has caused it.
     events: VecDeque<(Index, Vec<u8>)>,
     /// The bytes in `events`.
     waiting: usize,
-    /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` or
-    /// `reconfig` is alone.
+    /// All of one kind: a change waits for earlier queries, which must not see it, and a query for
+    /// earlier changes. A `sync` or `reconfig` is alone.
     pub(crate) pending: VecDeque<Asked>,
     pending_bytes: usize,
     /// The queries among `pending`.
@@ -371,7 +376,8 @@ impl Connection {
         self.socket.unsent() + self.waiting
     }
 
-    /// Takes all that was received out of the connection, which changes while it is read. The first bytes may have been used already.
+    /// Takes all that was received out of the connection, which changes while it is read. The first
+    /// bytes may have been used already.
     pub(crate) fn take_input(&mut self) -> (Vec<u8>, usize) {
         (std::mem::take(&mut self.socket.input), self.socket.begin)
     }

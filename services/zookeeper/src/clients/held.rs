@@ -1,4 +1,5 @@
-//! The reply to a successful `reconfig`, while it waits for the members to change (`server/reconfig.rs`).
+//! The reply to a successful `reconfig`, while it waits for the members to change
+//! (`server/reconfig.rs`).
 
 use std::time::Instant;
 
@@ -19,7 +20,8 @@ pub(crate) struct HeldReply {
     pub(super) reply: Vec<u8>,
     /// The servers that the reply waits for.
     pub(crate) wanted: Configured,
-    /// The voters that did not answer before the request. The reply does not wait for their promotion.
+    /// The voters that did not answer before the request. The reply does not wait for their
+    /// promotion.
     pub(crate) silent: Vec<NodeId>,
     pub(crate) since: Instant,
 }

@@ -1,4 +1,5 @@
-//! The latency of requests from their arrival to their reply, in whole milliseconds as ZooKeeper counts it.
+//! The latency of requests from their arrival to their reply, in whole milliseconds as ZooKeeper
+//! counts it.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 //! The memory budget of the clients, and each connection's charge to it.
 //!
-//! A connection that the server's budget refuses is starved: it waits, and tries again at each check. If it starves for long, the server
-//! closes the connection with the most memory (`Clients::check_memory`).
+//! A connection that the server's budget refuses is starved: it waits, and tries again at each
+//! check. If it starves for long, the server closes the connection with the most memory
+//! (`Clients::check_memory`).
 
 use common::budget::{Budget, Charge};
 
@@ -25,7 +26,8 @@ pub(crate) struct Memory {
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(crate) budget: Budget,
-    /// By [`Use`]. They are apart so that a connection with much output still gets small charges from the budget's reserve.
+    /// By [`Use`]. They are apart so that a connection with much output still gets small charges
+    /// from the budget's reserve.
     charges: [Charge; 3],
     /// The server's budget has refused a charge since the last check.
     pub(crate) is_starved: bool,

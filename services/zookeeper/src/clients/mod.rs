@@ -1,4 +1,5 @@
-//! The connections of all clients, and the delivery of replies, events and the ends of sessions to them.
+//! The connections of all clients, and the delivery of replies, events and the ends of sessions to
+//! them.
 
 pub(crate) mod connection;
 pub(crate) mod counters;
@@ -36,7 +37,8 @@ use crate::store::notifications::News;
 use crate::store::query_batch::End;
 use crate::store::watches::ConnectionId;
 
-/// The low bits of a [`ConnectionId`]: the slot of the connection. The others tell its holders apart.
+/// The low bits of a [`ConnectionId`]: the slot of the connection. The others tell its holders
+/// apart.
 const SLOT_BITS: u32 = 20;
 /// Connections, at most.
 pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
@@ -45,9 +47,11 @@ const PASSWORD: usize = 16;
 /// Reasons for ending a connection.
 const WATCH_REFUSED: &str = "a limit has refused its watch";
 const EXPIRED: &str = "its session has expired";
-/// After this many checks, about three seconds, a connection that waits for memory gets that of another one.
+/// After this many checks, about three seconds, a connection that waits for memory gets that of
+/// another one.
 const MAX_STARVED_CHECKS: u32 = 60;
-/// Between two sweeps, the events of a connection may pass over this many bytes of its ids. The first bytes of the ids do not count.
+/// Between two sweeps, the events of a connection may pass over this many bytes of its ids. The
+/// first bytes of the ids do not count.
 const MAX_CHECKED_ID_BYTES: usize = 32 << 20;
 const ORDINARY_ID_BYTES: usize = 2 << 10;
 
@@ -63,7 +67,8 @@ pub(crate) struct Clients {
     departed: Option<(IpAddr, Pace)>,
     pub(crate) slots: Slots<Connection>,
     by_session: HashMap<i64, ConnectionId>,
-    /// Connections from which something was received since the last call of [`take_alive`](Self::take_alive).
+    /// Connections from which something was received since the last call of
+    /// [`take_alive`](Self::take_alive).
     pub(crate) heard: Vec<usize>,
     /// Sessions whose clients have asked to reconnect since that call.
     reconnecting: HashSet<i64>,
@@ -166,7 +171,8 @@ impl Clients {
         }
     }
 
-    /// Whether the connection that is being served has to pause. It is served in the next turn in that case.
+    /// Whether the connection that is being served has to pause. It is served in the next turn in
+    /// that case.
     pub(crate) fn pauses(&mut self, connection: &mut Connection, at: usize, now: Instant) -> bool {
         let pace = match connection.phase {
             Phase::New if connection.is_closing => &mut self.operators,
@@ -179,7 +185,8 @@ impl Clients {
         is_paused
     }
 
-    /// Ends the turn of a lane in a batch, in which `count` queries were answered. Returns whether the lane gets the next turn at once.
+    /// Ends the turn of a lane in a batch, in which `count` queries were answered. Returns whether
+    /// the lane gets the next turn at once.
     pub(crate) fn end_turn(
         &mut self,
         id: ConnectionId,
@@ -218,7 +225,8 @@ impl Clients {
         lane.is_scheduled
     }
 
-    /// Lets the connections that wait for memory try again, and frees memory for those that have waited for long.
+    /// Lets the connections that wait for memory try again, and frees memory for those that have
+    /// waited for long.
     pub(crate) fn check_memory(&mut self) {
         if !std::mem::take(&mut self.has_starved) {
             return;
@@ -250,8 +258,8 @@ impl Clients {
         }
     }
 
-    /// Releases spare memory. Also writes to full sockets: the system reports room in one only when there is much, and a client that reads
-    /// slowly would seem dead until then.
+    /// Releases spare memory. Also writes to full sockets: the system reports room in one only when
+    /// there is much, and a client that reads slowly would seem dead until then.
     pub(crate) fn sweep(&mut self) {
         for connection in self.slots.connections_mut() {
             connection.trim();
@@ -382,7 +390,8 @@ impl Clients {
                 let id = self.by_session.remove(&session);
                 if let Some((at, connection)) = id.and_then(|id| self.get(id)) {
                     connection.is_closing = true;
-                    // Without a change in flight, the client has not closed it, but was silent for too long: it may never read.
+                    // Without a change in flight, the client has not closed it, but was silent for
+                    // too long: it may never read.
                     let first = connection.pending.front();
                     connection.is_cut |= first.is_none_or(|it| it.kind != Pending::Update);
                     if connection.is_cut {
@@ -400,7 +409,8 @@ impl Clients {
         }
     }
 
-    /// Checks the right to an event. Ends a connection with so many ids and events that these checks would stall the event loop.
+    /// Checks the right to an event. Ends a connection with so many ids and events that these
+    /// checks would stall the event loop.
     fn may_read(&mut self, id: ConnectionId, list: &AccessList) -> bool {
         let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) else {
             return false;
@@ -614,7 +624,8 @@ mod tests {
         assert!(clients.take_alive().is_empty());
     }
 
-    /// A reply that reads an earlier state may arrive after the event of a later change: it takes another way.
+    /// A reply that reads an earlier state may arrive after the event of a later change: it takes
+    /// another way.
     #[test]
     fn an_event_waits_for_the_replies_of_earlier_states() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -1,5 +1,6 @@
-//! Tracks the timeouts of sessions. Every server follows the sessions, and the leader ends those whose time is over, by its own
-//! clock. A new leader grants every session its full time, and the time in which a leader did not run does not count.
+//! Tracks the timeouts of sessions. Every server follows the sessions, and the leader ends those
+//! whose time is over, by its own clock. A new leader grants every session its full time, and the
+//! time in which a leader did not run does not count.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -87,7 +88,8 @@ impl Leases {
         sessions.map(|(id, lease)| (*id, lease.heard + lease.timeout))
     }
 
-    /// The sessions whose time is over for longer than `grace`, each with the number of its connection.
+    /// The sessions whose time is over for longer than `grace`, each with the number of its
+    /// connection.
     pub(crate) fn expired(&self, now: Instant, grace: Duration) -> Vec<(i64, u32)> {
         let all = self.0.iter();
         let expired =

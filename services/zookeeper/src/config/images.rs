@@ -1,7 +1,8 @@
-//! The variables of images that this server does not follow: Bitnami's (`ZOO_*`), Confluent's (`ZOOKEEPER_*`), and those of the official
-//! image beside a configuration file.
+//! The variables of images that this server does not follow: Bitnami's (`ZOO_*`), Confluent's
+//! (`ZOOKEEPER_*`), and those of the official image beside a configuration file.
 //!
-//! An image's script may have written that file from them. So a variable is in order if the server has the setting that it asks for.
+//! An image's script may have written that file from them. So a variable is in order if the server
+//! has the setting that it asks for.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use super::options::{Setting, letters};
 use super::sources::{Base, Found, Sources};
 
 const ANONYMOUS: &str = "ALLOW_ANONYMOUS_LOGIN";
-/// The prefixes of the variables. The remainder is the name of an option, if the variable stands for one.
+/// The prefixes of the variables. The remainder is the name of an option, if the variable stands
+/// for one.
 const PREFIXES: [&str; 3] = ["ZOO_CFG_", "ZOO_", "ZOOKEEPER_"];
 /// The beginnings of the variables that ask for SASL.
 const FOR_SASL: [&str; 7] = [

@@ -1,4 +1,5 @@
-//! The options of a server. They are ZooKeeper's own, so that an existing configuration can be used.
+//! The options of a server. They are ZooKeeper's own, so that an existing configuration can be
+//! used.
 
 mod images;
 mod options;
@@ -46,7 +47,8 @@ pub struct Config {
     pub min_session_timeout: i32,
     /// The longest timeout of a session, in milliseconds.
     pub max_session_timeout: i32,
-    /// The longest request, in bytes (`jute.maxbuffer`). The server takes 16 MiB less 64 KiB at most.
+    /// The longest request, in bytes (`jute.maxbuffer`). The server takes 16 MiB less 64 KiB at
+    /// most.
     pub max_request: usize,
     /// Connections from one address; 0: any number.
     pub max_connections: usize,
@@ -54,13 +56,15 @@ pub struct Config {
     pub words: Vec<String>,
     /// Whether clients may change the servers (`reconfigEnabled`).
     pub may_reconfigure: bool,
-    /// Whether the server answers queries of clients that accept that, while it is cut off from the others (`readonlymode.enabled`).
+    /// Whether the server answers queries of clients that accept that, while it is cut off from the
+    /// others (`readonlymode.enabled`).
     pub read_only_mode: bool,
     /// Whether quotas refuse requests, or are only kept up to date (`enforceQuota`).
     pub enforces_quotas: bool,
     /// Clients may create nodes with a time limit (`extendedTypesEnabled`).
     pub has_time_limits: bool,
-    /// Bytes that nodes and their data may take, about; more are refused. `None`: no limit (`maxMemory`).
+    /// Bytes that nodes and their data may take, about; more are refused. `None`: no limit
+    /// (`maxMemory`).
     pub max_memory: Option<u64>,
     /// The address for operators and their tools, as `host:port` (`admin.serverPort`).
     pub admin_addr: Option<String>,
@@ -80,11 +84,14 @@ pub struct Config {
 pub struct Setup {
     /// Most of them.
     pub config: Config,
-    /// The members follow the `server.N` lines, and a lost directory heals by itself (`followServerList`). On by default.
+    /// The members follow the `server.N` lines, and a lost directory heals by itself
+    /// (`followServerList`). On by default.
     pub follows_list: bool,
-    /// The name of the ensemble (`clusterName`). Servers of ensembles with different names refuse each other at once.
+    /// The name of the ensemble (`clusterName`). Servers of ensembles with different names refuse
+    /// each other at once.
     pub cluster_name: String,
-    /// The server listens for the others on all addresses, and not only on that of its line (`quorumListenOnAllIPs`).
+    /// The server listens for the others on all addresses, and not only on that of its line
+    /// (`quorumListenOnAllIPs`).
     pub listens_on_all_addresses: bool,
     /// The port on which it does so, for either reason. A start sets it (`own_address.rs`).
     pub(crate) wildcard_port: Option<u16>,
@@ -114,7 +121,8 @@ pub(crate) struct Settings {
     /// `electionTimeoutMs` and `snapshotBytesPerSecond`. The timeout is not `syncLimit` ticks,
     /// because the files of distributions would then make a failover many times slower.
     pub(crate) timing: Timing,
-    /// How long a container stays that never had a child (`znode.container.maxNeverUsedIntervalMs`).
+    /// How long a container stays that never had a child
+    /// (`znode.container.maxNeverUsedIntervalMs`).
     pub(crate) max_unused_container_ms: Option<i64>,
     /// An import needs no snapshot (`snapshot.trust.empty`).
     pub(crate) trusts_log_alone: bool,
@@ -183,7 +191,8 @@ pub(crate) struct AdminSettings {
     /// `admin.snapshot.enabled` and `admin.restore.enabled`.
     pub(crate) gives_snapshots: Option<bool>,
     pub(crate) restores: Option<bool>,
-    /// The shortest time between two snapshots, and between two restores (`admin.rateLimiterIntervalInMS`).
+    /// The shortest time between two snapshots, and between two restores
+    /// (`admin.rateLimiterIntervalInMS`).
     pub(crate) interval: Duration,
 }
 
@@ -212,9 +221,11 @@ pub struct PeerTls {
 
 /// The longest request unless `jute.maxbuffer` says otherwise.
 const MAX_REQUEST: usize = 0xf_ffff;
-/// The longest request whatever `jute.maxbuffer` says: an entry of the log has up to 16 MiB, and holds more than the request.
+/// The longest request whatever `jute.maxbuffer` says: an entry of the log has up to 16 MiB, and
+/// holds more than the request.
 pub(crate) const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
-/// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
+/// The name of an ensemble without that option. The addresses cannot serve as one: each server may
+/// spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
 /// The port at which pods reach each other.
 pub(crate) const POD_PORT: u16 = 2888;
@@ -289,8 +300,9 @@ impl Config {
         }
     }
 
-    /// Where this server keeps its data: in the folder `ringraft` of the data directory. A node that was restored one level above or
-    /// below is used there, so that the server does not begin empty beside it.
+    /// Where this server keeps its data: in the folder `ringraft` of the data directory. A node
+    /// that was restored one level above or below is used there, so that the server does not begin
+    /// empty beside it.
     pub(crate) fn node_dir(&self) -> PathBuf {
         let usual = self.data_dir.join("ringraft");
         let places = [usual.clone(), self.data_dir.clone(), usual.join("ringraft")];
@@ -298,8 +310,9 @@ impl Config {
         found.unwrap_or(usual)
     }
 
-    /// Whether [`node_dir`](Self::node_dir) belongs to a node. The folder alone does not show that: an operator or a killed first
-    /// start may have made it. A node that was killed while it got another id may have nothing but its former group.
+    /// Whether [`node_dir`](Self::node_dir) belongs to a node. The folder alone does not show that:
+    /// an operator or a killed first start may have made it. A node that was killed while it got
+    /// another id may have nothing but its former group.
     pub(crate) fn has_node(&self) -> bool {
         let dir = self.node_dir();
         let names = ["host", "group-0", "group-0.former"];

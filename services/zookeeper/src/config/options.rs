@@ -24,7 +24,8 @@ impl Setting {
     }
 }
 
-/// The options that were not taken yet, by their name in lower case. Each has its name as it was written, and its value.
+/// The options that were not taken yet, by their name in lower case. Each has its name as it was
+/// written, and its value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options(BTreeMap<String, (String, String)>);
 

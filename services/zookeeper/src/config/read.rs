@@ -15,7 +15,8 @@ use crate::tls::Versions;
 const PROMETHEUS: &str = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider";
 
 impl Setup {
-    /// Reads a file, the one with the servers that it may name, and the id of the server from `myid` in the data directory.
+    /// Reads a file, the one with the servers that it may name, and the id of the server from
+    /// `myid` in the data directory.
     ///
     /// # Errors
     /// A text that says what is wrong, and in which line.
@@ -89,7 +90,8 @@ impl Setup {
         Ok(setup)
     }
 
-    /// As in Java, the name of the JAAS file may have properties, and the default is a file in the home directory.
+    /// As in Java, the name of the JAAS file may have properties, and the default is a file in the
+    /// home directory.
     fn locate_jaas(&mut self, home: Option<&str>) -> Result<(), String> {
         let auth = &mut self.settings.auth;
         let named = auth
@@ -148,10 +150,12 @@ impl Setup {
 }
 
 impl Config {
-    /// As [`Setup::read`]. The options that only a [`Setup`] holds are among the [ignored](Self::ignored) ones.
+    /// As [`Setup::read`]. The options that only a [`Setup`] holds are among the
+    /// [ignored](Self::ignored) ones.
     ///
     /// # Errors
-    /// A text that says what is wrong, and in which line. Also if the file asks for a protection that only a [`Setup`] holds.
+    /// A text that says what is wrong, and in which line. Also if the file asks for a protection
+    /// that only a [`Setup`] holds.
     pub fn read(file: &Path) -> Result<Self, String> {
         let Setup {
             mut config,
@@ -210,7 +214,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The `dataLogDir` of a file, where ZooKeeper's own server keeps its transactions. Only an import has a use for it.
+    /// The `dataLogDir` of a file, where ZooKeeper's own server keeps its transactions. Only an
+    /// import has a use for it.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -265,7 +270,8 @@ impl Config {
         Ok(config)
     }
 
-    /// As in ZooKeeper, an address in the server's line narrows the wildcard of an option with the same port.
+    /// As in ZooKeeper, an address in the server's line narrows the wildcard of an option with the
+    /// same port.
     fn take_client_addrs(&mut self, own: &ServerLine) -> Result<(), String> {
         let [plain, secure] = own.client_addrs();
         if secure.is_some() && self.tls.is_none() {

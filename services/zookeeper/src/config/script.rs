@@ -1,8 +1,9 @@
 //! Reads the variables from shell scripts such as `java.env`, without running them.
 //!
-//! Assignments, quotes, `$NAME`, `${NAME:-TEXT}`, `${NAME:+TEXT}` and `source` work as in a shell. The output of a command is [`UNKNOWN`].
-//! A `-D` property under a condition, after a `return`, or in another command or its here-document, is *doubtful*: it has no effect, and
-//! `unread.rs` logs or refuses it. The log also names each part that only a shell could follow.
+//! Assignments, quotes, `$NAME`, `${NAME:-TEXT}`, `${NAME:+TEXT}` and `source` work as in a shell.
+//! The output of a command is [`UNKNOWN`]. A `-D` property under a condition, after a `return`, or
+//! in another command or its here-document, is *doubtful*: it has no effect, and `unread.rs` logs
+//! or refuses it. The log also names each part that only a shell could follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -47,7 +48,8 @@ impl Shell {
         }
     }
 
-    /// Java's arguments in a variable, after those that the environment had in it: an assignment never drops a protection.
+    /// Java's arguments in a variable, after those that the environment had in it: an assignment
+    /// never drops a protection.
     pub(super) fn arguments(&mut self, name: &str) -> Result<Vec<String>, String> {
         let mut arguments = Vec::new();
         for text in [&self.inherited, &self.variables]

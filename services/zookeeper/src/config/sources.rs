@@ -1,6 +1,7 @@
 //! The sources of options. A later source replaces an earlier one, as in ZooKeeper:
 //!
-//! 1. `-D` properties in the variables for Java's flags, also as the scripts beside the file set them, and on the command line
+//! 1. `-D` properties in the variables for Java's flags, also as the scripts beside the file set
+//!    them, and on the command line
 //! 2. the configuration file, or else the `ZOO_*` variables of ZooKeeper's official image
 //! 3. the file that `dynamicConfigFile` names
 
@@ -38,7 +39,8 @@ const VARIABLES: [(&str, &str); 11] = [
 /// The official image's other variables that configure a server.
 const LISTS: [&str; 2] = ["ZOO_SERVERS", "ZOO_CFG_EXTRA"];
 const OTHERS: [&str; 2] = ["ZOO_MY_ID", "ZOO_CONF_DIR"];
-/// The variables that start scripts put on Java's command line: those of Kafka and Confluent's image, of Debian, and of ZooKeeper.
+/// The variables that start scripts put on Java's command line: those of Kafka and Confluent's
+/// image, of Debian, and of ZooKeeper.
 const FLAGS: [&str; 9] = [
     "KAFKA_HEAP_OPTS",
     "KAFKA_JVM_PERFORMANCE_OPTS",
@@ -68,7 +70,8 @@ pub struct Sources {
     pub variables: BTreeMap<String, String>,
     /// The data directory, unless a file or `ZOO_DATA_DIR` names one.
     pub data: PathBuf,
-    /// The address for clients of a server without a file. It turns the `ZOO_*` variables off. Default: 127.0.0.1:2181.
+    /// The address for clients of a server without a file. It turns the `ZOO_*` variables off.
+    /// Default: 127.0.0.1:2181.
     pub listen: Option<String>,
 }
 
@@ -123,8 +126,8 @@ impl Sources {
         }
     }
 
-    /// All of Java's properties, from the variables, the scripts and the command line. Empty if one of those cannot be read, which
-    /// [`Setup::load`](super::Setup::load) reports.
+    /// All of Java's properties, from the variables, the scripts and the command line. Empty if one
+    /// of those cannot be read, which [`Setup::load`](super::Setup::load) reports.
     pub fn properties(&self) -> BTreeMap<String, String> {
         self.find_properties(self.base())
             .map(|found| found.properties)

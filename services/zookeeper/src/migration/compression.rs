@@ -1,4 +1,5 @@
-//! Reads the files that ZooKeeper writes with `snapshot.compression.method`. The suffix of a name tells the method.
+//! Reads the files that ZooKeeper writes with `snapshot.compression.method`. The suffix of a name
+//! tells the method.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -9,7 +10,8 @@ use flate2::read::MultiGzDecoder;
 use crate::protocol::jute::Input;
 
 pub(super) const SUFFIXES: [&str; 2] = ["gz", "snappy"];
-/// A stream of snappy-java has these bytes, two numbers of versions, and then blocks with their lengths.
+/// A stream of snappy-java has these bytes, two numbers of versions, and then blocks with their
+/// lengths.
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// No valid block grows by a larger factor.

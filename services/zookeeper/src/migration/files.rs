@@ -1,4 +1,5 @@
-//! The files of one of ZooKeeper's own servers: snapshots, and the transactions after each in its log.
+//! The files of one of ZooKeeper's own servers: snapshots, and the transactions after each in its
+//! log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,8 @@ pub(super) struct Files {
     copies: Vec<Numbered>,
 }
 
-/// The directory with the transactions that belong to the snapshots in `data_dir`: that one, or the `dataLogDir` of a configuration.
+/// The directory with the transactions that belong to the snapshots in `data_dir`: that one, or the
+/// `dataLogDir` of a configuration.
 ///
 /// # Errors
 /// Both have transactions; or neither has, and the snapshot is not known to be all there is.
@@ -45,7 +47,8 @@ pub fn find_log_dir(data_dir: &Path, configured: Option<&Path>) -> Result<PathBu
     }
 }
 
-/// Whether a directory is like one of `export`, with one snapshot and nothing else. ZooKeeper's own servers begin with `snapshot.0`.
+/// Whether a directory is like one of `export`, with one snapshot and nothing else. ZooKeeper's own
+/// servers begin with `snapshot.0`.
 fn is_export(dir: &Path) -> Result<bool, String> {
     let files = fs::read_dir(dir.join("version-2")).map_or(0, Iterator::count);
     Ok(files == 1 && matches!(numbered(dir, "snapshot")?[..], [(1.., _)]))
@@ -60,7 +63,8 @@ fn without_log(data_dir: &Path, log_dir: &Path) -> String {
     )
 }
 
-/// Whether a `dataDir` has snapshots or logs of ZooKeeper's own server. Scripts make an empty `version-2`, too.
+/// Whether a `dataDir` has snapshots or logs of ZooKeeper's own server. Scripts make an empty
+/// `version-2`, too.
 pub(crate) fn has_data(data_dir: &Path) -> bool {
     match fs::read_dir(data_dir.join("version-2")) {
         Ok(files) => files.flatten().any(|file| {
@@ -131,7 +135,8 @@ impl Files {
     }
 
     fn replay(&self, mut data: Data) -> Result<Data, String> {
-        // The last log that begins before the end of the snapshot has transactions after it as well.
+        // The last log that begins before the end of the snapshot has transactions after it as
+        // well.
         let from = self
             .logs
             .partition_point(|(first, _)| *first <= data.zxid.saturating_add(1));

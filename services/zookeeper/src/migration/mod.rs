@@ -1,7 +1,7 @@
 //! Moves data from ZooKeeper's own servers into a new ensemble, and back.
 //!
-//! The data from the files goes through the log, in pieces, so all servers of the new ensemble get it. No client is served before
-//! the last piece was applied.
+//! The data from the files goes through the log, in pieces, so all servers of the new ensemble get
+//! it. No client is served before the last piece was applied.
 
 mod checksum;
 mod compression;
@@ -55,8 +55,9 @@ pub struct Moved {
     pub zxid: i64,
 }
 
-/// Reads the data of one of ZooKeeper's own servers, which has stopped, into the new ensemble of `config`. Runs in place of this server; a
-/// majority of the others has to run. [`find_log_dir`] finds `log_dir`.
+/// Reads the data of one of ZooKeeper's own servers, which has stopped, into the new ensemble of
+/// `config`. Runs in place of this server; a majority of the others has to run. [`find_log_dir`]
+/// finds `log_dir`.
 ///
 /// # Errors
 /// A problem with the files or the ensemble. The attempt can be repeated.
@@ -64,8 +65,8 @@ pub fn import(config: &Config, data_dir: &Path, log_dir: &Path) -> Result<Moved,
     Setup::from(config.clone()).import(data_dir, log_dir)
 }
 
-/// Writes the state of the ensemble into `data_dir`, as a snapshot from which ZooKeeper's own servers start. Runs in place of this server; a
-/// majority of the others has to run.
+/// Writes the state of the ensemble into `data_dir`, as a snapshot from which ZooKeeper's own
+/// servers start. Runs in place of this server; a majority of the others has to run.
 ///
 /// # Errors
 /// A problem with the directory or the ensemble.
@@ -165,7 +166,8 @@ impl Setup {
     }
 }
 
-/// Refuses a node that fits into no entry of the log. An import that finds it on its way leaves an ensemble that serves nobody.
+/// Refuses a node that fits into no entry of the log. An import that finds it on its way leaves an
+/// ensemble that serves nobody.
 pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
     let mut record = Vec::new();
     let sizes = data.nodes.iter().map(|(key, node)| {
@@ -189,7 +191,8 @@ pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
     ))
 }
 
-/// Replaces the nodes and sessions of the ensemble by those of one of ZooKeeper's snapshots, all at once. Returns its last zxid.
+/// Replaces the nodes and sessions of the ensemble by those of one of ZooKeeper's snapshots, all at
+/// once. Returns its last zxid.
 pub(crate) fn restore(node: &Node, data: &Data) -> Result<i64, String> {
     let attempt = getrandom::u64().map_err(|error| error.to_string())? as i64;
     let moved = in_steps(data, |step| {
@@ -282,7 +285,8 @@ fn propose(node: &Node, command: &Command<'_>) -> Result<(), String> {
     }
 }
 
-/// Lets the state machine hand over its state, with everything that was acknowledged before. Waits for a leader while `waits` says so.
+/// Lets the state machine hand over its state, with everything that was acknowledged before. Waits
+/// for a leader while `waits` says so.
 pub(crate) fn read(
     node: &Node,
     shared: &Shared,

@@ -1,5 +1,5 @@
-//! ZooKeeper's snapshots: sessions, lists of who may do what, and the nodes. A snapshot is taken while the tree changes, so its nodes are of
-//! different moments, and the log makes up for it.
+//! ZooKeeper's snapshots: sessions, lists of who may do what, and the nodes. A snapshot is taken
+//! while the tree changes, so its nodes are of different moments, and the log makes up for it.
 
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
@@ -23,12 +23,15 @@ const OPEN: i64 = -1;
 const CONTAINER: i64 = i64::MIN;
 /// The highest byte in the owner of a node with a time limit.
 const TTL: i64 = 0xff << 56;
-/// Bytes of long access lists for each byte of a snapshot that a client sends. The file has a list once, the log once for each node.
+/// Bytes of long access lists for each byte of a snapshot that a client sends. The file has a list
+/// once, the log once for each node.
 const MAX_LIST_EXPANSION: u64 = 32;
 const WRONG_SUM: &str = "its checksum is wrong";
-/// The length of the seal that follows each part of a snapshot: a checksum of all before it, and the text `/`.
+/// The length of the seal that follows each part of a snapshot: a checksum of all before it, and
+/// the text `/`.
 const SEAL: usize = 13;
-/// The part after the nodes, if it has no digest of ZooKeeper's tree: the zxid 0, the version 2, and the value 0.
+/// The part after the nodes, if it has no digest of ZooKeeper's tree: the zxid 0, the version 2,
+/// and the value 0.
 const NO_DIGEST: [u8; 20] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// `zxid`: the one in the name of its file.

@@ -1,7 +1,7 @@
 //! ZooKeeper's transaction log, and the state that it leads to.
 //!
-//! Transactions say what has changed, not what was asked for. Those that a snapshot already contains are applied again, so each has to lead
-//! to the same state the second time.
+//! Transactions say what has changed, not what was asked for. Those that a snapshot already
+//! contains are applied again, so each has to lead to the same state the second time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,8 @@ const END: u8 = b'B';
 const OPEN_SESSION: i32 = -10;
 /// The digest of ZooKeeper's tree, which may follow a transaction.
 const DIGEST: usize = 12;
-/// The epoch of a zxid grows with each leader and restore, and clients need it below 2^31. This leaves 16 million epochs.
+/// The epoch of a zxid grows with each leader and restore, and clients need it below 2^31. This
+/// leaves 16 million epochs.
 const MAX_ZXID: i64 = 0x7f << 56;
 /// The scheme in the stand-in for an access list that a snapshot lacks.
 pub(super) const UNKNOWN_LIST: &str = "\0unknown";
@@ -59,7 +60,8 @@ pub(super) fn replay(bytes: &[u8], data: &mut Data) -> Result<usize, String> {
         _ => return Err("it is no log of ZooKeeper".into()),
     }
     let (mut applied, mut rest) = (0, input.0);
-    // What follows the last complete transaction was never acknowledged, or is space for further ones.
+    // What follows the last complete transaction was never acknowledged, or is space for further
+    // ones.
     while let Some((sum, record)) = next(&mut input) {
         if checksum::of(record) != sum {
             return Err(format!(
@@ -233,7 +235,8 @@ impl Data {
         }
     }
 
-    /// The transaction names the nodes to delete since version 3.6. A snapshot may have others of the same session.
+    /// The transaction names the nodes to delete since version 3.6. A snapshot may have others of
+    /// the same session.
     fn end_session(&mut self, header: Header, mut input: Input<'_>) {
         let named = input.list(|input| input.string());
         let named = named.ok().filter(|_| [0, DIGEST].contains(&input.0.len()));
@@ -267,7 +270,8 @@ impl Data {
         Ok(())
     }
 
-    /// Removes the ephemeral nodes whose session has ended, as ZooKeeper does when it starts. Nothing else would ever delete them.
+    /// Removes the ephemeral nodes whose session has ended, as ZooKeeper does when it starts.
+    /// Nothing else would ever delete them.
     fn drop_orphans(&mut self) {
         let mut owned = std::mem::take(&mut self.ephemerals);
         owned.retain(|session, _| !self.sessions.contains_key(session));

@@ -1,4 +1,5 @@
-//! The encoding of ZooKeeper's records: big-endian numbers, and lengths before buffers, strings and lists.
+//! The encoding of ZooKeeper's records: big-endian numbers, and lengths before buffers, strings and
+//! lists.
 
 use xxhash_rust::xxh3::Xxh3;
 

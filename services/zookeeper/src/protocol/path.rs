@@ -2,7 +2,8 @@
 
 use crate::protocol::records::Code;
 
-/// Checks the syntax of a path: absolute, without empty or relative parts, and without characters that ZooKeeper does not allow.
+/// Checks the syntax of a path: absolute, without empty or relative parts, and without characters
+/// that ZooKeeper does not allow.
 pub(crate) fn validate(path: &str) -> Result<(), Code> {
     if path == "/" {
         return Ok(());
@@ -26,8 +27,8 @@ pub(crate) fn parent(path: &str) -> Option<&str> {
     })
 }
 
-/// The key of a node: its path with a zero in place of the last slash, and nothing for the root. So the children of a node are
-/// consecutive, without their own children.
+/// The key of a node: its path with a zero in place of the last slash, and nothing for the root. So
+/// the children of a node are consecutive, without their own children.
 pub(crate) fn key(path: &str) -> String {
     match path.rfind('/') {
         _ if path == "/" => String::new(),

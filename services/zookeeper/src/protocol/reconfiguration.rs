@@ -1,5 +1,5 @@
-//! The servers of the ensemble as a node of the tree, `/zookeeper/config`. Clients change it to ask for other members; `server/members.rs`
-//! keeps the two the same.
+//! The servers of the ensemble as a node of the tree, `/zookeeper/config`. Clients change it to ask
+//! for other members; `server/members.rs` keeps the two the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,7 +124,8 @@ pub(crate) fn lines(servers: &[ServerLine]) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The members that the node names. The present ones keep their priorities, of which it knows nothing.
+/// The members that the node names. The present ones keep their priorities, of which it knows
+/// nothing.
 pub(crate) fn wanted(node: &Configured, present: &[Member]) -> Vec<Member> {
     let member = |line: ServerLine| {
         let before = present.iter().find(|member| member.id == node_id(line.id));
@@ -135,8 +136,9 @@ pub(crate) fn wanted(node: &Configured, present: &[Member]) -> Vec<Member> {
     node.servers().into_iter().map(member).collect()
 }
 
-/// A line for each member. The log has neither the port for clients nor ZooKeeper's second one: they come from the node, or else from
-/// the configuration file, if these have the member at its address.
+/// A line for each member. The log has neither the port for clients nor ZooKeeper's second one:
+/// they come from the node, or else from the configuration file, if these have the member at its
+/// address.
 pub(crate) fn describe(
     members: &[Member],
     node: &Configured,

@@ -49,7 +49,8 @@ pub(crate) mod xid {
     pub(crate) const PING: i32 = -2;
 }
 
-/// The rules by which a request is decided. Its entry in the log names them, so that every later version decides it alike.
+/// The rules by which a request is decided. Its entry in the log names them, so that every later
+/// version decides it alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Edition {
     /// The rules of the release 531ac4f. Servers use them while a member runs that version.
@@ -126,7 +127,8 @@ impl Stat {
     }
 }
 
-/// The identity of a client, or of an entry in an access list: a scheme, and a name in it. A clone shares the text.
+/// The identity of a client, or of an entry in an access list: a scheme, and a name in it. A clone
+/// shares the text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Id {
     pub(crate) scheme: Arc<str>,
@@ -160,7 +162,8 @@ impl From<(&str, &str)> for Id {
     }
 }
 
-/// The ids of a request's client as they are encoded, so that a request is passed on and read without copies of them.
+/// The ids of a request's client as they are encoded, so that a request is passed on and read
+/// without copies of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ids<'a>(&'a [u8]);
 
@@ -243,7 +246,8 @@ impl Acl {
     }
 }
 
-/// The access list of a request as it is encoded, so that a refused request allocates nothing for it.
+/// The access list of a request as it is encoded, so that a refused request allocates nothing for
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WantedAcl<'a> {
     entries: &'a [u8],

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use ringraft::{Member, NodeId};
 
-/// The node of `server.0`: the ids of nodes begin with 1. Its lowest byte, with which the ids of its sessions begin, is 0.
+/// The node of `server.0`: the ids of nodes begin with 1. Its lowest byte, with which the ids of
+/// its sessions begin, is 0.
 const NODE_OF_ZERO: NodeId = NodeId(4_000_000_000);
 
 /// A server of the ensemble: `server.1=host:port:electionPort:participant`.
@@ -65,7 +66,8 @@ impl ServerLine {
         }
     }
 
-    /// The line with this role and with all its parts, as ZooKeeper writes it: `host:port:port:participant;0.0.0.0:port`.
+    /// The line with this role and with all its parts, as ZooKeeper writes it:
+    /// `host:port:port:participant;0.0.0.0:port`.
     pub(crate) fn in_full(&self, votes: bool) -> Self {
         let clients = match self.client_addrs() {
             [None, None] => String::new(),

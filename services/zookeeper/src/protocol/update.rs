@@ -61,7 +61,8 @@ pub(crate) enum Update<'a> {
     /// Deletes a container, or a node whose time to live is over. Only servers ask for it.
     DeleteExpired {
         path: &'a str,
-        /// How long a container stays that never had a child. Servers up to f7023cfe neither write nor read this field.
+        /// How long a container stays that never had a child. Servers up to f7023cfe neither write
+        /// nor read this field.
         max_unused_ms: Option<i64>,
     },
     /// Changes the servers of the ensemble.
@@ -211,7 +212,8 @@ mod tests {
     use crate::protocol::jute::Output;
     use crate::store::acl;
 
-    /// Found by comparison with ZooKeeper 3.8: `create` with these flags made a container, which vanished after its children.
+    /// Found by comparison with ZooKeeper 3.8: `create` with these flags made a container, which
+    /// vanished after its children.
     #[test]
     fn a_container_has_its_own_operation_or_is_made_by_flags_in_a_multi() {
         let mut create = Vec::new();

@@ -1,8 +1,9 @@
-//! Keeps the client addresses in `/zookeeper/config` true. Clients such as Curator take their servers from that node.
+//! Keeps the client addresses in `/zookeeper/config` true. Clients such as Curator take their
+//! servers from that node.
 //!
-//! Only a server itself knows where it listens. While its line says otherwise, it tells the leader, which corrects the line
-//! (`members.rs`). A server opens its ports only at its start, so a `reconfig` to a closed port
-//! of a running server fails.
+//! Only a server itself knows where it listens. While its line says otherwise, it tells the leader,
+//! which corrects the line (`members.rs`). A server opens its ports only at its start, so a
+//! `reconfig` to a closed port of a running server fails.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -55,7 +56,8 @@ impl Server {
     }
 }
 
-/// The addresses that the node should have. A line stays without any if the line in the file (`listed`) has none either.
+/// The addresses that the node should have. A line stays without any if the line in the file
+/// (`listed`) has none either.
 fn correct(named: &Addrs, listed: &Addrs, listening: Addrs) -> Addrs {
     let is_published = |at: usize| named[at].is_some() || listed[at].is_some();
     let right = [0, 1].map(|at| {

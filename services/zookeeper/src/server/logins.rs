@@ -1,4 +1,5 @@
-//! Gives a connection its ids: by its certificate, by `addauth` and by SASL. Each request carries them into the log.
+//! Gives a connection its ids: by its certificate, by `addauth` and by SASL. Each request carries
+//! them into the log.
 
 use common::clients::{cut_off, cut_off_with, due};
 

@@ -1,5 +1,5 @@
-//! The servers' periodic work: the leader learns which sessions are alive and ends the others, and deletes nodes whose time is
-//! over.
+//! The servers' periodic work: the leader learns which sessions are alive and ends the others, and
+//! deletes nodes whose time is over.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,14 +25,16 @@ const ALIVE: u8 = 1;
 pub(super) const LISTENS: u8 = 3;
 /// A longer time between two checks means that the server was paused, and could hear nobody.
 const MAX_CHECK_GAP: Duration = CHECK_INTERVAL.saturating_mul(2);
-/// Servers that announce this format level delete a container that never had a child when the log says so.
+/// Servers that announce this format level delete a container that never had a child when the log
+/// says so.
 const LEVEL_OF_UNUSED_CONTAINERS: u32 = 5;
 /// Servers that announce this format level know [`Edition::Second`].
 const LEVEL_OF_SECOND_EDITION: u32 = 2;
 
 impl Server {
-    /// Without a leader for long, this server is cut off from the others: its clients have to find one that is not. Those of a
-    /// server that is no member have to at once, except for the client that waits to hear of the removal.
+    /// Without a leader for long, this server is cut off from the others: its clients have to find
+    /// one that is not. Those of a server that is no member have to at once, except for the client
+    /// that waits to hear of the removal.
     pub(super) fn check_leader(&mut self, is_known: bool) {
         if !self.node.is_member() {
             self.clients.cut_all(NO_MEMBER, |connection| {
@@ -68,7 +70,8 @@ impl Server {
         }
     }
 
-    /// Closes connections that have no session and are silent, so that they do not use up `maxClientCnxns`.
+    /// Closes connections that have no session and are silent, so that they do not use up
+    /// `maxClientCnxns`.
     pub(super) fn close_silent(&mut self) {
         let (now, limit) = (Instant::now(), self.settings.silence);
         let count = self
@@ -101,14 +104,15 @@ impl Server {
         self.is_full = is_full;
     }
 
-    /// The time between two reports of the sessions that are alive. A session has so much more than its timeout, since a report may come
-    /// late.
+    /// The time between two reports of the sessions that are alive. A session has so much more than
+    /// its timeout, since a report may come late.
     fn report_interval(&self) -> Duration {
         let eighth = Duration::from_millis(self.config.min_session_timeout.max(0) as u64) / 8;
         eighth.clamp(CHECK_INTERVAL, MAX_REPORT_INTERVAL)
     }
 
-    /// Tells the leader which sessions are alive. As the leader, hears that of the others, and ends those that are not.
+    /// Tells the leader which sessions are alive. As the leader, hears that of the others, and ends
+    /// those that are not.
     pub(super) fn keep_sessions(&mut self, leads_in: Option<u64>) {
         let now = Instant::now();
         let gap = now.duration_since(std::mem::replace(&mut self.checked, now));
@@ -151,7 +155,8 @@ impl Server {
                 xid: 0,
             };
             end.write(&mut self.encoded);
-            // Only in this term: a newer leader may have heard of the session. A busy node gets the rest in the next round.
+            // Only in this term: a newer leader may have heard of the session. A busy node gets the
+            // rest in the next round.
             let Ok(pending) = self.node.propose_in_term(term, &self.encoded) else {
                 break;
             };
@@ -163,7 +168,8 @@ impl Server {
         }
     }
 
-    /// Removes the watches of connections that have ended, after their queries in flight: those may still set watches.
+    /// Removes the watches of connections that have ended, after their queries in flight: those may
+    /// still set watches.
     pub(super) fn forget_watches(&mut self) {
         for connection in self.clients.forgotten.drain(..) {
             self.queries
@@ -225,7 +231,8 @@ impl Server {
         }
     }
 
-    /// The lifetime of unused containers, as the last field of a request. Empty if there is none, or a member would not read it.
+    /// The lifetime of unused containers, as the last field of a request. Empty if there is none,
+    /// or a member would not read it.
     fn encoded_unused_limit(&self) -> Vec<u8> {
         let is_read =
             |_: &i64| self.node.status().common_format_level >= LEVEL_OF_UNUSED_CONTAINERS;

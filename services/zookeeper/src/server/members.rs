@@ -1,4 +1,5 @@
-//! As the leader, keeps `/zookeeper/config` and the members of the group the same. The later change counts:
+//! As the leader, keeps `/zookeeper/config` and the members of the group the same. The later change
+//! counts:
 //!
 //! | the text of the node | the members | the leader |
 //! |---|---|---|
@@ -6,9 +7,11 @@
 //! | is from a `reconfig` | are as it says, or were changed otherwise meanwhile | writes the same text, which ends the request |
 //! | is from the servers | differ: a list or an administrator has changed them | writes the members |
 //!
-//! A new voter that does not answer stays a learner until it does. The rest of the `reconfig` does not wait for it.
+//! A new voter that does not answer stays a learner until it does. The rest of the `reconfig` does
+//! not wait for it.
 //!
-//! The leader writes with an ordinary `setData` of the super user, which servers of every version apply alike.
+//! The leader writes with an ordinary `setData` of the super user, which servers of every version
+//! apply alike.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -29,7 +32,8 @@ const NEW_VOTER_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     term: u64,
-    /// The last entry when the server began to lead. Before that is applied, the text may be an old one.
+    /// The last entry when the server began to lead. Before that is applied, the text may be an old
+    /// one.
     begins_after: Index,
     has_applied: bool,
     /// While a `reconfig` is carried out: the entry of the members that the leader has seen last.
@@ -55,7 +59,8 @@ impl Leading {
         self.seen_since = Some(Instant::now());
     }
 
-    /// The members of a change that has succeeded count as seen, although an administrator may have taken it back already.
+    /// The members of a change that has succeeded count as seen, although an administrator may have
+    /// taken it back already.
     fn take_answer(&mut self) {
         let Some((change, list)) = self.change.take() else {
             return;
@@ -102,7 +107,8 @@ impl Server {
         }
     }
 
-    /// True from the call after the one that finds it so: the news of those entries were taken in between.
+    /// True from the call after the one that finds it so: the news of those entries were taken in
+    /// between.
     fn has_applied_earlier_terms(&mut self, term: u64) -> bool {
         if self.members.term == term && self.members.has_applied {
             return true;
@@ -190,7 +196,8 @@ fn log_failure(error: &ChangeError) {
     tracing::debug!("servers not changed yet: {error}");
 }
 
-/// Leaves the learners that do not answer without their vote, if the other voters of `next` are a majority. Returns their addresses.
+/// Leaves the learners that do not answer without their vote, if the other voters of `next` are a
+/// majority. Returns their addresses.
 fn postpone_silent(next: &mut [Member], present: &[Member], status: &Status) -> Vec<String> {
     let is_silent = |member: &Member| {
         let is_learner = present.iter().any(|one| one.id == member.id && !one.votes);

@@ -1,7 +1,8 @@
-//! Serves the clients, as the protocol of the event loop that the servers share (`common::event_loop`).
+//! Serves the clients, as the protocol of the event loop that the servers share
+//! (`common::event_loop`).
 //!
-//! Each connection sees its own requests in order, and an event before the reply to any later request. Replies and events come from the
-//! state machine in the order of the log.
+//! Each connection sees its own requests in order, and an event before the reply to any later
+//! request. Replies and events come from the state machine in the order of the log.
 
 mod client_addresses;
 mod logins;
@@ -46,9 +47,11 @@ const QUERY_BATCH: u64 = u64::MAX - 2;
 
 /// Timers and faults are looked at so often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Silent connections, containers that were left, and nodes whose time is over are looked for so often.
+/// Silent connections, containers that were left, and nodes whose time is over are looked for so
+/// often.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// The most commands and bytes that gather, or wait for a busy node. Further requests stay in their connections.
+/// The most commands and bytes that gather, or wait for a busy node. Further requests stay in their
+/// connections.
 const OUTBOX_COMMANDS: usize = 128;
 const OUTBOX_BYTES: usize = 64 << 10;
 /// Reasons for ending a connection.
@@ -95,7 +98,8 @@ pub(crate) struct Server {
     /// The term in which this server leads, and has given all sessions their full time.
     leading: Option<u64>,
     members: members::Leading,
-    /// When this server has last told the leader which sessions are alive, or has ended others as the leader.
+    /// When this server has last told the leader which sessions are alive, or has ended others as
+    /// the leader.
     kept_sessions: Instant,
     /// When the last periodic check has run.
     checked: Instant,
@@ -166,8 +170,8 @@ impl Server {
         })
     }
 
-    /// Submits the queries and commands that have gathered. Called between turns only: an error cannot reach a connection that is being
-    /// served.
+    /// Submits the queries and commands that have gathered. Called between turns only: an error
+    /// cannot reach a connection that is being served.
     fn submit(&mut self, now: Instant) {
         let clients = &mut self.clients;
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
@@ -226,8 +230,9 @@ impl Service for Server {
         &mut self.clients.slots
     }
 
-    /// Passes on replies and news. The state machine hands over the news of an entry before it answers, so before each reply there may be
-    /// more. Then submits the requests that have gathered.
+    /// Passes on replies and news. The state machine hands over the news of an entry before it
+    /// answers, so before each reply there may be more. Then submits the requests that have
+    /// gathered.
     fn deliver(&mut self) -> usize {
         let Self {
             shared,

@@ -1,4 +1,5 @@
-//! Answers the questions of operators: four-letter words, and the admin server's commands. What the state machine knows is asked from it.
+//! Answers the questions of operators: four-letter words, and the admin server's commands. What the
+//! state machine knows is asked from it.
 
 use ringraft::Index;
 
@@ -107,13 +108,15 @@ impl Server {
         let body: &[u8] = if as_json { &[1] } else { &[] };
         connection.lane.push(&Query::of_server(operation, 0, body));
         connection.push_pending(self.asked(Pending::Query, operation, -1));
-        // Clients may read only once, so the text waits for the answer, like an event that comes before it.
+        // Clients may read only once, so the text waits for the answer, like an event that comes
+        // before it.
         connection.send_event(0, text.into_bytes());
         connection.is_closing = true;
         Taken::Yes
     }
 
-    /// Charges an answer that lists all connections. Returns false if the question has to wait for memory.
+    /// Charges an answer that lists all connections. Returns false if the question has to wait for
+    /// memory.
     fn charge_list(&self, connection: &mut Connection, word: &[u8]) -> bool {
         let bytes = (self.clients.len() * LISTED_BYTES).min(self.clients.memory.max_reply_bytes);
         !matches!(word, b"cons" | b"stat" | b"dump")

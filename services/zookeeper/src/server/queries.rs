@@ -1,10 +1,12 @@
 //! Gathers the queries of all connections into batches (`store/query_batch.rs`).
 //!
-//! A read passes two other threads. On few cores they sleep between reads, and waking them costs more than a query. So queries gather
-//! for a turn of the event loop, and while the previous batch is in flight. Connections take turns, and one whose client does not read
-//! gets none: its answers are produced as the client takes them.
+//! A read passes two other threads. On few cores they sleep between reads, and waking them costs
+//! more than a query. So queries gather for a turn of the event loop, and while the previous batch
+//! is in flight. Connections take turns, and one whose client does not read gets none: its answers
+//! are produced as the client takes them.
 //!
-//! Invariant: at most one batch is in flight, so each query takes effect once, in the order of its connection.
+//! Invariant: at most one batch is in flight, so each query takes effect once, in the order of its
+//! connection.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -71,7 +73,8 @@ impl QueryQueue {
             .filter(|_| self.in_flight.is_empty())
     }
 
-    /// Encodes the next batch in `buffer`, if one is due. It is in flight until [`complete`](Self::complete).
+    /// Encodes the next batch in `buffer`, if one is due. It is in flight until
+    /// [`complete`](Self::complete).
     pub(super) fn next_batch<'a>(
         &mut self,
         clients: &mut Clients,
@@ -114,7 +117,8 @@ impl QueryQueue {
         Some(buffer)
     }
 
-    /// Takes the outcome of the batch in flight, and passes the answers to their connections. A busy node gets the queries again.
+    /// Takes the outcome of the batch in flight, and passes the answers to their connections. A
+    /// busy node gets the queries again.
     pub(super) fn complete(
         &mut self,
         clients: &mut Clients,

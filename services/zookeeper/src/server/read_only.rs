@@ -1,7 +1,9 @@
-//! Read-only mode: a server without a leader answers the queries of clients that accept that (`readonlymode.enabled`).
+//! Read-only mode: a server without a leader answers the queries of clients that accept that
+//! (`readonlymode.enabled`).
 //!
-//! A client keeps the id and the password of its last handshake. So a client with a session gets the same ones back, and goes on with
-//! them when there is a leader again. Only a majority can say that a session has expired.
+//! A client keeps the id and the password of its last handshake. So a client with a session gets
+//! the same ones back, and goes on with them when there is a leader again. Only a majority can say
+//! that a session has expired.
 
 use std::sync::atomic::Ordering;
 

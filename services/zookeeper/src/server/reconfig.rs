@@ -1,11 +1,14 @@
-//! A `reconfig` on the server of its client: the check before the request, and the wait before the reply.
+//! A `reconfig` on the server of its client: the check before the request, and the wait before the
+//! reply.
 //!
-//! The server refuses a `reconfig` whose voters have no majority that runs. The leader would never finish it. The server asks each of
-//! them as an administration client, and only for a request that would otherwise be accepted: so no client without the right makes it
-//! dial an address. It also refuses one that moves a client address (`client_addresses.rs`).
+//! The server refuses a `reconfig` whose voters have no majority that runs. The leader would never
+//! finish it. The server asks each of them as an administration client, and only for a request that
+//! would otherwise be accepted: so no client without the right makes it dial an address. It also
+//! refuses one that moves a client address (`client_addresses.rs`).
 //!
-//! The request only changes `/zookeeper/config`, and the leader changes the members afterwards (`members.rs`). The server holds the reply
-//! back until those members are committed, because the client may then stop the servers that it has removed.
+//! The request only changes `/zookeeper/config`, and the leader changes the members afterwards
+//! (`members.rs`). The server holds the reply back until those members are committed, because the
+//! client may then stop the servers that it has removed.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -65,13 +68,14 @@ impl Server {
         }
     }
 
-    /// Sends the held replies whose members are committed. Closes the connection of a request that has no such end: no error code says
-    /// that a change has happened in part.
+    /// Sends the held replies whose members are committed. Closes the connection of a request that
+    /// has no such end: no error code says that a change has happened in part.
     pub(super) fn answer_reconfigs(&mut self) {
         if self.clients.held.is_empty() {
             return;
         }
-        // The leader ends a request after its members are in the log, so this status is at least as new as the node.
+        // The leader ends a request after its members are in the log, so this status is at least as
+        // new as the node.
         let (node, status) = (self.clients.servers.clone(), self.node.status());
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         for mut held in std::mem::take(&mut self.clients.held) {
@@ -98,11 +102,13 @@ impl Server {
     }
 }
 
-/// Whether the members in the log are the wanted ones. A new voter that did not answer may still be a learner, and a new observer missing.
+/// Whether the members in the log are the wanted ones. A new voter that did not answer may still be
+/// a learner, and a new observer missing.
 fn has_members(held: &HeldReply, status: &Status) -> bool {
     let present = &status.members.list;
     let mut wanted = reconfiguration::wanted(&held.wanted, present);
-    // A new observer changes no majority. One at 0.0.0.0, which ZooKeeper accepts, never becomes a member.
+    // A new observer changes no majority. One at 0.0.0.0, which ZooKeeper accepts, never becomes a
+    // member.
     wanted.retain(|member| member.votes || present.iter().any(|it| it.id == member.id));
     for member in wanted.iter_mut().filter(|it| held.silent.contains(&it.id)) {
         member.votes &= present.iter().any(|it| it.id == member.id && it.votes);

@@ -1,4 +1,5 @@
-//! Takes the packets of a client: each becomes a command in the log, a query of this server's state, or is answered at once.
+//! Takes the packets of a client: each becomes a command in the log, a query of this server's
+//! state, or is answered at once.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -41,7 +42,8 @@ impl Server {
                 Ok((0, taken)) => break Ok(taken),
                 Ok((len, _)) => {
                     used += len;
-                    // No limit of requests in flight holds for the first packet, or for those that are answered at once.
+                    // No limit of requests in flight holds for the first packet, or for those that
+                    // are answered at once.
                     if connection.pending.len() == pending || is_first {
                         *work += len + connection.ids.size() + ENVELOPE_BYTES;
                     }
@@ -282,7 +284,8 @@ impl Server {
             return Ok(Taken::Yes);
         }
         if is_alone || seen > known {
-            // The client tries another server: this one serves nobody, or would show it an earlier state.
+            // The client tries another server: this one serves nobody, or would show it an earlier
+            // state.
             if is_alone {
                 self.clients.counters.closed_without_leader += 1;
                 cut_off(connection.socket.peer, NO_LEADER);
@@ -347,7 +350,8 @@ impl Server {
         }
     }
 
-    /// A change waits for earlier queries of its connection, which must not see it. `write` gets the ids of the client.
+    /// A change waits for earlier queries of its connection, which must not see it. `write` gets
+    /// the ids of the client.
     fn propose(
         &mut self,
         connection: &mut Connection,

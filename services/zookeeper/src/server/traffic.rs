@@ -1,7 +1,9 @@
-//! The turn of one connection in the event loop: it is read, its requests are taken, and its replies are written.
+//! The turn of one connection in the event loop: it is read, its requests are taken, and its
+//! replies are written.
 //!
-//! Back-pressure holds requests back, but no sign of life. A session lives while bytes arrive from its client, while the client reads from a
-//! full socket, and while its bytes stay unread because the server has no memory for them or still works on earlier requests.
+//! Back-pressure holds requests back, but no sign of life. A session lives while bytes arrive from
+//! its client, while the client reads from a full socket, and while its bytes stay unread because
+//! the server has no memory for them or still works on earlier requests.
 
 use std::io;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! The admin server's `snapshot` and `restore`, as in ZooKeeper 3.9 and in its format. A worker does one at a time, and the event loop
-//! moves the bytes between it and the socket.
+//! The admin server's `snapshot` and `restore`, as in ZooKeeper 3.9 and in its format. A worker
+//! does one at a time, and the event loop moves the bytes between it and the socket.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError, TrySendError};
@@ -25,7 +25,8 @@ use crate::store::state::State;
 /// Bytes travel in pieces of this size, of which so many wait between the worker and the loop.
 const PIECE: usize = 256 << 10;
 const PIECES: usize = 4;
-/// A snapshot that is restored is no larger, unless `maxMemory` says otherwise: it is read into memory.
+/// A snapshot that is restored is no larger, unless `maxMemory` says otherwise: it is read into
+/// memory.
 const MAX_RESTORED: u64 = 16 << 30;
 const UNAUTHORIZED: &str = "401 Unauthorized";
 const FORBIDDEN: &str = "403 Forbidden";
@@ -225,7 +226,8 @@ impl Server {
     }
 }
 
-/// Sends what a connection without a session has, and what its worker adds. Returns whether all is sent.
+/// Sends what a connection without a session has, and what its worker adds. Returns whether all is
+/// sent.
 pub(super) fn send(connection: &mut Connection, now: Instant) -> io::Result<bool> {
     loop {
         let before = connection.unsent();
@@ -267,7 +269,8 @@ struct Job {
 struct Answer<'a> {
     to_loop: SyncSender<Vec<u8>>,
     reporter: &'a Reporter,
-    /// The latest piece. The last one waits for the end of the turn, because a client that has its answer may ask again at once.
+    /// The latest piece. The last one waits for the end of the turn, because a client that has its
+    /// answer may ask again at once.
     held: Vec<u8>,
 }
 
@@ -331,7 +334,8 @@ impl Job {
                 if let Some(suppressed) = common::clients::due(name) {
                     tracing::warn!(suppressed, "admin command failed: {name}: {why}");
                 }
-                let _ = answer.write_all(response(kind, refusal).as_bytes()); // The client may be gone.
+                // The client may be gone.
+                let _ = answer.write_all(response(kind, refusal).as_bytes());
                 if *status == FORBIDDEN {
                     Ending::Refused
                 } else {
@@ -346,7 +350,8 @@ impl Job {
         Outcome::Bytes
     }
 
-    /// The client needs every right on `/`. ZooKeeper asks for no more, so its default lets anybody read and replace protected nodes.
+    /// The client needs every right on `/`. ZooKeeper asks for no more, so its default lets anybody
+    /// read and replace protected nodes.
     fn authorize(&self, state: &State) -> Result<(), Refusal> {
         let may_do_all =
             |list: &AccessList, ids| (0..5).all(|bit| acl::check(list, 1 << bit, ids).is_ok());

@@ -1,4 +1,5 @@
-//! Threads for work that would block the event loop. Each kind of work has its own, so that no login waits for a snapshot.
+//! Threads for work that would block the event loop. Each kind of work has its own, so that no
+//! login waits for a snapshot.
 //!
 //! A connection has one job at most, which bounds the queues.
 

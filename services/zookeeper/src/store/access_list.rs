@@ -1,4 +1,5 @@
-//! An access list as a node keeps it. Neither a check nor the digest of the node takes longer with a long list.
+//! An access list as a node keeps it. Neither a check nor the digest of the node takes longer with
+//! a long list.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -12,7 +13,8 @@ use crate::protocol::records::{Acl, Ids};
 pub(crate) const SASL_SUPER: &str = "super";
 /// Memory of an entry beside its text, about.
 pub(crate) const ENTRY_BYTES: usize = 100;
-/// `maxMemory` counts what a list takes beyond this size. Most nodes share a short list with their parent.
+/// `maxMemory` counts what a list takes beyond this size. Most nodes share a short list with their
+/// parent.
 pub(crate) const UNCOUNTED_BYTES: usize = 1 << 10;
 /// A longer list gets an index.
 const MAX_SCANNED_ENTRIES: usize = 8;
@@ -32,7 +34,8 @@ pub(crate) struct AccessList {
 struct Index {
     /// For each id, the position of one of its entries and the permissions of all. Sorted by id.
     ids: Vec<(u32, i32)>,
-    /// Permissions by the width of the address and the length of the prefix, and then by the prefix.
+    /// Permissions by the width of the address and the length of the prefix, and then by the
+    /// prefix.
     networks: BTreeMap<(u32, u32), HashMap<u128, i32>>,
     /// The permissions of [`SASL_SUPER`].
     sasl: i32,

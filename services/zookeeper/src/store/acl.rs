@@ -40,7 +40,8 @@ pub(crate) fn validate(wanted: WantedAcl<'_>, ids: Ids<'_>, policy: Policy) -> R
         .ok_or(Code::INVALID_ACL)
 }
 
-/// A valid list as it is stored: without duplicates, and with the ids of the caller in place of the scheme `auth`.
+/// A valid list as it is stored: without duplicates, and with the ids of the caller in place of the
+/// scheme `auth`.
 pub(crate) fn stored(wanted: WantedAcl<'_>, ids: Ids<'_>, edition: Edition) -> Vec<Acl> {
     let (mut list, mut seen) = (Vec::with_capacity(wanted.count), HashSet::new());
     let mut own: Option<Vec<Id>> = None;

@@ -1,6 +1,8 @@
-//! The answer to a query while it is written. It takes no more memory than the server has charged for it, and counts its work.
+//! The answer to a query while it is written. It takes no more memory than the server has charged
+//! for it, and counts its work.
 //!
-//! Work is counted in bytes: those of the query and of the answer, and a fixed number for each node that is visited.
+//! Work is counted in bytes: those of the query and of the answer, and a fixed number for each node
+//! that is visited.
 
 use std::io;
 
@@ -92,7 +94,8 @@ impl<'a> Answer<'a> {
         if self.fits() {
             let len = std::mem::replace(&mut self.len, before) - before;
             measured?;
-            self.out.reserve(len + 4); // The batch ends with a number, which must not double the buffer.
+            // The batch ends with a number, which must not double the buffer.
+            self.out.reserve(len + 4);
             write(self)?;
         }
         Ok(())

@@ -1,6 +1,8 @@
-//! The audit log: a line in ZooKeeper's form for each change that a client of this server has asked for.
+//! The audit log: a line in ZooKeeper's form for each change that a client of this server has asked
+//! for.
 //!
-//! The state machine writes it, so a change has its line also if its client has gone before the reply.
+//! The state machine writes it, so a change has its line also if its client has gone before the
+//! reply.
 
 use std::fmt::Write;
 
@@ -80,7 +82,8 @@ pub(super) fn session_ended(session: i64, deleted: &[Event]) {
     }
 }
 
-/// Leaves out empty fields. Control characters are escaped, so that no client can add a field or a line.
+/// Leaves out empty fields. Control characters are escaped, so that no client can add a field or a
+/// line.
 fn write(fields: &[(&str, &str)]) {
     let mut line = String::new();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {

@@ -1,4 +1,5 @@
-//! The commands in the log: requests, with their clients' ids. Every server decides on them when it applies them.
+//! The commands in the log: requests, with their clients' ids. Every server decides on them when it
+//! applies them.
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Edition, Ids};
@@ -32,13 +33,15 @@ pub(crate) enum Command<'a> {
     },
     /// A request of a client.
     Update(Request<'a>),
-    /// Changes nothing. An earlier version, which compared the states through the log, has asked for digests.
+    /// Changes nothing. An earlier version, which compared the states through the log, has asked
+    /// for digests.
     Compare { version: u8 },
     /// Changes nothing. That version has found the digest of a majority.
     Digest { at: u64, digest: u64 },
     /// The state of another ensemble.
     Import(Import<'a>),
-    /// A state that replaces the present one with its last step. Not for members that know only [`Edition::First`].
+    /// A state that replaces the present one with its last step. Not for members that know only
+    /// [`Edition::First`].
     Restore { attempt: i64, step: Import<'a> },
 }
 
@@ -136,7 +139,8 @@ pub(crate) struct Request<'a> {
     /// 0: a server asks.
     pub(crate) session: i64,
     pub(crate) connection: u32,
-    /// Counts the changes that were asked for on this connection. If an earlier one is lost, no later one counts.
+    /// Counts the changes that were asked for on this connection. If an earlier one is lost, no
+    /// later one counts.
     pub(crate) number: u32,
     pub(crate) ids: Ids<'a>,
     pub(crate) policy: Policy,
@@ -146,7 +150,8 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// The first bytes of the commands that write no client's data: those about sessions, and the servers' own, whose session is 0.
+    /// The first bytes of the commands that write no client's data: those about sessions, and the
+    /// servers' own, whose session is 0.
     pub(crate) fn housekeeping() -> Vec<Vec<u8>> {
         let mut of_server = vec![UPDATE];
         of_server.long(0);

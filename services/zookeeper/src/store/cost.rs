@@ -1,7 +1,8 @@
 //! The cost of a request beyond its length, and the limits for it.
 //!
-//! The cost depends only on the request and on the ids of its client. The client's server refuses a costly request before it reaches the
-//! log, so these limits decide nothing at apply, and hold beside members of any version.
+//! The cost depends only on the request and on the ids of its client. The client's server refuses a
+//! costly request before it reaches the log, so these limits decide nothing at apply, and hold
+//! beside members of any version.
 
 use std::fmt;
 
@@ -19,7 +20,8 @@ const HARMLESS_BYTES: usize = 512;
 const EXPANSION_BYTES: usize = 256 << 10;
 const EXPANSION_FACTOR: usize = 16;
 const MAX_EXPANSION_BYTES: usize = 64 << 20;
-/// The bytes of ids and of the paths of ancestors that the parts of a request look up: for any request, and for each of its bytes.
+/// The bytes of ids and of the paths of ancestors that the parts of a request look up: for any
+/// request, and for each of its bytes.
 const LOOKUP_BYTES: usize = 16 << 20;
 const LOOKUP_FACTOR: usize = 32;
 const MAX_QUOTA_NODES: usize = 16;
@@ -51,7 +53,8 @@ pub(crate) struct Excess {
 }
 
 impl Cost {
-    /// Takes linear time, and allocates nothing. A malformed request costs its length, and the state machine refuses it.
+    /// Takes linear time, and allocates nothing. A malformed request costs its length, and the
+    /// state machine refuses it.
     pub(crate) fn of(operation: i32, body: &[u8], ids: Ids<'_>) -> Result<Self, Excess> {
         let (mut cost, len) = (Self::default(), body.len());
         if len + ids.size() <= HARMLESS_BYTES && operation != op::SET_ACL {

@@ -1,4 +1,5 @@
-//! The state machine: decides on the clients' requests in the order of the log, and answers queries.
+//! The state machine: decides on the clients' requests in the order of the log, and answers
+//! queries.
 
 use std::cell::RefCell;
 use std::io;
@@ -385,13 +386,15 @@ impl StateMachine for Machine {
         }
     }
 
-    /// Raise the version with everything that gives the same requests another result, or the same state another digest.
+    /// Raise the version with everything that gives the same requests another result, or the same
+    /// state another digest.
     fn digest(&self) -> io::Result<StateDigest> {
         let (version, value) = (3, self.state.digest());
         Ok(StateDigest { version, value })
     }
 
-    /// No other service opens the directory. Builds before the name was there had this version as well.
+    /// No other service opens the directory. Builds before the name was there had this version as
+    /// well.
     fn service(&self) -> Service {
         Service {
             name: "zookeeper",

@@ -1,4 +1,5 @@
-//! The replicated state: the tree, the sessions and the watches, and the commands and queries that reach them.
+//! The replicated state: the tree, the sessions and the watches, and the commands and queries that
+//! reach them.
 
 pub(crate) mod access_list;
 pub(crate) mod acl;

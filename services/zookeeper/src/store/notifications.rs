@@ -1,4 +1,5 @@
-//! Notifications from the state machine to the server: events of watches, and what became of sessions.
+//! Notifications from the state machine to the server: events of watches, and what became of
+//! sessions.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -19,7 +20,8 @@ const KEPT_NEWS: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) enum News {
-    /// For a client: an event of a watch, if the client is among the `readers`. `None`: the event needs no right.
+    /// For a client: an event of a watch, if the client is among the `readers`. `None`: the event
+    /// needs no right.
     Event {
         to: ConnectionId,
         frame: Vec<u8>,

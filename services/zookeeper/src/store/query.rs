@@ -1,4 +1,5 @@
-//! Requests that change nothing, answered from the state of this server. They may set watches, at exactly the state that they read.
+//! Requests that change nothing, answered from the state of this server. They may set watches, at
+//! exactly the state that they read.
 //!
 //! A limit that refuses a watch closes the connection, because an error would go unnoticed: clients
 //! discard the result of `setWatches`, and Curator's caches ignore every error but `NoNode`.
@@ -20,7 +21,8 @@ pub(crate) const FORGET: i32 = -1000;
 pub(crate) const EXPIRED: i32 = -1001;
 /// For an export: the state is handed over.
 pub(crate) const EXPORT: i32 = -1003;
-/// For the server itself: the servers after a client's `reconfig`; nothing if that would be refused.
+/// For the server itself: the servers after a client's `reconfig`; nothing if that would be
+/// refused.
 pub(crate) const PREVIEW: i32 = -1004;
 /// For the server itself: the body has many queries (`query_batch.rs`).
 pub(crate) const BATCH: i32 = -1005;
@@ -364,7 +366,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Sets the watches of a client that was connected to another server, or not at all, since it has seen the change `since`.
+    /// Sets the watches of a client that was connected to another server, or not at all, since it
+    /// has seen the change `since`.
     fn set_watches(
         &self,
         state: &State,

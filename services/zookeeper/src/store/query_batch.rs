@@ -1,7 +1,9 @@
-//! A query batch is one read of the node that carries the queries of many clients (`server/queries.rs`).
+//! A query batch is one read of the node that carries the queries of many clients
+//! (`server/queries.rs`).
 //!
-//! The body of a batch has the room for an answer, and a buffer for each connection, which has a buffer for each query. The reply has the
-//! outcomes for the first connections, at least for one: those of its first queries, and an [`End`]. The other queries have had no effect.
+//! The body of a batch has the room for an answer, and a buffer for each connection, which has a
+//! buffer for each query. The reply has the outcomes for the first connections, at least for one:
+//! those of its first queries, and an [`End`]. The other queries have had no effect.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,7 +11,8 @@ use crate::protocol::jute::{Input, Output, frame};
 use crate::store::answer::{Answer, Room, TURN_WORK, is_heavy};
 use crate::store::query::{BATCH, Query};
 
-/// A batch ends with the answer that reaches this much work. No command is applied while it is answered.
+/// A batch ends with the answer that reaches this much work. No command is applied while it is
+/// answered.
 const FULL_WORK: usize = 2 * TURN_WORK;
 /// Stands in place of the length of an answer, as the values of [`End`] do.
 const PANICKED: i32 = -1;

@@ -1,7 +1,8 @@
-//! The state machine's reports for operators: watches, and the sessions with ephemeral nodes. As text or JSON, in ZooKeeper's form.
+//! The state machine's reports for operators: watches, and the sessions with ephemeral nodes. As
+//! text or JSON, in ZooKeeper's form.
 //!
-//! As in ZooKeeper, watches for lists of children are left out. An answer in JSON lacks its opening brace: the server sends that, with
-//! the fields that only the server knows.
+//! As in ZooKeeper, watches for lists of children are left out. An answer in JSON lacks its opening
+//! brace: the server sends that, with the fields that only the server knows.
 
 use std::collections::HashSet;
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ const REPORTS: [(&str, &str); 4] = [
     ("wchp", "watches_by_path"),
     ("dump", "dump"),
 ];
-/// The operation of the server's query for the first one. The body is not empty if the answer is to be JSON.
+/// The operation of the server's query for the first one. The body is not empty if the answer is to
+/// be JSON.
 const FIRST: i32 = -1010;
 
 /// The operation that answers a four-letter word.
@@ -49,7 +51,8 @@ pub(crate) fn answer(
 ) -> Option<()> {
     let at = usize::try_from(operation.checked_sub(FIRST)?).ok()?;
     let (word, command) = *REPORTS.get(at)?;
-    let _ = write(word, command, as_json, state, watches, out); // Fails only if the answer does not fit.
+    // Fails only if the answer does not fit.
+    let _ = write(word, command, as_json, state, watches, out);
     if let Some(limit) = out.give_up() {
         let error = format!(
             "the answer is longer than {limit} bytes. Raise jute.maxbuffer and maxClientMemory"

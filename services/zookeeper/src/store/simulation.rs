@@ -1,4 +1,5 @@
-//! The state machine in simulated clusters, with crashes, partitions, snapshots and damaged requests.
+//! The state machine in simulated clusters, with crashes, partitions, snapshots and damaged
+//! requests.
 
 use ringraft::sim::{Cluster, Rng};
 

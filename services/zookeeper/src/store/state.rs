@@ -11,7 +11,8 @@ use crate::store::tree::Tree;
 
 /// The first bytes of a snapshot: a name and a version.
 const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";
-/// The first bytes during a restore. The number of the attempt follows, and then two snapshots: the present state and the staged one.
+/// The first bytes during a restore. The number of the attempt follows, and then two snapshots: the
+/// present state and the staged one.
 const MAGIC_WITH_STAGED: &[u8; 8] = b"rrzk\0\0\0\x03";
 /// A snapshot is written in pieces of about this size.
 const PIECE: usize = 64 << 10;
@@ -87,7 +88,8 @@ impl State {
         self.staged = None; // Its server may be gone.
     }
 
-    /// Takes a step of a restore. Returns whether that has replaced the nodes and sessions; until then clients are served as before.
+    /// Takes a step of a restore. Returns whether that has replaced the nodes and sessions; until
+    /// then clients are served as before.
     ///
     /// # Errors
     /// Why the restore has no effect.
@@ -176,7 +178,8 @@ impl State {
         Ok(())
     }
 
-    /// Differs if the state does. The sessions count by their number: what they may do shows in the tree.
+    /// Differs if the state does. The sessions count by their number: what they may do shows in the
+    /// tree.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
         hash.long(self.tree.digest as i64);

@@ -1,8 +1,8 @@
-//! The watches of the clients of this server. They are neither replicated nor stored: a client sets its watches again when it
-//! connects to another server.
+//! The watches of the clients of this server. They are neither replicated nor stored: a client sets
+//! its watches again when it connects to another server.
 //!
-//! A change makes one event at most for each connection and path. The server checks the right to read when it sends the event, because
-//! only the server knows the present ids of a connection.
+//! A change makes one event at most for each connection and path. The server checks the right to
+//! read when it sends the event, because only the server knows the present ids of a connection.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -36,7 +36,8 @@ pub(crate) type ConnectionId = u64;
 pub(crate) enum Kind {
     /// The node itself, once.
     Node,
-    /// As `Node`, for a client that may not read the node. Its event needs no right, like the `exists` that has set it.
+    /// As `Node`, for a client that may not read the node. Its event needs no right, like the
+    /// `exists` that has set it.
     Existence,
     /// The node's list of children, once.
     Children,
@@ -99,7 +100,8 @@ impl Watches {
         self.count
     }
 
-    /// The watches for nodes, each with its session, path by path. Several kinds of one client for one path count once.
+    /// The watches for nodes, each with its session, path by path. Several kinds of one client for
+    /// one path count once.
     pub(crate) fn of_nodes(&self) -> impl Iterator<Item = (i64, &str)> {
         let of_nodes = [
             Kind::Node,
@@ -208,7 +210,8 @@ impl Watches {
         }
     }
 
-    /// Passes on the events of a change, each with its connection. The access list says who may hear of the event.
+    /// Passes on the events of a change, each with its connection. The access list says who may
+    /// hear of the event.
     pub(crate) fn fire(
         &mut self,
         event: &Event,
@@ -260,7 +263,8 @@ impl Watches {
         })
     }
 
-    /// The connections that watch a node for this event, and whether each needs the right to read. Removes the one-time watches.
+    /// The connections that watch a node for this event, and whether each needs the right to read.
+    /// Removes the one-time watches.
     fn take(&mut self, path: &str, event: i32) -> BTreeMap<ConnectionId, bool> {
         let kinds: &[Kind] = match event {
             CHILDREN_CHANGED => &[Kind::Children, Kind::Persistent],

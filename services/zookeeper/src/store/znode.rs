@@ -29,7 +29,8 @@ impl Deref for Data {
     }
 }
 
-/// The access list and the lifetime of a node. Most nodes have the rules of their parent, and share them.
+/// The access list and the lifetime of a node. Most nodes have the rules of their parent, and share
+/// them.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
     acl: Arc<AccessList>,
@@ -172,13 +173,15 @@ impl Node {
             }
     }
 
-    /// A hash of the node with everything that is known of it. The digest of a tree is the sum of those of its nodes.
+    /// A hash of the node with everything that is known of it. The digest of a tree is the sum of
+    /// those of its nodes.
     pub(crate) fn digest(&self, key: &str) -> u64 {
         self.data_digest(key)
             .wrapping_add(self.metadata_digest(key))
     }
 
-    /// Returns the amount that a change adds to the [`digest`](Self::digest). Data that is unchanged is not hashed, however long it is.
+    /// Returns the amount that a change adds to the [`digest`](Self::digest). Data that is
+    /// unchanged is not hashed, however long it is.
     pub(crate) fn digest_since(&self, before: &Self, key: &str) -> u64 {
         let address = |node: &Self| node.data.as_ref().map(|data| data.0.heap_ptr());
         if address(self) == address(before) {

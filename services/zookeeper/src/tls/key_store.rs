@@ -1,4 +1,5 @@
-//! Files with keys and certificates: PEM, PKCS #12 and JKS. The content tells the format, since Java's tools give any of them any name.
+//! Files with keys and certificates: PEM, PKCS #12 and JKS. The content tells the format, since
+//! Java's tools give any of them any name.
 
 use std::fmt::Display;
 use std::fs;

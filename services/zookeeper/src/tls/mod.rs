@@ -28,7 +28,8 @@ pub struct Tls {
     pub addr: String,
     /// The certificate of this server, with its key.
     pub key_store: KeyStore,
-    /// The authorities that certify clients. `None`: clients need no certificate (`ssl.clientAuth=none`).
+    /// The authorities that certify clients. `None`: clients need no certificate
+    /// (`ssl.clientAuth=none`).
     pub trust_store: Option<KeyStore>,
 }
 

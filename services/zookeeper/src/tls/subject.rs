@@ -1,4 +1,5 @@
-//! The subject of a certificate, as Java writes it (RFC 2253): the id of a client in the scheme `x509`.
+//! The subject of a certificate, as Java writes it (RFC 2253): the id of a client in the scheme
+//! `x509`.
 
 use std::fmt::Write;
 
@@ -34,7 +35,8 @@ pub(super) fn public_key(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(certificate.public_key().raw.to_vec())
 }
 
-/// Access lists store this text, so it must never change. The parser's own has another order, and other names and escapes.
+/// Access lists store this text, so it must never change. The parser's own has another order, and
+/// other names and escapes.
 fn written(name: &X509Name<'_>) -> Option<String> {
     let mut parts = Vec::new();
     for set in name.iter() {

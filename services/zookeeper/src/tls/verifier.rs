@@ -1,8 +1,8 @@
 //! Verifies the certificate of the other side against a trust store.
 //!
-//! rustls does that. It does not support two kinds of certificates that Java accepts: those of X.509 version 1, and that of an authority
-//! as a side's own, as `openssl req -x509` makes it. With the feature `openssl`, OpenSSL verifies these.
-//! Names are compared later (`host_name.rs`).
+//! rustls does that. It does not support two kinds of certificates that Java accepts: those of
+//! X.509 version 1, and that of an authority as a side's own, as `openssl req -x509` makes it. With
+//! the feature `openssl`, OpenSSL verifies these. Names are compared later (`host_name.rs`).
 
 use std::sync::Arc;
 
@@ -62,7 +62,8 @@ impl Verifier {
     pub(super) fn warn_if_unsupported(&self, chain: &[Vec<u8>]) {
         let chain: Vec<CertificateDer<'_>> = chain.iter().map(|der| der[..].into()).collect();
         if let Some((own, intermediates)) = chain.split_first() {
-            let _ = self.verify(Side::Client, own, intermediates, UnixTime::now()); // The guard reports other errors.
+            // The guard reports other errors.
+            let _ = self.verify(Side::Client, own, intermediates, UnixTime::now());
         }
     }
 
@@ -135,7 +136,8 @@ fn verify_with_openssl(
     let refusal = || {
         let (mut store, mut rules) = (X509StoreBuilder::new()?, X509VerifyParam::new()?);
         (authorities.iter()).try_for_each(|der| store.add_cert(X509::from_der(der)?))?;
-        // Each certificate of the trust store is an anchor. Level 2 refuses SHA-1 and short keys, as rustls does.
+        // Each certificate of the trust store is an anchor. Level 2 refuses SHA-1 and short keys,
+        // as rustls does.
         rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
         rules.set_auth_level(2);
         rules.set_purpose(match side {

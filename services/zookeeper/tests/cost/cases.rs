@@ -1,4 +1,5 @@
-//! The most expensive inputs of a given size, for each type of request. `examples/neighbour.rs` sends them too.
+//! The most expensive inputs of a given size, for each type of request. `examples/neighbour.rs`
+//! sends them too.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -13,7 +14,8 @@ pub const OPTIONS: &str =
 /// Stands for the first packet of a connection.
 const CONNECT: i32 = -10;
 
-/// The name, the operation, the expected error code, and the generator of the body. Cases with "ids" in their name have 600 logins.
+/// The name, the operation, the expected error code, and the generator of the body. Cases with
+/// "ids" in their name have 600 logins.
 pub struct Case(
     pub &'static str,
     pub i32,
@@ -67,7 +69,8 @@ pub const CASES: &[Case] = &[
     Case("setWatches2, ids", 105, 0, |it| it.fill(Packet::default().long(0).int(0).int(0).int(0).int(0), |it| text(&it.name()))),
 ];
 
-/// The four-letter words. Their input is the state: the watches, nodes and connections of [`prepare`].
+/// The four-letter words. Their input is the state: the watches, nodes and connections of
+/// [`prepare`].
 pub const WORDS: &str =
     "conf cons crst dirs dump envi gtmk hash isro mntr ruok srst srvr stat wchc wchp wchs";
 
@@ -206,7 +209,8 @@ impl Sender {
         }
     }
 
-    /// Deletes the node that a case may have made. Returns whether the case can be sent again on this connection.
+    /// Deletes the node that a case may have made. Returns whether the case can be sent again on
+    /// this connection.
     pub fn undo(&mut self) -> bool {
         self.call(2, text("/cost/made").int(-1)).is_ok()
     }
@@ -263,7 +267,8 @@ impl Case {
     }
 }
 
-/// Makes the state that the cases read below `/cost`, each part by one request of the size. The result keeps the watches and ephemeral nodes.
+/// Makes the state that the cases read below `/cost`, each part by one request of the size. The
+/// result keeps the watches and ephemeral nodes.
 pub fn prepare(addr: &str, source: &mut Source) -> io::Result<Sender> {
     let mut owner = Sender::new(addr, true)?;
     for path in ["/cost", "/cost/big", "/cost/wide"] {

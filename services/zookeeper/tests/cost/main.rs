@@ -1,4 +1,5 @@
-//! A request takes no more memory than its size allows. A server runs in this process, and a counting allocator measures it.
+//! A request takes no more memory than its size allows. A server runs in this process, and a
+//! counting allocator measures it.
 //!
 //! There is one test, because the allocator counts over all threads. `SEED=N` chooses other inputs.
 
@@ -22,7 +23,8 @@ static COUNTING: Counting = Counting;
 /// The README's bound: bytes for any request, and for each of its bytes.
 const FIXED_BYTES: usize = 1 << 20;
 const FACTOR: usize = 32;
-/// An eighth of `maxClientMemory`. The state machine, the node and the connection each have a copy of a reply for a moment.
+/// An eighth of `maxClientMemory`. The state machine, the node and the connection each have a copy
+/// of a reply for a moment.
 const MAX_REPLY_BYTES: usize = 16 << 20;
 /// The commands of the admin server. Their input is the state, except for `restore`.
 const COMMANDS: &str = "configuration connection_stat_reset connections dirs dump environment get_trace_mask is_read_only leader monitor \
@@ -83,7 +85,8 @@ fn every_request_takes_the_memory_that_its_size_allows() {
     assert_eq!(server.join().expect("no panic"), Ok(()));
 }
 
-/// Bounds the memory of `work`, and the number of its allocations. `further`: bytes of watches or of a long reply, which have limits of their own.
+/// Bounds the memory of `work`, and the number of its allocations. `further`: bytes of watches or
+/// of a long reply, which have limits of their own.
 fn measure<T>(name: &str, size: usize, further: usize, work: impl FnOnce() -> io::Result<T>) -> T {
     let before = allocations();
     let (result, peak) = peak_of(work);

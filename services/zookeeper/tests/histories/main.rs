@@ -4,11 +4,13 @@
 //! cargo test --release -p ringraft-zookeeper --test histories -- --seconds 60
 //! ```
 //!
-//! Writes, and reads after a `sync`, have to be linearizable for each node. A client never sees an earlier state than before, also on
-//! another server. A watch reports a change once, before the client sees it otherwise. In the end all servers have the same nodes, and no
-//! ephemeral node outlives its session.
+//! Writes, and reads after a `sync`, have to be linearizable for each node. A client never sees an
+//! earlier state than before, also on another server. A watch reports a change once, before the
+//! client sees it otherwise. In the end all servers have the same nodes, and no ephemeral node
+//! outlives its session.
 //!
-//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
+//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the
+//! repository.
 
 mod player;
 

@@ -87,7 +87,8 @@ impl Player {
         if self.rng.flip()
             && let Some(client) = &mut self.client
         {
-            let _ = client.request(CLOSE, Packet::default()); // It may be lost, and the session expires.
+            // It may be lost, and the session expires.
+            let _ = client.request(CLOSE, Packet::default());
         }
         self.client = None;
         Ok(())

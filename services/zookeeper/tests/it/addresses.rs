@@ -61,7 +61,8 @@ impl Site {
         members_at(&self.addr(at))
     }
 
-    /// Waits until these servers have the addresses that the others dial, as members and in `/zookeeper/config`.
+    /// Waits until these servers have the addresses that the others dial, as members and in
+    /// `/zookeeper/config`.
     fn until_ensemble(&self, places: &[usize]) {
         let addrs: Vec<String> = (0..3).map(|at| self.addr(at)).collect();
         let lines: Vec<String> = (0..3).map(|at| self.line(at, self.host)).collect();

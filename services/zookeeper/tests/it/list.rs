@@ -180,7 +180,8 @@ fn a_reconfig_removes_a_server_although_a_new_one_does_not_run_yet() {
     until_voters(&site, 3);
 }
 
-/// Three servers, and the super user on the leader or on a follower. Returns its server first, and then the other two.
+/// Three servers, and the super user on the leader or on a follower. Returns its server first, and
+/// then the other two.
 fn prepare_reconfig(on_leader: bool) -> (Site, Client, [usize; 3]) {
     let mut site = Site::new(
         "reconfigEnabled=true\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",

@@ -1,4 +1,5 @@
-//! Clients log in with SASL and with `addauth`. `tests/clients/run` has the real clients, and Kerberos.
+//! Clients log in with SASL and with `addauth`. `tests/clients/run` has the real clients, and
+//! Kerberos.
 
 use std::fs;
 use std::process::Command;

@@ -71,7 +71,8 @@ impl Servers {
         servers
     }
 
-    /// Starts a server that the others do not know yet. Returns its line for their configuration, which may end with a role.
+    /// Starts a server that the others do not know yet. Returns its line for their configuration,
+    /// which may end with a role.
     fn join(&mut self) -> (usize, String) {
         let (at, port, peer) = (
             self.client_ports.len(),
@@ -289,7 +290,8 @@ fn no_reply_overtakes_the_event_of_its_request() {
     }
 }
 
-/// Both were in flight at once, so that the query could see an earlier state, and its reply came first.
+/// Both were in flight at once, so that the query could see an earlier state, and its reply came
+/// first.
 #[test]
 fn a_query_waits_for_an_earlier_sync() {
     let servers = Servers::start(3);
@@ -511,7 +513,8 @@ fn a_new_server_joins_an_ensemble_and_votes_when_it_is_told_to() {
         ("observer", "Mode: observer"),
         ("participant", "Mode: follower"),
     ] {
-        // Joining servers, and neither leaving ones nor a whole list, whatever the present configuration is.
+        // Joining servers, and neither leaving ones nor a whole list, whatever the present
+        // configuration is.
         let change = path(&format!("{line}:{role}")).int(-1).int(-1).long(-1);
         servers.until("the change is accepted", || {
             let code = client.call(16, change.clone()).expect("a reply").0;

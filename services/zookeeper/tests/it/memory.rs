@@ -1,4 +1,5 @@
-//! Tests of clients with large replies: they get them as they read, and cannot exhaust the server's memory.
+//! Tests of clients with large replies: they get them as they read, and cannot exhaust the server's
+//! memory.
 
 use std::time::{Duration, Instant};
 
@@ -94,7 +95,8 @@ fn a_reply_beyond_the_limit_is_an_error_and_sets_no_watch() {
     assert!(servers.ask(0, "wchs").expect("an answer").ends_with(":1\n"));
 }
 
-/// A silent client that begins later is the clock: the others have outlived their timeout when its session ends.
+/// A silent client that begins later is the clock: the others have outlived their timeout when its
+/// session ends.
 #[test]
 fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
     let (servers, mut other) = start("");
@@ -128,7 +130,8 @@ fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
     assert!(large.count() < 100);
 }
 
-/// The replies are short, so the socket is never full. A silent client that begins later is the clock.
+/// The replies are short, so the socket is never full. A silent client that begins later is the
+/// clock.
 #[test]
 fn a_client_that_pings_keeps_its_session_behind_slow_queries() {
     let (servers, mut other) = start(SMALL_BUDGET);

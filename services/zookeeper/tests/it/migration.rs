@@ -1,4 +1,5 @@
-//! Data of ZooKeeper's own server, 3.8.0, moves in and out. `tests/golden/zookeeper-3.8` says what it has.
+//! Data of ZooKeeper's own server, 3.8.0, moves in and out. `tests/golden/zookeeper-3.8` says what
+//! it has.
 
 use std::fs;
 use std::path::Path;

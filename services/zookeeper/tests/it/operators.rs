@@ -1,4 +1,5 @@
-//! Tests of the interfaces for operators: four-letter words, metrics, the node with the servers, and the audit log.
+//! Tests of the interfaces for operators: four-letter words, metrics, the node with the servers,
+//! and the audit log.
 
 use std::cell::Cell;
 use std::io::Read;

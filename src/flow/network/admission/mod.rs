@@ -1,5 +1,6 @@
-//! Admission: decides which peers this node hears (`peers.rs`), tells them its member status (`statuses.rs`), and finds out whether it may
-//! take part itself (`verdicts.rs`). This file passes on what the connections and the log report.
+//! Admission: decides which peers this node hears (`peers.rs`), tells them its member status
+//! (`statuses.rs`), and finds out whether it may take part itself (`verdicts.rs`). This file passes
+//! on what the connections and the log report.
 
 pub(super) mod peers;
 pub(super) mod statuses;
@@ -25,7 +26,8 @@ use crate::wire::level::Level;
 use crate::wire::member_status::MemberStatus;
 use crate::wire::presence::{GroupRefusal, later_generation};
 
-/// A refusal for the cluster is a warning when it has come so often. A new node without a cluster name is refused at first.
+/// A refusal for the cluster is a warning when it has come so often. A new node without a cluster
+/// name is refused at first.
 const ROUTINE_REFUSALS: u8 = 4;
 
 /// The peers.
@@ -72,7 +74,8 @@ impl Inbound {
         if said.is_some_and(|said| said.incarnation != incarnation) {
             self.set_member_status(peer, None);
         }
-        // Otherwise this node is about to announce another group, and would remember a peer of the former one.
+        // Otherwise this node is about to announce another group, and would remember a peer of the
+        // former one.
         if !self.peers.is_giving_up() {
             self.admit(peer, directory);
         }
@@ -133,7 +136,8 @@ impl Inbound {
         self.shared.report.refusals.note(status, Some(now_us), None);
     }
 
-    /// One side refuses the other. That is a warning once, when it has been repeated `patience` times; the status shows it until the peer is up.
+    /// One side refuses the other. That is a warning once, when it has been repeated `patience`
+    /// times; the status shows it until the peer is up.
     fn report_refusal(&self, peer: u64, by_peer: bool, reason: String, patience: Option<u8>) {
         let stranger_at_us = (!self.statuses.is_known(peer)).then(|| self.shared.clock.now_us());
         let status = refusal_status(peer, by_peer, reason.clone());
@@ -193,7 +197,8 @@ impl Inbound {
         }
     }
 
-    /// Tells consensus if a peer that is up has settled on this node's number, and the log has no seats.
+    /// Tells consensus if a peer that is up has settled on this node's number, and the log has no
+    /// seats.
     fn report_kept_number(&mut self, peer: u64) {
         let (own, theirs) = (self.peers.history, self.peers.directory(peer).history);
         let is_kept = own.is_tentative && !theirs.is_tentative && own.number == theirs.number;
@@ -240,7 +245,8 @@ impl Inbound {
         self.report_undecided();
     }
 
-    /// A node of another cluster has shown its member status. `from`: its id, its cluster, and whether this node has dialed it.
+    /// A node of another cluster has shown its member status. `from`: its id, its cluster, and
+    /// whether this node has dialed it.
     pub(super) fn on_note(&mut self, from: (u64, u64, bool), note: &[u8]) {
         // It may be from before this node changed its cluster.
         let is_foreign = self.statuses.has_own_host && from.1 != self.shared.cluster();
@@ -288,7 +294,8 @@ impl Inbound {
         }
     }
 
-    /// Whether consensus has found the history settled since the last call of [`follow_history`](Self::follow_history).
+    /// Whether consensus has found the history settled since the last call of
+    /// [`follow_history`](Self::follow_history).
     pub(super) fn is_settling(&self) -> bool {
         self.peers.history.is_tentative && !self.shared.life_cycle.standing().is_tentative
     }
@@ -311,7 +318,8 @@ impl Inbound {
         self.statuses.told = None;
     }
 
-    /// Reports what is on disk now: incarnations of peers, a refusal of this node, and its group. Returns how much that is.
+    /// Reports what is on disk now: incarnations of peers, a refusal of this node, and its group.
+    /// Returns how much that is.
     pub(super) fn take_recorded(&mut self) -> Result<usize, Fault> {
         let (update, up) = self.peers.take_recorded().map_err(Fault::Storage)?;
         let (group, exclusion) = (update.group, update.exclusion);

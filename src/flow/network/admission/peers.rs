@@ -1,5 +1,6 @@
-//! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log names the directories of the voters.
-//! Until it does, and for other nodes, the directory counts with which the peer has connected first.
+//! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log
+//! names the directories of the voters. Until it does, and for other nodes, the directory counts
+//! with which the peer has connected first.
 //!
 //! ```text
 //!            ┌─ admitted, and met before ───────▶ up
@@ -9,8 +10,9 @@
 //!            └─ refused
 //! ```
 //!
-//! Invariant: nothing that a peer says counts before a restart of this node would remember who said it. Otherwise a peer that loses
-//! its directory could promise the opposite, and this node would not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
+//! Invariant: nothing that a peer says counts before a restart of this node would remember who said
+//! it. Otherwise a peer that loses its directory could promise the opposite, and this node would
+//! not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
@@ -23,7 +25,8 @@ use crate::life_cycle::{self, Admission, Directory, History, Known, Seat};
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
-/// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room for a few more than these.
+/// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room
+/// for a few more than these.
 const MAX_PEERS: usize = 128;
 
 #[derive(Debug, Default)]
@@ -60,7 +63,8 @@ pub(crate) struct Peers {
     /// This node's id.
     own: u32,
     peers: Vec<Peer>,
-    /// The lines of this node's list that the members do not have: the id, and the checksum of the address.
+    /// The lines of this node's list that the members do not have: the id, and the checksum of the
+    /// address.
     listed: Box<[(u64, u32)]>,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
@@ -137,7 +141,8 @@ impl Peers {
         life_cycle::admit(&known, &peer.directory)
     }
 
-    /// A peer has connected. `members`: those in force. `None`: the peer is not heard, because there are too many others.
+    /// A peer has connected. `members`: those in force. `None`: the peer is not heard, because
+    /// there are too many others.
     pub(crate) fn connected(
         &mut self,
         id: u64,
@@ -156,7 +161,8 @@ impl Peers {
         let admission = self.decide(&self.peers[at], members);
         let peer = &mut self.peers[at];
         peer.admission = Some(admission);
-        // Any stand-in is admitted. Remembering it would keep out the restored directory, should that return.
+        // Any stand-in is admitted. Remembering it would keep out the restored directory, should
+        // that return.
         let is_stand_in = seat_of(members, id) == Seat::Founder && directory.has_joined;
         let is_new = peer.incarnation != directory.incarnation && !is_stand_in;
         if admission == Admission::Admitted && is_new {
@@ -259,7 +265,8 @@ impl Peers {
         self.find(id)?.admission
     }
 
-    /// Whether the peer runs at the address that these members have for it. A new directory does too, unless the list has another.
+    /// Whether the peer runs at the address that these members have for it. A new directory does
+    /// too, unless the list has another.
     pub(crate) fn is_in_place(&self, id: u64, members: &Membership) -> bool {
         let may_be = match self.admission(id) {
             Some(Admission::Refused { .. }) => self.listed(id).is_none(),
@@ -296,7 +303,8 @@ impl Peers {
         self.request.is_answered()
     }
 
-    /// Takes the update that has become durable, and the peers that are up from now on. An error means that this node cannot remember its peers.
+    /// Takes the update that has become durable, and the peers that are up from now on. An error
+    /// means that this node cannot remember its peers.
     pub(crate) fn take_recorded(&mut self) -> Result<(Update, Vec<u64>), StorageError> {
         let Some(mut update) = self.request.take_answer().transpose()? else {
             return Ok(Default::default());
@@ -501,7 +509,8 @@ mod tests {
         assert_eq!(connect(&mut peers, 2, directory, &members()), LATER);
     }
 
-    /// A peer that this node has never met, or met with the directory 30, connects with another one.
+    /// A peer that this node has never met, or met with the directory 30, connects with another
+    /// one.
     #[test]
     fn the_log_tells_which_directory_votes() {
         let member = |incarnation, votes| Member {
@@ -512,7 +521,8 @@ mod tests {
         };
         let (known, later) = (refused, LATER);
         for (member, has_met, directory, expected) in [
-            // It has lost its directory, and joins as a new node. This one need not have met it before.
+            // It has lost its directory, and joins as a new node. This one need not have met it
+            // before.
             (Some(member(30, true)), false, waiting(31), known(30)),
             (Some(member(30, true)), false, founder(31), known(30)),
             // It was added again, and this node does not have that entry yet.
@@ -545,7 +555,8 @@ mod tests {
         }
     }
 
-    /// The node met the peer before the peer lost its directory, and was down while the peer came back with another one.
+    /// The node met the peer before the peer lost its directory, and was down while the peer came
+    /// back with another one.
     #[test]
     fn a_node_without_a_log_refuses_no_directory() {
         let memory = Memory::new(1);

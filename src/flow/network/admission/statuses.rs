@@ -1,7 +1,8 @@
 //! Tells the peers this node's member status: its history, members and list.
 //!
-//! A member status goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, if
-//! they have joined the group, or if they are at another address. So a host with many groups sends the other founders none when it connects.
+//! A member status goes to every peer that is refused, in either direction. Peers that are up get
+//! it only if it asks for something, if they have joined the group, or if they are at another
+//! address. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ pub(super) struct Contact {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ContactState {
-    /// The peer has not shown whether it has history: it is still starting, or of an earlier version and another cluster.
+    /// The peer has not shown whether it has history: it is still starting, or of an earlier
+    /// version and another cluster.
     #[default]
     Undecided,
     /// The peer is of another cluster, and has shown a note.
@@ -124,7 +126,8 @@ impl StatusExchange {
         self.contacts.iter().find(|it| it.0 == id).map(|it| &it.1)
     }
 
-    /// Notes what is known of a peer. A host bounds the peers that are connected, and the caller those that it only dials.
+    /// Notes what is known of a peer. A host bounds the peers that are connected, and the caller
+    /// those that it only dials.
     pub(super) fn meet(&mut self, id: u64, state: ContactState) -> &mut Contact {
         let at = self.contacts.iter().position(|it| it.0 == id);
         let at = at.unwrap_or_else(|| {
@@ -155,7 +158,8 @@ impl StatusExchange {
         self.dialed.nodes().member(id).is_some()
     }
 
-    /// Whether a listed node has answered without showing whether it has history. It may have the group's.
+    /// Whether a listed node has answered without showing whether it has history. It may have the
+    /// group's.
     pub(super) fn is_any_undecided(&self) -> bool {
         // The release 531ac4f refuses another group without a member status.
         let is_silent = |id| self.shared.life_cycle.member_status(id).is_none();

@@ -1,6 +1,7 @@
 //! Finds out what each meeting means for this node (`life_cycle::judge`), and carries that out.
 //!
-//! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is empty, and stays so:
+//! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is
+//! empty, and stays so:
 //!
 //! ```text
 //!  network                          consensus                    transfer
@@ -43,7 +44,8 @@ impl Inbound {
         }
     }
 
-    /// A peer has a later generation of the group. A node that has lost its directory has lost the record of that too.
+    /// A peer has a later generation of the group. A node that has lost its directory has lost the
+    /// record of that too.
     pub(super) fn judge_generation(&mut self, by: u64, later: u16) {
         if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
             let (known, cause) = (0, ExclusionCause::NoCommands);
@@ -56,7 +58,8 @@ impl Inbound {
         }
     }
 
-    /// This node has changed, or a peer has gone that may have kept a node without entries in its group.
+    /// This node has changed, or a peer has gone that may have kept a node without entries in its
+    /// group.
     pub(super) fn judge_again(&mut self) {
         for (other, theirs) in self.shared.life_cycle.statuses() {
             self.judge((other, self.shared.cluster(), false), &theirs);
@@ -67,13 +70,15 @@ impl Inbound {
         self.shared.watermarks.last.get() > 0
     }
 
-    /// A peer has shown its member status. `from`: its id and its cluster, and whether this node is known to have dialed it.
+    /// A peer has shown its member status. `from`: its id and its cluster, and whether this node is
+    /// known to have dialed it.
     pub(super) fn judge(&mut self, from: (u64, u64, bool), theirs: &MemberStatus) {
         let ((id, cluster, was_dialed), own) = (from, self.own);
         let members = self.shared.report.members.get();
         let ours = self.statuses.current(own.has_joined, &self.peers);
         let is_same_cluster = cluster == self.shared.cluster();
-        // The log tells all others whether a node that has joined votes, and they refuse it until it is added again.
+        // The log tells all others whether a node that has joined votes, and they refuse it until
+        // it is added again.
         let expects = self.statuses.contact(id).and_then(|it| it.expects);
         let expects = expects.filter(|_| is_same_cluster && !own.has_joined);
         let kin = match Kin::of(&ours.lineage(), &theirs.lineage()) {
@@ -97,7 +102,8 @@ impl Inbound {
             replaces: ours.replaces,
         };
         meeting.own.has_entries = self.has_entries();
-        // One address may be written in two ways. Then only this node's own dial, by the log, shows that it is the same.
+        // One address may be written in two ways. Then only this node's own dial, by the log, shows
+        // that it is the same.
         if let [node] = Vec::from_iter(ours.dialed_with_id(id))[..]
             && was_dialed
             && node.relation > Relation::Listed
@@ -111,7 +117,8 @@ impl Inbound {
                 (Cause::Replaced, Some(cluster))
             }
             Some(Verdict::Wait) => {
-                // In a cluster that has this node's id on another machine, it would displace that machine's connections.
+                // In a cluster that has this node's id on another machine, it would displace that
+                // machine's connections.
                 let is_welcome =
                     meeting.other.relation != Relation::Elsewhere || ours.replaces_anywhere;
                 let turns = is_welcome && !ours.is_named && !is_same_cluster;
@@ -141,8 +148,8 @@ impl Inbound {
         self.yield_to(Reason { by, known, cause }, joins);
     }
 
-    /// Whether a node that waits already `turns` to another cluster, or leaves the group that has begun to add it: only while it is
-    /// connected to no member of its present one.
+    /// Whether a node that waits already `turns` to another cluster, or leaves the group that has
+    /// begun to add it: only while it is connected to no member of its present one.
     fn may_leave(&self, turns: bool) -> bool {
         let may_be_member = |(id, contact): &(u64, Contact)| {
             let theirs = self.shared.life_cycle.member_status(*id);
@@ -164,7 +171,8 @@ impl Inbound {
         self.yield_to(Reason { by, known, cause }, None);
     }
 
-    /// The core takes part in nothing from now on, see `raft/exclusion.rs`. Unless the node `joins` a group, it is excluded.
+    /// The core takes part in nothing from now on, see `raft/exclusion.rs`. Unless the node `joins`
+    /// a group, it is excluded.
     fn yield_to(&mut self, reason: Reason, joins: Option<Joins>) {
         if self.outranked.is_some() || self.statuses.is_excluded {
             return;

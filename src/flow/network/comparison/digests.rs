@@ -1,4 +1,5 @@
-//! Digests on the network stage: passes them between the apply stage, the peers, `states.rs` and `outputs.rs`, and acts on what they show.
+//! Digests on the network stage: passes them between the apply stage, the peers, `states.rs` and
+//! `outputs.rs`, and acts on what they show.
 
 use std::sync::atomic::Ordering;
 

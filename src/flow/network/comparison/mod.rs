@@ -1,5 +1,6 @@
-//! Detects divergence. `digests.rs` exchanges digests of the state with the peers, and `states.rs` decides whose state is wrong.
-//! `outputs.rs` compares the outputs. `term_check.rs` compares the log with that of each new leader.
+//! Detects divergence. `digests.rs` exchanges digests of the state with the peers, and `states.rs`
+//! decides whose state is wrong. `outputs.rs` compares the outputs. `term_check.rs` compares the
+//! log with that of each new leader.
 
 pub(super) mod digests;
 mod outputs;

@@ -1,7 +1,9 @@
-//! Compares this node's outputs with those of its peers, at the entries and by the exchange of `states.rs`.
+//! Compares this node's outputs with those of its peers, at the entries and by the exchange of
+//! `states.rs`.
 //!
-//! Each process sums the hashes of its outputs from its start on. Two sums that begin with the same entry are equal. Any two keep their
-//! difference, so a comparison covers all outputs since the last one with that peer, whatever messages were lost in between.
+//! Each process sums the hashes of its outputs from its start on. Two sums that begin with the same
+//! entry are equal. Any two keep their difference, so a comparison covers all outputs since the
+//! last one with that peer, whatever messages were lost in between.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,7 +54,8 @@ impl OutputComparison {
         }
     }
 
-    /// Takes the digest of a peer. If the outputs up to its index differ, returns the entry after which they do.
+    /// Takes the digest of a peer. If the outputs up to its index differ, returns the entry after
+    /// which they do.
     pub(super) fn hear(
         &mut self,
         peer: u64,

@@ -1,9 +1,10 @@
-//! Compares the digests of this node's state with those of its peers. All apply the same entries, so all have the same state, unless
-//! memory, disk or code has failed.
+//! Compares the digests of this node's state with those of its peers. All apply the same entries,
+//! so all have the same state, unless memory, disk or code has failed.
 //!
-//! A node that has a new digest sends it to every member. One that has reached the same index before answers with its own, so the later
-//! one of each pair causes the comparison on both sides. Each node decides for itself, with no leader and no entry: the group stays
-//! quiescent. A lost message is not repeated, but a peer that connects gets the latest digest.
+//! A node that has a new digest sends it to every member. One that has reached the same index
+//! before answers with its own, so the later one of each pair causes the comparison on both sides.
+//! Each node decides for itself, with no leader and no entry: the group stays quiescent. A lost
+//! message is not repeated, but a peer that connects gets the latest digest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,7 +30,8 @@ pub(crate) struct Finding {
     pub(crate) index: Index,
     /// The peer has another digest than this node.
     pub(crate) differs: bool,
-    /// Whether this node has the digest of a majority of the voters; `None`: no digest has one so far.
+    /// Whether this node has the digest of a majority of the voters; `None`: no digest has one so
+    /// far.
     pub(crate) is_with_majority: Option<bool>,
 }
 

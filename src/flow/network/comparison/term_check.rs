@@ -1,5 +1,6 @@
-//! Finds a term that was led twice. Raft takes entries with one index and one term to be the same (thesis §3.5). That fails when a
-//! leader returns from an earlier copy of its directory, and a majority that has not seen its term elects it for that term again.
+//! Finds a term that was led twice. Raft takes entries with one index and one term to be the same
+//! (thesis §3.5). That fails when a leader returns from an earlier copy of its directory, and a
+//! majority that has not seen its term elects it for that term again.
 //!
 //! ```text
 //!  follower                                        leader
@@ -12,15 +13,19 @@
 //!    │  is excluded if it has another entry there    │
 //! ```
 //!
-//! The check runs once for each term and connection. It covers the entry that the append follows, and the later ones, which the follower
-//! keeps if they have the leader's terms. Equal entries have equal predecessors.
+//! The check runs once for each term and connection. It covers the entry that the append follows,
+//! and the later ones, which the follower keeps if they have the leader's terms. Equal entries have
+//! equal predecessors.
 //!
-//! A leader also answers if its log ends before an entry of its own term, which it must have written itself.
+//! A leader also answers if its log ends before an entry of its own term, which it must have
+//! written itself.
 //!
-//! Appends do not wait for the check, and a lost message is not repeated. A difference in compacted entries shows only in the digests.
+//! Appends do not wait for the check, and a lost message is not repeated. A difference in compacted
+//! entries shows only in the digests.
 //!
-//! The exception is entry 1 of a tentative history. Two foundings by the same list both begin in term 1, so their logs seem to match. A
-//! tentative node therefore takes no append until its leader has answered for that entry, which it always does.
+//! The exception is entry 1 of a tentative history. Two foundings by the same list both begin in
+//! term 1, so their logs seem to match. A tentative node therefore takes no append until its leader
+//! has answered for that entry, which it always does.
 
 use storage::{Reader, record};
 
@@ -36,7 +41,8 @@ pub(crate) struct TermCheck {
     term: u64,
     /// The sender of that append; 0 if it has reconnected since.
     leader: u64,
-    /// The leader that a tentative node has asked for entry 1, and whether the answer had no contradiction.
+    /// The leader that a tentative node has asked for entry 1, and whether the answer had no
+    /// contradiction.
     first_entry: (u32, bool),
     /// The messages to send, each with its peer.
     outgoing: Vec<(u64, MarkMessage)>,
@@ -68,7 +74,8 @@ impl TermCheck {
         is_known
     }
 
-    /// An append has arrived. Call this before the consensus stage gets it, which may replace entries.
+    /// An append has arrived. Call this before the consensus stage gets it, which may replace
+    /// entries.
     #[inline]
     pub(crate) fn on_append(&mut self, peer: u64, append: &Append, log: &Reader) {
         if (append.term, peer) != (self.term, self.leader) && self.term <= append.term {
@@ -90,8 +97,8 @@ impl TermCheck {
         self.outgoing.extend(questions);
     }
 
-    /// Takes a question or an answer. Returns the index at which this log contradicts that of the leader of `own_term`.
-    /// `leads`: whether this node leads a term.
+    /// Takes a question or an answer. Returns the index at which this log contradicts that of the
+    /// leader of `own_term`. `leads`: whether this node leads a term.
     pub(crate) fn receive(
         &mut self,
         peer: u64,
@@ -144,7 +151,8 @@ impl TermCheck {
     }
 }
 
-/// `None` if the log does not have this entry. The checksum is verified because the log may be truncated meanwhile.
+/// `None` if the log does not have this entry. The checksum is verified because the log may be
+/// truncated meanwhile.
 fn mark_at(log: &Reader, index: Index) -> Option<EntryMark> {
     let slice = log.slice(index.max(1), index, 0)?;
     let header = record::decode(slice.as_ref()).ok()?.0.header;
@@ -177,7 +185,8 @@ mod tests {
 
     use super::*;
 
-    /// A log such as `1a 2a 2b`: each entry has its term, and a letter for the process that has created it.
+    /// A log such as `1a 2a 2b`: each entry has its term, and a letter for the process that has
+    /// created it.
     fn log_of(entries: &str) -> Log<Memory> {
         let opened = Log::open(Memory::new(1), Options::default(), 1, 1, 1);
         let mut log = opened.expect("an empty directory").0;
@@ -210,7 +219,8 @@ mod tests {
         }
     }
 
-    /// Node 2 gets the appends of node 1 in term 5, which go back from its last entry to `prev`. It gets the answers when it is in `term`.
+    /// Node 2 gets the appends of node 1 in term 5, which go back from its last entry to `prev`. It
+    /// gets the answers when it is in `term`.
     fn conflict(follower: &str, leader: &str, prev: Index, term: u64) -> Option<Index> {
         let (own, theirs) = (log_of(follower), log_of(leader));
         let (own, theirs) = (own.reader(), theirs.reader());

@@ -116,7 +116,8 @@ impl Pair {
         self.events(side);
     }
 
-    /// Delivers the next frame. It is lost if its connection has ended, and waits if this side is not connected yet.
+    /// Delivers the next frame. It is lost if its connection has ended, and waits if this side is
+    /// not connected yet.
     fn receive(&mut self, side: usize) {
         let host = &mut self.hosts[side];
         let next = host.incoming.front().map(|frame| frame.0);

@@ -1,8 +1,11 @@
-//! The invariants that scripts and random runs check at every step: the properties of figure 3 of the Raft paper, and these.
+//! The invariants that scripts and random runs check at every step: the properties of figure 3 of
+//! the Raft paper, and these.
 //!
-//! - A leader commits an entry first, and at that moment the entry is on the disks of a quorum of the leader's membership.
+//! - A leader commits an entry first, and at that moment the entry is on the disks of a quorum of
+//!   the leader's membership.
 //! - No vote, candidacy, acknowledgement or new term is sent before it is durable.
-//! - A read sees everything that was committed anywhere when it was requested. So does a read by a lease, at any moment.
+//! - A read sees everything that was committed anywhere when it was requested. So does a read by a
+//!   lease, at any moment.
 //! - The limits of messages and windows are kept.
 
 use std::collections::BTreeMap;
@@ -50,7 +53,8 @@ impl Cluster {
         }
     }
 
-    /// Log matching: entries with the same index and term are the same, and so are all entries before them.
+    /// Log matching: entries with the same index and term are the same, and so are all entries
+    /// before them.
     pub(crate) fn on_append(&mut self, id: u64, entry: Entry) {
         let log = &self.nodes[&id].log;
         let (index, term) = (log.last() + 1, entry.term);
@@ -93,9 +97,10 @@ impl Cluster {
         self.count("commits ahead of the own disk", is_ahead);
     }
 
-    /// Committed entries are durable on a majority of the voters, also after any crash. During a change one of the two majorities is
-    /// enough: that of the new voters if the final membership is in force on the leader, that of the others if it has taken the
-    /// change back. No leader of a joint membership is elected without both.
+    /// Committed entries are durable on a majority of the voters, also after any crash. During a
+    /// change one of the two majorities is enough: that of the new voters if the final membership
+    /// is in force on the leader, that of the others if it has taken the change back. No leader of
+    /// a joint membership is elected without both.
     pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();
         let (_, members) = self.membership_after(&self.committed);
@@ -182,7 +187,8 @@ impl Cluster {
         self.history.leaders.get(&term).is_some_and(|it| it.0 == id)
     }
 
-    /// A node that lost entries had acknowledged them. The leader learns of the loss with the new connection.
+    /// A node that lost entries had acknowledged them. The leader learns of the loss with the new
+    /// connection.
     fn has_acknowledged(&self, id: u64, log: &Log, index: u64) -> bool {
         let disk = &self.node(id).disk;
         disk.has_lost || disk.log.chain(index) == log.chain(index)

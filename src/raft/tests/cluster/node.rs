@@ -1,7 +1,8 @@
 //! A node of the model: a core, its log, and a disk with unfinished writes.
 //!
-//! After a crash the disk has every write that was reported as durable, and any prefix of the others. Vote and log are
-//! separate files with prefixes of their own. The last write of the log's prefix may keep any prefix of its entries.
+//! After a crash the disk has every write that was reported as durable, and any prefix of the
+//! others. Vote and log are separate files with prefixes of their own. The last write of the log's
+//! prefix may keep any prefix of its entries.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,8 @@ pub(crate) struct Entry {
     /// Unique among all entries ever created.
     pub id: u64,
     pub bytes: u64,
-    /// A hash of the entry and the chain before it, never 0. Two logs with the same chain at an index are the same up to it.
+    /// A hash of the entry and the chain before it, never 0. Two logs with the same chain at an
+    /// index are the same up to it.
     pub chain: u64,
 }
 
@@ -182,8 +184,9 @@ impl Disk {
         }
     }
 
-    /// A power failure. Of the pending writes, the votes among the first `votes` survive, the other writes among the first `writes`,
-    /// and `torn` entries of the next one. The next start numbers its writes from 1 again.
+    /// A power failure. Of the pending writes, the votes among the first `votes` survive, the other
+    /// writes among the first `writes`, and `torn` entries of the next one. The next start numbers
+    /// its writes from 1 again.
     pub(crate) fn crash(&mut self, votes: usize, writes: usize, torn: usize) {
         for (at, write) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             match write {
@@ -254,7 +257,8 @@ pub(crate) struct Node {
     pub reads: Vec<(u64, u64)>,
     /// The difference between the node's clock and the time of the model.
     pub clock_offset_us: u64,
-    /// Memberships in entries with a lower id mean an earlier node with this id, whose directory is gone.
+    /// Memberships in entries with a lower id mean an earlier node with this id, whose directory is
+    /// gone.
     pub since: u64,
     /// False for a node that joins, until a snapshot tells it the members.
     pub knows_founders: bool,

@@ -95,7 +95,8 @@ impl World {
                 }
             }
             let expected = Some(index + self.rng.below(5) / 4);
-            let _ = self.cluster.change(leader, &target, expected); // Often there is a reason to refuse it.
+            // Often there is a reason to refuse it.
+            let _ = self.cluster.change(leader, &target, expected);
         }
         let wait = 500 + self.rng.below(8_000);
         self.after(wait, 0, Kind::Other, Self::change_members);
@@ -149,7 +150,8 @@ impl World {
         if self.cluster.is_up(id) {
             return;
         }
-        // Some logs are compacted, always up to the received snapshot. A node that joins takes no snapshot before it knows the members.
+        // Some logs are compacted, always up to the received snapshot. A node that joins takes no
+        // snapshot before it knows the members.
         let mut base = self.cluster.node(id).disk.snapshot.last();
         if self.chance(200) && self.cluster.founding.has(id) {
             let (log, committed) = (&self.cluster.node(id).disk.log, &self.cluster.committed);
@@ -219,7 +221,8 @@ impl World {
         self.events.retain(|_, it| it.kind != Kind::Message(id));
     }
 
-    /// Cuts these links, and restores all others. The sender learns of a change, though not always of a cut.
+    /// Cuts these links, and restores all others. The sender learns of a change, though not always
+    /// of a cut.
     fn cut(&mut self, is_cut: impl Fn(u64, u64) -> bool) {
         for from in self.cluster.ids() {
             for to in self.cluster.ids() {
@@ -259,7 +262,8 @@ impl World {
             (process.paused_until, process.disk_slow_until) = (0, 0);
             self.start(id);
         }
-        // Only nodes that believe a connection to be lost get a new one. The others must find out themselves which messages were lost.
+        // Only nodes that believe a connection to be lost get a new one. The others must find out
+        // themselves which messages were lost.
         self.events.retain(|_, it| it.kind != Kind::Connection);
         for id in self.cluster.ids() {
             for peer in self.process(id).disconnected.clone() {

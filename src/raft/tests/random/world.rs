@@ -1,4 +1,5 @@
-//! The scheduler of a random run: it decides when messages arrive, flushes end and ticks happen. Time advances from event to event.
+//! The scheduler of a random run: it decides when messages arrive, flushes end and ticks happen.
+//! Time advances from event to event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;

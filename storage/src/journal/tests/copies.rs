@@ -1,4 +1,5 @@
-//! Tests of directories that mix the files of several moments, as a careless copy leaves them, and of a tool's view before a start.
+//! Tests of directories that mix the files of several moments, as a careless copy leaves them, and
+//! of a tool's view before a start.
 
 use super::*;
 use crate::inspect::{Outcome, ReadOnly, inspect_in};

@@ -30,7 +30,8 @@ fn heal(dir: &Memory) -> Result<(Log<Memory>, crate::Recovered), StorageError> {
     )
 }
 
-/// Checks that each folder by itself has all that was acknowledged, or is refused. Returns how many are refused.
+/// Checks that each folder by itself has all that was acknowledged, or is refused. Returns how many
+/// are refused.
 fn judge_without_journal(groups: &[Group], left: &Memory, story: &str) -> usize {
     let mut refused = 0;
     for (group, folder) in groups.iter().zip(FOLDERS) {
@@ -61,7 +62,8 @@ fn a_log_is_complete_or_misses_its_journal_wherever_the_power_fails() {
         let memory = Memory::new(1);
         let mut groups = open_all(&memory).expect("new directories");
         memory.fail_at(memory.steps() + step, Fault::PowerOff);
-        // Each log sets its flag. The first one clears it by itself and sets it again, and the journal clears all three.
+        // Each log sets its flag. The first one clears it by itself and sets it again, and the
+        // journal clears all three.
         let mut story = || {
             (0..9).try_for_each(|at| groups[at % 3].commit(1, 900))?;
             groups[0].log.settle()?;

@@ -178,7 +178,8 @@ fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
     }
 }
 
-/// The marker of an idle log is a round of its own. So the last round, whose damage passes for a torn write, has no record.
+/// The marker of an idle log is a round of its own. So the last round, whose damage passes for a
+/// torn write, has no record.
 #[test]
 fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
     let (memory, mut groups) = busy();
@@ -208,7 +209,8 @@ fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
     assert!(noticed > 20 && repaired > 20, "{noticed}, {repaired}");
 }
 
-/// Damage to the last direct write passes for a torn one. So the entries that it declares void still count.
+/// Damage to the last direct write passes for a torn one. So the entries that it declares void
+/// still count.
 #[test]
 fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_journal() {
     let (memory, mut groups) = busy();

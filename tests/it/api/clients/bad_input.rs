@@ -1,4 +1,5 @@
-//! Bad input at a port for clients: its sender gets an error or is closed, and a client beside it is served. Also bad input for a client.
+//! Bad input at a port for clients: its sender gets an error or is closed, and a client beside it
+//! is served. Also bad input for a client.
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpListener;

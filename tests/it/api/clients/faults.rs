@@ -1,4 +1,5 @@
-//! Real clients and nodes under faults that a seed chooses: `SEEDS=1..20` runs others than the first.
+//! Real clients and nodes under faults that a seed chooses: `SEEDS=1..20` runs others than the
+//! first.
 //!
 //! One node has a fault at a time, so every client has to be served meanwhile: commands, reads and
 //! its feed. In the end the feeds have each acknowledged command once, in the order of its client's
@@ -259,7 +260,8 @@ struct User {
 }
 
 impl User {
-    /// The first three begin at a node each. The fourth follows the leader, and the fifth is impatient.
+    /// The first three begin at a node each. The fourth follows the leader, and the fifth is
+    /// impatient.
     fn new(id: u8, site: &Site) -> Self {
         let is_patient = id < 4;
         let timeout = if is_patient {

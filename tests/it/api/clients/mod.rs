@@ -22,7 +22,8 @@ use ringraft_client::{Client, Consistency, Error, Options, Pending, Reply};
 use crate::api::{Places, lead};
 use crate::{DEADLINE, until};
 
-/// Counts the commands, and emits each. A reply is the count; for a command or a query that is a number, padded to that length.
+/// Counts the commands, and emits each. A reply is the count; for a command or a query that is a
+/// number, padded to that length.
 #[derive(Default)]
 struct Echo(u64);
 

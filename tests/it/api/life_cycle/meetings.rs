@@ -1,4 +1,5 @@
-//! Processes that should not run meet a healthy group: old machines, copies, another cluster, a node from a trial.
+//! Processes that should not run meet a healthy group: old machines, copies, another cluster, a
+//! node from a trial.
 
 use std::io;
 
@@ -165,7 +166,8 @@ fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
         }
         is_done
     });
-    site.start(1, "1 2 3"); // The refusal of an absent member's id is shown until that member is back.
+    // The refusal of an absent member's id is shown until that member is back.
+    site.start(1, "1 2 3");
     until("the alarms have ended", || {
         old.iter()
             .chain([site.node(3)])

@@ -1,4 +1,5 @@
-//! Operators' changes of lists and directories: founding, growing and shrinking by restarts, lost and earlier directories.
+//! Operators' changes of lists and directories: founding, growing and shrinking by restarts, lost
+//! and earlier directories.
 
 mod meetings;
 
@@ -256,7 +257,8 @@ fn nodes_that_found_only_with_all_wait_for_a_silent_one() {
     site.until_all_have(1);
     site.stop_all();
     site.start_all("4 5", "1 4 5");
-    // Two clusters of the usual kind, begun later and one after the other, show that the usual wait is over.
+    // Two clusters of the usual kind, begun later and one after the other, show that the usual wait
+    // is over.
     for _ in 0..2 {
         let mut usual = Site::new(true);
         usual.start_all("1 2", "1 2 3");
@@ -431,7 +433,8 @@ fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     site.wipe(2);
     site.start_all("2 3", "1 2 3");
     site.until_problem(3, "waits for 1");
-    // Two clusters that are begun later, one after the other, show that these two have had the time for an election.
+    // Two clusters that are begun later, one after the other, show that these two have had the time
+    // for an election.
     (0..2).for_each(|_| drop(Site::three(true)));
     assert_eq!(site.node(3).leader(), None);
 
@@ -743,7 +746,8 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 fn a_lost_directory_heals_while_its_group_is_quiescent() {
     let mut site = Site::new(true);
     site.tune = |builder| {
-        // A leader ends quiescence by itself after 40 election timeouts, which is later than the test's deadline.
+        // A leader ends quiescence by itself after 40 election timeouts, which is later than the
+        // test's deadline.
         let timeout = Duration::from_secs(1);
         builder.election_timeout(timeout).rest_after(timeout)
     };
@@ -831,7 +835,8 @@ fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
     site.stop(1);
     copy_dir(&copy, &site.path(2));
     site.start_all("2 3", "1 2 3");
-    // They may lead a term of node 1 again, which shows without any commit index. So they go on to a later one.
+    // They may lead a term of node 1 again, which shows without any commit index. So they go on to
+    // a later one.
     while site.status(site.leader()).term <= term {
         site.start_all("2 3", "1 2 3");
     }
@@ -851,7 +856,8 @@ fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
     let copy = site.copy(2, "1 2 3");
     site.stop(3);
     (0..5).for_each(|_| drop(commit(site.node(1), b"lost")));
-    // Only node 1 has them now, and it is cut off: it has the others at addresses where nobody answers, and they have it so, too.
+    // Only node 1 has them now, and it is cut off: it has the others at addresses where nobody
+    // answers, and they have it so, too.
     site.wipe(2);
     copy_dir(&copy, &site.path(2));
     let real = site.nodes.addrs.clone();

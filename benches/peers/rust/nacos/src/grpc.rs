@@ -1,4 +1,5 @@
-//! The operations of `main.rs` by gRPC. Each client has a connection with its stream for pushes, as Nacos's clients have.
+//! The operations of `main.rs` by gRPC. Each client has a connection with its stream for pushes, as
+//! Nacos's clients have.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -253,7 +254,8 @@ async fn change(run: &Run, client: &Client) -> io::Result<Vec<Duration>> {
     Ok(Vec::new())
 }
 
-/// Waits for the push of each round. It acknowledges and reads the change once all clients have theirs.
+/// Waits for the push of each round. It acknowledges and reads the change once all clients have
+/// theirs.
 async fn hear(run: &Run, mut client: Client) -> io::Result<Vec<Duration>> {
     let (name, mut took) = (&run.args.name, Vec::new());
     let is_listener = run.args.operation == Operation::Listen;

@@ -1,6 +1,8 @@
-//! Measures servers with Nacos's HTTP interface, or with gRPC (`grpc.rs`): requests per second, and how long one takes.
+//! Measures servers with Nacos's HTTP interface, or with gRPC (`grpc.rs`): requests per second, and
+//! how long one takes.
 //!
-//! `benches/peers/nacos` starts it. Requests are written to plain sockets, since the servers need the processor.
+//! `benches/peers/nacos` starts it. Requests are written to plain sockets, since the servers need
+//! the processor.
 
 mod grpc;
 
@@ -51,9 +53,11 @@ enum Operation {
     RegisterPersistent,
     /// Asks for one of 1,000 services with 10 instances each
     List,
-    /// Each client waits for one configuration, which is published once a second. A time is that from the publication to an answer
+    /// Each client waits for one configuration, which is published once a second. A time is that
+    /// from the publication to an answer
     Listen,
-    /// Each client stands for 100 ephemeral instances that send beats, and asks for lists with the port of a subscriber
+    /// Each client stands for 100 ephemeral instances that send beats, and asks for lists with the
+    /// port of a subscriber
     Beat,
     /// Only by gRPC: each client subscribes to one service, which changes once a second
     Subscribe,
@@ -155,7 +159,8 @@ impl Client {
     }
 }
 
-/// The status of an answer, where its body begins, and how long it is; `None` if the head is not complete.
+/// The status of an answer, where its body begins, and how long it is; `None` if the head is not
+/// complete.
 fn head(answer: &[u8]) -> io::Result<Option<(u16, usize, usize)>> {
     let Some(end) = answer.windows(4).position(|four| four == b"\r\n\r\n") else {
         return Ok(None);

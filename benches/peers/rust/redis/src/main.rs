@@ -1,7 +1,8 @@
-//! A light client for servers of Redis's protocol: all connections increment one key, as a closed loop on one thread.
+//! A light client for servers of Redis's protocol: all connections increment one key, as a closed
+//! loop on one thread.
 //!
-//! A pipeline costs one write and usually one read. `redis-benchmark` takes more CPU time for a request than the servers do, so on few
-//! cores it measures mostly itself.
+//! A pipeline costs one write and usually one read. `redis-benchmark` takes more CPU time for a
+//! request than the servers do, so on few cores it measures mostly itself.
 
 mod pipeline;
 
@@ -35,7 +36,8 @@ struct Args {
     /// Increments that a connection sends at once.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=MAX_PIPELINE))]
     pipeline: u16,
-    /// End each pipeline with `WAITAOF 1 1 0`, which waits for the disks of the primary and of one replica.
+    /// End each pipeline with `WAITAOF 1 1 0`, which waits for the disks of the primary and of one
+    /// replica.
     #[arg(long)]
     wait_aof: bool,
     /// Length of the measurement.

@@ -1,4 +1,5 @@
-//! A pipeline is the requests that a client sends at once. Its replies are checked, so that a refusal never counts as an increment.
+//! A pipeline is the requests that a client sends at once. Its replies are checked, so that a
+//! refusal never counts as an increment.
 
 use std::io;
 
@@ -29,7 +30,8 @@ impl Pipeline {
         &self.requests
     }
 
-    /// Whether the replies are complete. A line that is not a positive number of the expected type is an error.
+    /// Whether the replies are complete. A line that is not a positive number of the expected type
+    /// is an error.
     pub(crate) fn is_answered(&self, replies: &[u8]) -> io::Result<bool> {
         let mut expected = self.line_types.iter();
         for line in replies.split_inclusive(|byte| *byte == b'\n') {

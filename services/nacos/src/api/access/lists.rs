@@ -15,7 +15,8 @@ use crate::http::parameters::Parameters;
 use crate::store::access::state::Permission;
 use crate::store::pattern::Like;
 
-/// Returns the test that a parameter sets for names: equality, or with `search=blur` a pattern in which `*` stands for any text.
+/// Returns the test that a parameter sets for names: equality, or with `search=blur` a pattern in
+/// which `*` stands for any text.
 fn filter<'a>(parameters: &'a Parameters, name: &str) -> impl Fn(&str) -> bool + use<'a> {
     let (wanted, is_blur) = (parameters.given(name), parameters.is("search", "blur"));
     let pattern = Like::new(wanted.as_deref().unwrap_or_default().trim());

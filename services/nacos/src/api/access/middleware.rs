@@ -1,4 +1,5 @@
-//! The middleware that checks each request before its handler runs, if operators or all clients have to log in.
+//! The middleware that checks each request before its handler runs, if operators or all clients
+//! have to log in.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -23,7 +24,8 @@ use crate::store::access;
 /// The body of this route is no form, so the token has to be in the head.
 const DATUM: &str = "/ns/raft/datum";
 
-/// Lets a request pass if its user may use its route, and tells the handler who the user is. Only there if somebody has to log in.
+/// Lets a request pass if its user may use its route, and tells the handler who the user is. Only
+/// there if somebody has to log in.
 pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     if is_open(request.method(), request.uri().path()) {
         return next.run(request).await;
@@ -119,8 +121,8 @@ fn token(parameters: &Parameters) -> Option<&str> {
     token.or_else(|| parameters.header("accesstoken"))
 }
 
-/// The name and the password of a client that does not log in. The client for Node.js sends them as parameters, and Prometheus by
-/// basic authentication.
+/// The name and the password of a client that does not log in. The client for Node.js sends them as
+/// parameters, and Prometheus by basic authentication.
 fn credentials(parameters: &Parameters) -> Option<(String, String)> {
     let name = parameters.given("username");
     if let Some((name, password)) = name.zip(parameters.given("password")) {

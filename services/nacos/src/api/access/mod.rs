@@ -1,4 +1,5 @@
-//! Access control: users, their permissions, and the tokens that identify them. Off unless an option turns it on, as in Nacos.
+//! Access control: users, their permissions, and the tokens that identify them. Off unless an
+//! option turns it on, as in Nacos.
 
 mod lists;
 mod middleware;

@@ -1,7 +1,8 @@
 //! The rights that each request needs. Requests that are not known here are for administrators.
 //!
-//! A permission is checked on the key that a handler really uses, where that key is made: in `api/config/checks.rs`, and in
-//! `api/naming/fields.rs`. Nothing here reads the value of a parameter, so no second reading of a request can differ from the handler's.
+//! A permission is checked on the key that a handler really uses, where that key is made: in
+//! `api/config/checks.rs`, and in `api/naming/fields.rs`. Nothing here reads the value of a
+//! parameter, so no second reading of a request can differ from the handler's.
 
 use axum::http::Method;
 
@@ -16,7 +17,8 @@ impl Parameters {
         self.user.as_ref().filter(|user| !user.is_admin())
     }
 
-    /// Checks that the sender may do this to a resource. Without a login, the resource is not even made.
+    /// Checks that the sender may do this to a resource. Without a login, the resource is not even
+    /// made.
     pub(crate) fn authorize(
         &self,
         action: Action,
@@ -30,7 +32,8 @@ impl Parameters {
         }
     }
 
-    /// Checks that the sender may do this to anything at all: before costly work that finds out what the request names.
+    /// Checks that the sender may do this to anything at all: before costly work that finds out
+    /// what the request names.
     pub(crate) fn authorize_some(&self, action: Action) -> Result<(), Refusal> {
         match self.limited_user() {
             Some(user) if user.access.permitted(&user.name, action).next().is_none() => {
@@ -49,7 +52,8 @@ pub(super) enum Need {
     Permission,
 }
 
-/// Requests for which nobody logs in: those that log in, and those by which clients and monitors find working servers.
+/// Requests for which nobody logs in: those that log in, and those by which clients and monitors
+/// find working servers.
 pub(super) fn is_open(method: &Method, path: &str) -> bool {
     let reads = method == Method::GET;
     match path {
@@ -63,9 +67,11 @@ pub(super) fn is_open(method: &Method, path: &str) -> bool {
     }
 }
 
-/// Requests that need no login if only operators have to log in: those that Nacos 3 leaves open for clients.
+/// Requests that need no login if only operators have to log in: those that Nacos 3 leaves open for
+/// clients.
 pub(super) fn is_of_client(method: &Method, path: &str, parameters: &Parameters) -> bool {
-    /// Each makes another request of one for a single configuration. No value is compared, so the handler cannot read it otherwise.
+    /// Each makes another request of one for a single configuration. No value is compared, so the
+    /// handler cannot read it otherwise.
     const OF_OPERATORS: [&str; 8] = [
         "search", "show", "beta", "export", "exportV2", "import", "clone", "delType",
     ];

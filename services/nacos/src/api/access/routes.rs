@@ -98,8 +98,9 @@ async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     Ok((bearer, answer).into_response())
 }
 
-/// A client that has a name and a password in its settings logs in, also to a server that answers everybody and has no users. Its
-/// token is valid nowhere, and is renewed soon, in case that the servers begin to ask for one.
+/// A client that has a name and a password in its settings logs in, also to a server that answers
+/// everybody and has no users. Its token is valid nowhere, and is renewed soon, in case that the
+/// servers begin to ask for one.
 fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
     app.json(&json!({
         "accessToken": "AUTH_DISABLED",
@@ -109,7 +110,8 @@ fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
     }))
 }
 
-/// Answers with the server's version and login settings, which a console reads before anybody has logged in.
+/// Answers with the server's version and login settings, which a console reads before anybody has
+/// logged in.
 async fn state(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
     let has_admin = app.shared.state().access.has_admin();
     style.json(&json!({
@@ -120,7 +122,8 @@ async fn state(State(app): State<Arc<App>>, style: Style) -> Result<Response, Re
     }))
 }
 
-/// Possible once: Nacos has done so since its version 2.4, instead of a password that everybody knows.
+/// Possible once: Nacos has done so since its version 2.4, instead of a password that everybody
+/// knows.
 async fn add_first_user(
     State(app): State<Arc<App>>,
     parameters: Parameters,

@@ -112,7 +112,8 @@ fn answer(style: Style, result: &RestResult<impl Serialize>) -> Result<Response,
     style.result(result)
 }
 
-/// Nacos has no code of its own for an archive beyond the limits. The answers of v3 and the console show only `data`.
+/// Nacos has no code of its own for an archive beyond the limits. The answers of v3 and the console
+/// show only `data`.
 fn too_large(style: Style) -> Result<Response, Refusal> {
     let limit = format!(
         "an archive has at most {MAX_FILES} configurations with {MAX_BYTES} bytes: import it in parts"
@@ -175,8 +176,9 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
     }
 }
 
-/// Publishes all together, or one after the other if the order matters: the first that exists may end it, or a key occurs twice.
-/// Nothing is published unless the sender may write all. `data_keys` has the keys of the encrypted items, by position.
+/// Publishes all together, or one after the other if the order matters: the first that exists may
+/// end it, or a key occurs twice. Nothing is published unless the sender may write all. `data_keys`
+/// has the keys of the encrypted items, by position.
 async fn publish(
     app: &App,
     parameters: &Parameters,
@@ -279,7 +281,8 @@ fn check_description(item: &Item) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Moves the files that can be no configurations to the skipped ones, so that they do not keep the others from being imported.
+/// Moves the files that can be no configurations to the skipped ones, so that they do not keep the
+/// others from being imported.
 fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
     for item in std::mem::take(&mut unpacked.items) {
         let key = checks::named(namespace, &item.group, &item.data_id);

@@ -12,7 +12,8 @@ pub(crate) fn is_valid(name: &str) -> bool {
     name.chars().all(is_valid)
 }
 
-/// The name of a configuration from `tenant`, `group` and `dataId`, if the sender may do this to it.
+/// The name of a configuration from `tenant`, `group` and `dataId`, if the sender may do this to
+/// it.
 pub(super) fn key(parameters: &Parameters, action: Action) -> Result<Key, Refusal> {
     let (data_id, group) = (
         parameters.required("dataId")?,

@@ -1,4 +1,5 @@
-//! The handlers for the history of configurations. To roll back, a client publishes an earlier content again, as Nacos's console does.
+//! The handlers for the history of configurations. To roll back, a client publishes an earlier
+//! content again, as Nacos's console does.
 
 use std::sync::Arc;
 

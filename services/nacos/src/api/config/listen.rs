@@ -1,4 +1,5 @@
-//! Long polling: a client sends the digests of its configurations, and is answered when a different content is published.
+//! Long polling: a client sends the digests of its configurations, and is answered when a different
+//! content is published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ pub(super) fn parse(text: &str) -> Option<Vec<Known>> {
     let text = text.replace('&', "%26").replace('=', "%3D");
     let (text, _) = form_urlencoded::parse(text.as_bytes()).next()?;
     let lines = text.split_inclusive(LINE);
-    let lines = lines.filter_map(|line| line.strip_suffix(LINE)); // Nacos ignores what follows the last one.
+    // Nacos ignores what follows the last one.
+    let lines = lines.filter_map(|line| line.strip_suffix(LINE));
     let mut known = Vec::new();
     for line in lines {
         share_core();
@@ -95,8 +97,9 @@ fn changed<'a>(app: &App, client: &Client, known: &'a [Known]) -> Result<Vec<&'a
     Ok(changed)
 }
 
-/// Leaves out the configurations that the sender may not read: an answer would tell that they exist, and confirm a guess of their
-/// content. A client has one request for all that it watches, so the others are still served.
+/// Leaves out the configurations that the sender may not read: an answer would tell that they
+/// exist, and confirm a guess of their content. A client has one request for all that it watches,
+/// so the others are still served.
 fn readable(parameters: &Parameters, mut known: Vec<Known>) -> Result<Vec<Known>, Refusal> {
     let asked = known.len();
     known.retain(|known| checks::authorize(parameters, Action::Read, &known.key).is_ok());

@@ -57,7 +57,8 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 impl App {
-    /// Servers of the earlier version store TOML as text. So does this one, while the cluster has one of them.
+    /// Servers of the earlier version store TOML as text. So does this one, while the cluster has
+    /// one of them.
     pub(crate) async fn storable(&self, kind: Kind) -> Kind {
         if kind == Kind::Toml && self.until_version(Version::GRPC).await.is_err() {
             Kind::Text
@@ -228,8 +229,8 @@ fn find<'a>(
     Ok((selected, kind))
 }
 
-/// Selects a client's content: the one for the tag that it asks for, and no other; or else the one for its address, the tag in its header,
-/// or everybody.
+/// Selects a client's content: the one for the tag that it asks for, and no other; or else the one
+/// for its address, the tag in its header, or everybody.
 fn select<'a>(
     published: &'a Published,
     parameters: &Parameters,
@@ -312,8 +313,8 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
 
 /// The ids that go into the log, if the sender may remove all of them.
 ///
-/// An id that is unknown here is left out: by the time the change is applied, it may belong to anybody's configuration. A known id
-/// never gets another name.
+/// An id that is unknown here is left out: by the time the change is applied, it may belong to
+/// anybody's configuration. A known id never gets another name.
 async fn removable(app: &App, parameters: &Parameters, ids: Vec<u64>) -> Result<Vec<u64>, Refusal> {
     if parameters.limited_user().is_none() {
         return Ok(ids);

@@ -1,4 +1,5 @@
-//! Namespaces, which configurations call tenants. Configurations may have a tenant that is not listed here.
+//! Namespaces, which configurations call tenants. Configurations may have a tenant that is not
+//! listed here.
 
 use std::sync::Arc;
 

@@ -114,7 +114,8 @@ fn data_key(data_keys: &DataKeys, key: &Key, content: &Content) -> Arc<str> {
     data_keys.get(key, content).cloned().unwrap_or_default()
 }
 
-/// The configurations and their data keys at one moment. Clients read and change the state while a search runs.
+/// The configurations and their data keys at one moment. Clients read and change the state while a
+/// search runs.
 pub(super) fn copy_state(app: &App) -> (crate::store::config::State, DataKeys) {
     let state = app.shared.state();
     (state.config.clone(), state.data_keys.clone())
@@ -246,7 +247,8 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
-    /// A page of the results, in the order of the names. A search has to count them all; a plain list knows their number.
+    /// A page of the results, in the order of the names. A search has to count them all; a plain
+    /// list knows their number.
     pub(super) fn page<T>(
         &self,
         page: (usize, usize),
@@ -405,7 +407,8 @@ struct Detail<'a> {
     advanced: Advanced<'a>,
 }
 
-/// The details of a configuration: its author, its times of creation and change, and its description.
+/// The details of a configuration: its author, its times of creation and change, and its
+/// description.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Advanced<'a> {

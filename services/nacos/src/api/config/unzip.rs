@@ -91,7 +91,8 @@ pub(super) fn unzip(
         .ok_or(Damage::TooLarge)
 }
 
-/// Charges the list of contents, which the library reads as a whole. It tries several places, so each record counts wherever it stands.
+/// Charges the list of contents, which the library reads as a whole. It tries several places, so
+/// each record counts wherever it stands.
 fn charge_directory(archive: &[u8], max_entries: usize) -> Result<(), Damage> {
     let number = |at: usize, length: usize| {
         let bytes = archive.get(at..at + length).unwrap_or_default().iter();
@@ -99,7 +100,8 @@ fn charge_directory(archive: &[u8], max_entries: usize) -> Result<(), Damage> {
             sum.saturating_mul(256) | usize::from(*byte)
         })
     };
-    // An end record states the number of entries twice. The library reserves that many, unless the archive has fewer bytes.
+    // An end record states the number of entries twice. The library reserves that many, unless the
+    // archive has fewer bytes.
     let stated = |signature: &'static [u8], offset: usize, length: usize| {
         let offsets =
             find_iter(archive, signature).flat_map(|at| [at + offset, at + offset + length]);
@@ -136,13 +138,15 @@ fn read(file: &mut impl Read, size: usize, deadline: Deadline) -> Result<Vec<u8>
         .ok_or(Damage::Archive)
 }
 
-/// Windows writes names in the encoding of its language, and does not say which. Most users of Nacos have GBK.
+/// Windows writes names in the encoding of its language, and does not say which. Most users of
+/// Nacos have GBK.
 fn name(bytes: &[u8], charset: Charset<'_>) -> Option<String> {
     let decoded = strictly(UTF_8, bytes).or_else(|| charset.decode_stated(bytes));
     decoded.or_else(|| strictly(GBK, bytes))
 }
 
-/// A content is never guessed: it is in UTF-8, in UTF-16 with a byte order mark, or in the stated encoding.
+/// A content is never guessed: it is in UTF-8, in UTF-16 with a byte order mark, or in the stated
+/// encoding.
 fn text(bytes: Vec<u8>, charset: Charset<'_>) -> Option<String> {
     let error = match String::from_utf8(bytes) {
         Ok(text) => return Some(text),

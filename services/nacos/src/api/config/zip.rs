@@ -1,4 +1,5 @@
-//! Packs and unpacks configurations as a zip file, in both of Nacos's forms: a file `group/dataId` for each, and a metadata file.
+//! Packs and unpacks configurations as a zip file, in both of Nacos's forms: a file `group/dataId`
+//! for each, and a metadata file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Write};
@@ -130,7 +131,8 @@ pub(crate) fn pack(items: &[Item], is_v2: bool) -> io::Result<Vec<u8>> {
 
 /// The path of a configuration, which stays within the folder into which the archive is unpacked.
 ///
-/// Nacos accepts `..` as a name, and `C:` as a group. Their dots and colons are written as in a URL; no name has a `%` of its own.
+/// Nacos accepts `..` as a name, and `C:` as a group. Their dots and colons are written as in a
+/// URL; no name has a `%` of its own.
 fn file_name(item: &Item) -> io::Result<String> {
     let part = |name: &str| {
         if name.is_empty() || name.contains(['/', '\\']) {
@@ -158,7 +160,8 @@ fn app_key(item: &Item) -> String {
     format!("{}.{name}.app", item.group)
 }
 
-/// Reads an archive, also one that was unpacked and zipped again. `charset` is that of the files that are not in UTF-8.
+/// Reads an archive, also one that was unpacked and zipped again. `charset` is that of the files
+/// that are not in UTF-8.
 ///
 /// # Errors
 /// The archive is damaged, or larger than [`MAX_BYTES`] or [`MAX_FILES`].
@@ -194,7 +197,8 @@ pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, D
     }
 }
 
-/// The folder around the groups, with its slash: people zip the folder into which they have unpacked an archive.
+/// The folder around the groups, with its slash: people zip the folder into which they have
+/// unpacked an archive.
 fn top_folder(files: &[File]) -> &str {
     // The path without so many parts at its end.
     fn without(path: &str, count: usize) -> &str {
@@ -250,7 +254,8 @@ fn with_applications(
     Ok(unpacked)
 }
 
-/// Reads a list of texts with names, and nothing else that YAML has: neither aliases, which can multiply a text, nor deeper levels.
+/// Reads a list of texts with names, and nothing else that YAML has: neither aliases, which can
+/// multiply a text, nor deeper levels.
 fn read_metadata(text: &str, deadline: Deadline) -> Result<Vec<Described>, Damage> {
     // This server writes JSON, of which the parser of YAML would keep every token.
     if let Ok(Metadata { metadata }) = serde_json::from_str(text) {
@@ -374,7 +379,8 @@ mod tests {
 
     type Files<'a> = &'a [(&'a str, &'a [u8])];
 
-    /// The configurations of an archive with these files as `group/dataId=content`, and then the skipped files.
+    /// The configurations of an archive with these files as `group/dataId=content`, and then the
+    /// skipped files.
     fn found(files: Files<'_>, charset: Option<&str>) -> String {
         let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
         for (name, content) in files {

@@ -25,8 +25,9 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// `request` and `v1` are written `METHOD path?name=value&…`. The parameter of the first is a condition, and those of the second
-    /// are defaults. Each of `names` has names of parameters with spaces between them, as `name` or `name>name_in_v1`.
+    /// `request` and `v1` are written `METHOD path?name=value&…`. The parameter of the first is a
+    /// condition, and those of the second are defaults. Each of `names` has names of parameters
+    /// with spaces between them, as `name` or `name>name_in_v1`.
     pub(super) fn new(
         request: &'static str,
         v1: &'static str,

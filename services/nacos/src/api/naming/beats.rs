@@ -82,7 +82,8 @@ pub(super) async fn take(
     };
     let (mut known, interval) = find(&app, &service, cluster, ip, port);
     if let Known::Unhealthy(registration) = known {
-        // Its recovery is in the log before the client hears of it. If its removal came first, it is unknown.
+        // Its recovery is in the log before the client hears of it. If its removal came first, it
+        // is unknown.
         let recovery = Change::SetHealth(vec![(registration, true)]);
         if app.propose(recovery).await? == Answer::Found(0) {
             known = find(&app, &service, cluster, ip, port).0;

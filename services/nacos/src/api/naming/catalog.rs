@@ -267,7 +267,8 @@ struct Line<'a> {
     cluster_count: usize,
     ip_count: usize,
     healthy_instance_count: usize,
-    /// Whether the protect threshold is reached, as text. As in Nacos, that includes a threshold of 0.
+    /// Whether the protect threshold is reached, as text. As in Nacos, that includes a threshold
+    /// of 0.
     trigger_flag: String,
 }
 

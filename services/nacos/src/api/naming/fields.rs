@@ -1,4 +1,5 @@
-//! The parameters of a naming request. Nacos takes the first value of each, and treats an empty one like none.
+//! The parameters of a naming request. Nacos takes the first value of each, and treats an empty one
+//! like none.
 
 use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
@@ -109,7 +110,8 @@ impl<'a> Fields<'a> {
         Ok(cluster)
     }
 
-    /// The part of `count` items that the client wants: the page `pageNo`, from 1, of those with `pageSize`.
+    /// The part of `count` items that the client wants: the page `pageNo`, from 1, of those with
+    /// `pageSize`.
     pub(super) fn page(self, count: usize) -> Result<std::ops::Range<usize>, Rejection> {
         let field = |name, default| self.get(name).map_or(Ok(default), number::<i64>);
         for name in ["pageNo", "pageSize"] {

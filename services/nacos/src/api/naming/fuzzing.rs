@@ -18,7 +18,8 @@ fn registration(text: &str) -> Result<Change, Rejection> {
     beats::registration(service, cluster, beat.port, &beat)
 }
 
-/// A beat that is accepted registers an instance, which every server reads in the same way from its log.
+/// A beat that is accepted registers an instance, which every server reads in the same way from its
+/// log.
 pub(crate) fn beat(text: &str) {
     let Ok(change) = registration(text) else {
         return;
@@ -46,7 +47,8 @@ pub(crate) fn beat(text: &str) {
     assert_eq!(short_name(&key.name), "s");
 }
 
-/// An accepted name is accepted again, as the same one, and metadata means the same when it is sent back.
+/// An accepted name is accepted again, as the same one, and metadata means the same when it is sent
+/// back.
 pub(crate) fn names(parameters: &Parameters) {
     const COUNT: usize = 7;
     let fields = Fields(parameters);

@@ -282,7 +282,8 @@ pub(super) async fn list(
     })
 }
 
-/// Where a client wants to hear of changes. It may name another address than that of its connection.
+/// Where a client wants to hear of changes. It may name another address than that of its
+/// connection.
 fn subscriber(fields: Fields<'_>, port: i64) -> Option<SocketAddr> {
     let port = u16::try_from(port).ok().filter(|port| *port > 0)?;
     // v2 calls them `ip` and `port`, which scripts also send. Nacos pushes only to its own clients.
@@ -446,7 +447,8 @@ fn selection(fields: Fields<'_>) -> Result<Selection, Rejection> {
         };
         check_cluster(cluster)?;
         let (cluster, ip): (Arc<str>, Arc<str>) = (cluster.into(), named.ip.into());
-        // Java's clients send `ephemeral: true` unless they are told otherwise, and Nacos 2 does not read it.
+        // Java's clients send `ephemeral: true` unless they are told otherwise, and Nacos 2 does
+        // not read it.
         let kind = kind.or(named.ephemeral.filter(|_| fields.is_v1()));
         let kinds = [true, false]
             .into_iter()

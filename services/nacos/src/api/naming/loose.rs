@@ -1,5 +1,5 @@
-//! Reads JSON as clients in PHP, Go and scripts write it: numbers and switches as text, and `null` or `[]` for no metadata. Nacos's parser
-//! takes all of these.
+//! Reads JSON as clients in PHP, Go and scripts write it: numbers and switches as text, and `null`
+//! or `[]` for no metadata. Nacos's parser takes all of these.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

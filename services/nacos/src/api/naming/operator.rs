@@ -80,7 +80,8 @@ pub(super) async fn metrics(
     })
 }
 
-/// The connections and subscriptions of this server, and the instances of the cluster that no connection has registered.
+/// The connections and subscriptions of this server, and the instances of the cluster that no
+/// connection has registered.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Clients {

@@ -145,8 +145,8 @@ pub(super) async fn checksum(
 /// Services with their full names.
 pub(super) type Listed<'a> = Vec<(&'a str, &'a Service)>;
 
-/// The requested page of the services of a group or of all groups, and the number on all pages. Without a filter, it looks only at the
-/// services on the page.
+/// The requested page of the services of a group or of all groups, and the number on all pages.
+/// Without a filter, it looks only at the services on the page.
 pub(super) fn page<'a>(
     state: &'a NamingState,
     fields: Fields<'_>,
@@ -253,7 +253,8 @@ fn label(expression: &str) -> Option<Label> {
     })
 }
 
-/// Tells whether a name contains `part`. Nacos takes a regular expression; `.*`, `\.`, `^` and `$` have that meaning here too.
+/// Tells whether a name contains `part`. Nacos takes a regular expression; `.*`, `\.`, `^` and `$`
+/// have that meaning here too.
 pub(super) fn search(part: &str) -> impl Fn(&str) -> bool {
     let (start, rest) = part.strip_prefix('^').map_or(("*", part), |it| ("", it));
     let (end, rest) = rest.strip_suffix('$').map_or(("*", rest), |it| ("", it));

@@ -1,4 +1,5 @@
-//! A TCP connection of a gRPC client: who the client is, what it is interested in, and which instances it wants registered.
+//! A TCP connection of a gRPC client: who the client is, what it is interested in, and which
+//! instances it wants registered.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -49,7 +50,8 @@ impl Setup {
     }
 }
 
-/// The instances that the client has registered. The state follows (`app/connection_registrations.rs`).
+/// The instances that the client has registered. The state follows
+/// (`app/connection_registrations.rs`).
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// No list is empty.

@@ -1,5 +1,6 @@
-//! The interests of a connection (its listeners, subscriptions and watches), and the pushes that are due to it. A push is made from the
-//! state at the time when it is sent, so changes that follow each other share one. Nothing here reads a clock or a socket.
+//! The interests of a connection (its listeners, subscriptions and watches), and the pushes that
+//! are due to it. A push is made from the state at the time when it is sent, so changes that follow
+//! each other share one. Nothing here reads a clock or a socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// gets a further second for so many bytes, up to [`MAX_TRANSIT_TIME`].
 const TRANSIT_BYTES_PER_SECOND: usize = 64 << 10;
 const MAX_TRANSIT_TIME: Duration = Duration::from_secs(30);
-/// The change of a configuration that was not read is pushed again after this time, times the number of tries.
+/// The change of a configuration that was not read is pushed again after this time, times the
+/// number of tries.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most pushes of one change.
 const MAX_TRIES: u32 = 12;
@@ -32,7 +34,8 @@ const MAX_TRIES: u32 = 12;
 pub(crate) const MAX_MATCHES: usize = 500;
 /// A client with more topics that are due does not keep up.
 const MAX_DUE: usize = 50_000;
-/// A push for which the client lacks the permission is judged again after this time: the permission may return.
+/// A push for which the client lacks the permission is judged again after this time: the permission
+/// may return.
 const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Most users of one connection whose permissions count. Clients have one.
 const MAX_LOGINS: usize = 8;
@@ -59,7 +62,8 @@ pub(crate) struct Interests {
 enum Topic {
     Config(Listened),
     Service(Subscribed),
-    /// The differences between a pattern's matches and the names that a new or repeated watch knows.
+    /// The differences between a pattern's matches and the names that a new or repeated watch
+    /// knows.
     Pattern(Pattern),
     /// The end of a watch's first list.
     Finish(Pattern),
@@ -70,7 +74,8 @@ enum Topic {
 pub(super) struct Listener {
     /// The MD5 digest of the content that the client has stated or read last.
     pub(super) md5: String,
-    /// The listener has stated `md5`, and nothing else was pushed or read since. A read alone may bypass the listener.
+    /// The listener has stated `md5`, and nothing else was pushed or read since. A read alone may
+    /// bypass the listener.
     is_confirmed: bool,
     /// Pushes since the last change.
     tries: u32,
@@ -80,7 +85,8 @@ pub(super) struct Listener {
 #[derive(Debug)]
 pub(super) struct Subscription {
     is_due: bool,
-    /// Lists are repeated until then. A client that comes from a server whose clock is ahead drops the first ones.
+    /// Lists are repeated until then. A client that comes from a server whose clock is ahead drops
+    /// the first ones.
     settles_at: Instant,
     pushed_at: Option<Instant>,
     awaited: Option<u64>,
@@ -146,7 +152,8 @@ impl Interests {
         (self.listeners.len(), self.subscriptions.len())
     }
 
-    /// Notes the user of a request. Pushes are judged by the permissions that the user has when they are due.
+    /// Notes the user of a request. Pushes are judged by the permissions that the user has when
+    /// they are due.
     pub(crate) fn note_user(&mut self, name: &str, access: &access::State) {
         let generation = access.generation(name);
         if !self
@@ -171,7 +178,8 @@ impl Interests {
         self.logins.iter().any(|it| access.may_hear(it, &resource))
     }
 
-    /// Adds or renews a listener, and returns whether its content is out of date. A new one keeps `charge`.
+    /// Adds or renews a listener, and returns whether its content is out of date. A new one keeps
+    /// `charge`.
     pub(super) fn listen(
         &mut self,
         listened: Listened,
@@ -233,7 +241,8 @@ impl Interests {
         }
     }
 
-    /// Adds or renews a subscription. A push follows: Java's client ignores the answer when it repeats a subscription.
+    /// Adds or renews a subscription. A push follows: Java's client ignores the answer when it
+    /// repeats a subscription.
     pub(super) fn subscribe(
         &mut self,
         subscribed: Subscribed,
@@ -286,7 +295,8 @@ impl Interests {
         }
     }
 
-    /// Adds or renews a watch. From now on changes are pushed; [`sync`](Self::sync) brings what was there before.
+    /// Adds or renews a watch. From now on changes are pushed; [`sync`](Self::sync) brings what was
+    /// there before.
     pub(super) fn watch(
         &mut self,
         pattern: Pattern,
@@ -390,7 +400,8 @@ impl Interests {
         Ok(None)
     }
 
-    /// A push is repeated until the configuration is read, whatever was acknowledged: Go's client loses pushes in a burst.
+    /// A push is repeated until the configuration is read, whatever was acknowledged: Go's client
+    /// loses pushes in a burst.
     fn config_push(
         &mut self,
         listened: Listened,

@@ -1,7 +1,9 @@
-//! The gRPC connections of this server, and which of them a change concerns. None of this is in the log.
+//! The gRPC connections of this server, and which of them a change concerns. None of this is in the
+//! log.
 //!
-//! A client's interest is registered first and compared with the state afterwards; a change is applied first and dispatched afterwards.
-//! So one of the two sees the other, and no change is missed.
+//! A client's interest is registered first and compared with the state afterwards; a change is
+//! applied first and dispatched afterwards. So one of the two sees the other, and no change is
+//! missed.
 //!
 //! Locks are taken in this order: the registry, a connection's interests, the state.
 
@@ -57,7 +59,8 @@ struct Registry {
     proposed: HashSet<u64>,
 }
 
-/// Why the registrations of a connection may differ from what it wants (`tasks/connection_registrations.rs`).
+/// Why the registrations of a connection may differ from what it wants
+/// (`tasks/connection_registrations.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     Ended(Ending),
@@ -177,7 +180,8 @@ impl Connections {
         result
     }
 
-    /// Adds or renews a listener with the MD5 digest that it has. Returns whether that is out of date.
+    /// Adds or renews a listener with the MD5 digest that it has. Returns whether that is out of
+    /// date.
     pub(crate) fn listen(
         &self,
         connection: &Connection,
@@ -305,7 +309,8 @@ impl Connections {
             (configs.chain(changed.services.into_iter().map(Name::Service))).collect();
         for connection in watchers {
             if changed.is_everything {
-                // On its next connection the client says which names it has, and gets the difference.
+                // On its next connection the client says which names it has, and gets the
+                // difference.
                 connection.end(Ending::SentAway);
                 continue;
             }
@@ -331,7 +336,8 @@ impl Connections {
         registry.resolve(registry.subscribers.get(key))
     }
 
-    /// The addresses of the clients that listen to a configuration, with the MD5 digests of what they have.
+    /// The addresses of the clients that listen to a configuration, with the MD5 digests of what
+    /// they have.
     pub(crate) fn listeners_of(&self, key: &Key) -> Vec<(String, String)> {
         let of_connection = |connection: Arc<Connection>| {
             let interests = connection.interests();

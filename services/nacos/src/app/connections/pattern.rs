@@ -1,4 +1,5 @@
-//! The patterns of fuzzy watches, `namespace>>group>>name`, and the configurations and services that they match.
+//! The patterns of fuzzy watches, `namespace>>group>>name`, and the configurations and services
+//! that they match.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The schedule of a connection's pushes: the time at which each topic is due. A topic is in it at most once, so a slow client has no queue
-//! that could grow.
+//! The schedule of a connection's pushes: the time at which each topic is due. A topic is in it at
+//! most once, so a slow client has no queue that could grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -30,7 +30,8 @@ pub(crate) struct Resource {
 }
 
 impl Resource {
-    /// A configuration. In a search, an empty name stands for all, and a `*` needs a permission with a `*` in its place.
+    /// A configuration. In a search, an empty name stands for all, and a `*` needs a permission
+    /// with a `*` in its place.
     pub(crate) fn config(namespace: &str, group: &str, data_id: &str) -> Self {
         Self::new(namespace, group, "config", data_id)
     }
@@ -62,7 +63,8 @@ impl From<&ServiceKey> for Resource {
     }
 }
 
-/// Whether a permission for `pattern` is one for this resource, too. Each part is compared by itself: no name reaches into the next.
+/// Whether a permission for `pattern` is one for this resource, too. Each part is compared by
+/// itself: no name reaches into the next.
 pub(super) fn covers(pattern: &str, resource: &Resource) -> bool {
     let mut parts = pattern.splitn(3, ':');
     match (parts.next(), parts.next(), parts.next()) {

@@ -16,7 +16,8 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// Computes the digest. This is done before the change is proposed, so that no server does it while it applies changes.
+    /// Computes the digest. This is done before the change is proposed, so that no server does it
+    /// while it applies changes.
     pub(crate) fn new(text: impl Into<Arc<str>>) -> Self {
         let text = text.into();
         let md5 = Digest(Md5::digest(text.as_bytes()).into());

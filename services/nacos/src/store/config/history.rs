@@ -44,8 +44,8 @@ pub(crate) struct Record {
 pub(crate) struct History {
     records: Vector<Arc<Record>>,
     last: u64,
-    /// The number of the last change of each name that is not published any more. The others know theirs. From there, each record names
-    /// the one before.
+    /// The number of the last change of each name that is not published any more. The others know
+    /// theirs. From there, each record names the one before.
     #[serde(serialize_with = "in_order")]
     last_of_removed: HashMap<Key, u64>,
     #[serde(skip)]
@@ -108,7 +108,8 @@ impl History {
         self.last_of_removed.get(key).copied().unwrap_or(0)
     }
 
-    /// Removes and returns the number of the last change of a name that is published again; 0 without one.
+    /// Removes and returns the number of the last change of a name that is published again; 0
+    /// without one.
     pub(super) fn take_last_of_removed(&mut self, key: &Key) -> u64 {
         if self.last_of_removed.is_empty() {
             0

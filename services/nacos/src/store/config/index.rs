@@ -1,4 +1,5 @@
-//! The names of the configurations in order, by tenant: a list neither sorts nor looks at other tenants.
+//! The names of the configurations in order, by tenant: a list neither sorts nor looks at other
+//! tenants.
 
 use std::sync::Arc;
 
@@ -6,7 +7,8 @@ use imbl::{OrdMap, OrdSet};
 
 use super::key::Key;
 
-/// The keys of each tenant. The index follows from the state, and is not in a snapshot. No tenant has an empty set.
+/// The keys of each tenant. The index follows from the state, and is not in a snapshot. No tenant
+/// has an empty set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index(OrdMap<Arc<str>, OrdSet<Key>>);
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Names a configuration, in the order of tenant, group and data id. The default tenant is empty.
 ///
-/// The three are one text with a NUL behind the first two: a comparison reads one place in memory instead of three, and a clone counts
-/// one reference.
+/// The three are one text with a NUL behind the first two: a comparison reads one place in memory
+/// instead of three, and a clone counts one reference.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     names: Arc<str>,

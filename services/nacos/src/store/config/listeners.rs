@@ -1,8 +1,9 @@
-//! Clients that wait for changes (long polling). A waiting client has no thread. It is woken when a change is applied that gives it
-//! another content than it has.
+//! Clients that wait for changes (long polling). A waiting client has no thread. It is woken when a
+//! change is applied that gives it another content than it has.
 //!
-//! A client registers first and compares its contents with the state afterwards; a change is applied first and looks for listeners
-//! afterwards. So one of the two sees the other, and no change is missed.
+//! A client registers first and compares its contents with the state afterwards; a change is
+//! applied first and looks for listeners afterwards. So one of the two sees the other, and no
+//! change is missed.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,4 +1,5 @@
-//! The store of configurations: their contents, their history, and the clients that wait for changes.
+//! The store of configurations: their contents, their history, and the clients that wait for
+//! changes.
 
 pub(crate) mod content;
 pub(crate) mod history;

@@ -56,7 +56,8 @@ pub(crate) fn change(random: &mut Rng) -> Change {
 }
 
 impl State {
-    /// Every configuration has an id of its own, which leads to it; every remembered change belongs to a configuration's list.
+    /// Every configuration has an id of its own, which leads to it; every remembered change belongs
+    /// to a configuration's list.
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         for (key, config) in self.configs() {

@@ -39,7 +39,8 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// Publishes another content, and returns the old one. What the new description leaves out stays.
+    /// Publishes another content, and returns the old one. What the new description leaves out
+    /// stays.
     fn replace(
         &mut self,
         content: Content,
@@ -277,7 +278,8 @@ pub(crate) struct Namespace {
 /// A name under which something was published or removed, with what is there now.
 pub(crate) type News = Vec<(Key, Option<Arc<Published>>)>;
 
-/// A name is found by its hash. Only a configuration that is created or removed is looked for in the ordered index.
+/// A name is found by its hash. Only a configuration that is created or removed is looked for in
+/// the ordered index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub(crate) struct State {
@@ -389,7 +391,8 @@ impl State {
         &self.namespaces
     }
 
-    /// Differs if the state does. Ids and history count by their numbers: they follow from what was published.
+    /// Differs if the state does. Ids and history count by their numbers: they follow from what was
+    /// published.
     pub(crate) fn digest(&self) -> u64 {
         let numbers = (self.ids.last, self.ids.keys.len(), self.history.last());
         hash(&(self.sum, numbers, &self.namespaces))

@@ -15,8 +15,8 @@ pub(crate) struct Claim {
     pub(crate) id: Option<String>,
 }
 
-/// A map, as a list in the order of its keys: nearly all have one entry, for which a `BTreeMap` takes ten times the memory. postcard
-/// writes both alike. A clone costs nothing.
+/// A map, as a list in the order of its keys: nearly all have one entry, for which a `BTreeMap`
+/// takes ten times the memory. postcard writes both alike. A clone costs nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Vec<(InstanceKey, Claim)>")]
 pub(crate) struct Claims(Arc<[(InstanceKey, Claim)]>);

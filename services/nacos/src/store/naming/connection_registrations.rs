@@ -1,5 +1,6 @@
-//! The ephemeral instances that connections have registered. An instance exists as long as it has one connection registration: that of
-//! a client that moves to another server has two for a while. The owner of a registration is its connection.
+//! The ephemeral instances that connections have registered. An instance exists as long as it has
+//! one connection registration: that of a client that moves to another server has two for a while.
+//! The owner of a registration is its connection.
 //!
 //! Invariant: `owners` and `sum` follow from `incarnations`.
 
@@ -24,7 +25,8 @@ pub(crate) struct ConnectionId {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ConnectionRegistration {
     pub(crate) owner: ConnectionId,
-    /// Grows with each proposal for the connection. A proposal with an unknown outcome may be applied after a later one.
+    /// Grows with each proposal for the connection. A proposal with an unknown outcome may be
+    /// applied after a later one.
     pub(crate) sequence: u64,
     pub(crate) service: ServiceKey,
     pub(crate) claims: Claims,
@@ -33,9 +35,11 @@ pub(crate) struct ConnectionRegistration {
 /// All that a connection has registered.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RegisteredServices {
-    /// With the sequence number of the last [`ConnectionRegistration`] of each service. No list is empty.
+    /// With the sequence number of the last [`ConnectionRegistration`] of each service. No list is
+    /// empty.
     pub(crate) services: OrdMap<ServiceKey, (u64, Claims)>,
-    /// The highest sequence number of a registration without instances. It stands in for those of all services that are not listed.
+    /// The highest sequence number of a registration without instances. It stands in for those of
+    /// all services that are not listed.
     floor: u64,
 }
 

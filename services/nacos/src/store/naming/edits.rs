@@ -8,7 +8,8 @@ use super::overrides::{Edit, Merge, Override, Registered};
 use super::service::{Description, Instance, InstanceAddress, InstanceKey, ServiceKey};
 use super::state::{Answer, Change, IfMissing, Selection, State};
 
-/// Limits the memory that one edit adds to all its instances. Results depend on both numbers: another value needs another command.
+/// Limits the memory that one edit adds to all its instances. Results depend on both numbers:
+/// another value needs another command.
 const MAX_EDIT_BYTES: usize = 32 << 20;
 /// The memory of an entry of metadata, besides its texts.
 const ENTRY_BYTES: usize = 100;

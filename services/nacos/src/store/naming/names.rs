@@ -52,7 +52,8 @@ impl Rejection {
         }
     }
 
-    /// The request does not fit the state. In Nacos a `NacosException`, which its console turns into status 500.
+    /// The request does not fit the state. In Nacos a `NacosException`, which its console turns
+    /// into status 500.
     pub(crate) fn failed(why: impl Display) -> Self {
         let text = format!("caused: {why};");
         Self {
@@ -150,7 +151,8 @@ pub(crate) fn check_weight(weight: f64) -> Result<(), Rejection> {
     }
 }
 
-/// Normalizes a weight as Nacos does: a positive weight becomes at least 0.01, and any other becomes 0.
+/// Normalizes a weight as Nacos does: a positive weight becomes at least 0.01, and any other
+/// becomes 0.
 pub(crate) fn usable_weight(weight: f64) -> f64 {
     if weight > 0.0 { weight.max(0.01) } else { 0.0 }
 }

@@ -1,9 +1,12 @@
-//! An override is the weight, the `enabled` flag and the metadata that an operator has set for an instance, over those of its client.
+//! An override is the weight, the `enabled` flag and the metadata that an operator has set for an
+//! instance, over those of its client.
 //!
-//! An override belongs to one process. The protocol has no id of a process, so a registration counts as the same process if it repeats
-//! the client's values, at most [`RETENTION_MS`] after the instance was lost, and without a deregistration in between.
+//! An override belongs to one process. The protocol has no id of a process, so a registration
+//! counts as the same process if it repeats the client's values, at most [`RETENTION_MS`] after the
+//! instance was lost, and without a deregistration in between.
 //!
-//! Invariants: an override has `lost_at` exactly while its instance is missing. `lost` and `sum` follow from `all`.
+//! Invariants: an override has `lost_at` exactly while its instance is missing. `lost` and `sum`
+//! follow from `all`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,14 +88,16 @@ pub(super) struct Override {
     is_enabled: Option<bool>,
     /// `None` hides the client's entry.
     metadata: BTreeMap<String, Option<String>>,
-    /// The client has deregistered, while an earlier connection at a dead server may still have the instance registered.
+    /// The client has deregistered, while an earlier connection at a dead server may still have the
+    /// instance registered.
     pub(super) is_deregistered: bool,
     /// The log time at which the instance expired or lost its last connection.
     pub(super) lost_at: Option<u64>,
 }
 
 impl Override {
-    /// The override that turns the client's values into `shown`. The two differ if an earlier release has changed the instance.
+    /// The override that turns the client's values into `shown`. The two differ if an earlier
+    /// release has changed the instance.
     pub(super) fn between(client: Registered, shown: &Instance) -> Self {
         let mut new = Self {
             weight: Some(shown.weight).filter(|it| *it != client.weight),
@@ -233,7 +238,8 @@ impl Overrides {
         }
     }
 
-    /// Applies the override to an instance that its process has registered again. Drops the override of another process.
+    /// Applies the override to an instance that its process has registered again. Drops the
+    /// override of another process.
     pub(super) fn resume(
         &mut self,
         address: &InstanceAddress,

@@ -57,7 +57,8 @@ pub(crate) struct Description {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
-    /// Another one for each registration and change by a client, so that what was decided about an earlier one has no effect on this one.
+    /// Another one for each registration and change by a client, so that what was decided about an
+    /// earlier one has no effect on this one.
     pub(crate) registration: u64,
     pub(crate) weight: f64,
     pub(crate) is_healthy: bool,
@@ -244,7 +245,8 @@ impl Service {
         }
     }
 
-    /// Whether so few instances are healthy that clients get all. A service without a threshold is never protected.
+    /// Whether so few instances are healthy that clients get all. A service without a threshold is
+    /// never protected.
     pub(crate) fn is_protected(&self, healthy: usize, all: usize) -> bool {
         self.protect_threshold > 0.0 && healthy as f32 / all as f32 <= self.protect_threshold
     }

@@ -1,7 +1,8 @@
 //! The replicated services with their instances, and what a change does to them.
 //!
-//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their registration. Each instance with a
-//! connection registration exists, and only the end of the last one removes it.
+//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their
+//! registration. Each instance with a connection registration exists, and only the end of the last
+//! one removes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +64,8 @@ pub(crate) enum Change {
         /// Whether the change updates an instance that must exist.
         must_exist: bool,
     },
-    /// Changes the fields that are given. `Edit` replaces this change and `SetMetadata` once the cluster has overrides.
+    /// Changes the fields that are given. `Edit` replaces this change and `SetMetadata` once the
+    /// cluster has overrides.
     Patch {
         service: ServiceKey,
         cluster: String,
@@ -174,7 +176,8 @@ pub(crate) enum Answer {
     /// How many of the named instances were there.
     Found(u32),
     Rejected(Rejection),
-    /// The `ConnectionRegistration` had no effect, and has to be proposed with a higher sequence number.
+    /// The `ConnectionRegistration` had no effect, and has to be proposed with a higher sequence
+    /// number.
     Overtaken,
 }
 
@@ -187,7 +190,8 @@ pub(crate) struct State {
     /// The last registration or revision that was given out.
     last: u64,
     pub(crate) connection_registrations: ConnectionRegistrations,
-    /// The instances in `services` already show these values. Stored in [`Version3`], like the next field.
+    /// The instances in `services` already show these values. Stored in [`Version3`], like the next
+    /// field.
     #[serde(skip)]
     pub(super) overrides: Overrides,
     /// The services that were created for ephemeral instances.
@@ -316,8 +320,8 @@ impl State {
         }
     }
 
-    /// Makes a change of the time `time_ms`, and lists the services that it has changed. The same changes in the same order have the same
-    /// effect on every server.
+    /// Makes a change of the time `time_ms`, and lists the services that it has changed. The same
+    /// changes in the same order have the same effect on every server.
     pub(crate) fn apply_and_list(
         &mut self,
         change: Change,
@@ -571,7 +575,8 @@ impl State {
                 }
                 continue;
             }
-            // A client that moves repeats its claim, also if an earlier process has left another one at its address.
+            // A client that moves repeats its claim, also if an earlier process has left another
+            // one at its address.
             let same = || {
                 self.connection_registrations
                     .claims(&address)
@@ -598,7 +603,8 @@ impl State {
         }
     }
 
-    /// Gives an instance with an override the values of a claim. The override stays only for the same process.
+    /// Gives an instance with an override the values of a claim. The override stays only for the
+    /// same process.
     fn show_claim(&mut self, address: InstanceAddress, claim: &Claim, is_same_process: bool) {
         if is_same_process {
             self.overrides
@@ -629,7 +635,8 @@ impl State {
         }
     }
 
-    /// After the end of a connection registration, the instance is as a remaining connection describes it, or goes.
+    /// After the end of a connection registration, the instance is as a remaining connection
+    /// describes it, or goes.
     fn withdraw(&mut self, address: InstanceAddress, claim: &Claim, time_ms: u64) {
         if self
             .connection_registrations
@@ -696,7 +703,8 @@ impl State {
         }
     }
 
-    /// Adds an instance, or replaces it. The health of a known one stays: beats and checks know it better than the client.
+    /// Adds an instance, or replaces it. The health of a known one stays: beats and checks know it
+    /// better than the client.
     pub(super) fn register(
         &mut self,
         address: InstanceAddress,
@@ -708,7 +716,8 @@ impl State {
         self.put(address.0, address.1, instance);
     }
 
-    /// Makes the instance of a registration, and resumes or drops its override. `id` is the client's own id of the instance.
+    /// Makes the instance of a registration, and resumes or drops its override. `id` is the
+    /// client's own id of the instance.
     fn described(
         &mut self,
         address: &InstanceAddress,
@@ -793,8 +802,9 @@ impl State {
                 continue;
             };
             if old.is_healthy != *is_healthy {
-                // A sign of life renews the registration: an expiry that was decided before has no effect. A silent instance keeps its
-                // registration, and the leader goes on counting.
+                // A sign of life renews the registration: an expiry that was decided before has no
+                // effect. A silent instance keeps its registration, and the leader goes on
+                // counting.
                 let mut instance = if *is_healthy {
                     old.renewed()
                 } else {
@@ -975,8 +985,8 @@ impl Settings {
     }
 }
 
-/// An instance with the fields that its client has changed between two claims. The others stay: before overrides, an
-/// operator changed the instance itself.
+/// An instance with the fields that its client has changed between two claims. The others stay:
+/// before overrides, an operator changed the instance itself.
 fn updated(old: &Instance, before: &Claim, now: &Claim) -> Instance {
     let (before, now, mut instance) = (&before.description, &now.description, old.renewed());
     if now.weight != before.weight {

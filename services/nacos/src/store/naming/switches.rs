@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::names::{Rejection, is_true, number};
 
-/// With Nacos's names and defaults. Some have no effect on this server, and are kept for tools that set them.
+/// With Nacos's names and defaults. Some have no effect on this server, and are kept for tools that
+/// set them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Switches {
@@ -207,7 +208,8 @@ impl Switches {
 
 /// The value for the log: `true` or `false` for a switch that is on or off.
 ///
-/// [`Switches::set`] takes any other word for "off", and has to, since logs contain such words. So they are refused before the log.
+/// [`Switches::set`] takes any other word for "off", and has to, since logs contain such words. So
+/// they are refused before the log.
 ///
 /// # Errors
 /// The value is neither on nor off.

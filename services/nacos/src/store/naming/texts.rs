@@ -1,7 +1,7 @@
 //! Reads the texts of keys with few allocations.
 //!
-//! Nearly all keys have the namespace and the cluster of the one before. With one copy of these, a comparison of two keys reads no
-//! memory that is out of the cache before it comes to their names.
+//! Nearly all keys have the namespace and the cluster of the one before. With one copy of these, a
+//! comparison of two keys reads no memory that is out of the cache before it comes to their names.
 
 use std::cell::RefCell;
 use std::fmt;

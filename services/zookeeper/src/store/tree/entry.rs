@@ -1,5 +1,5 @@
-//! A node as the tree keeps it: with its key, in a single allocation. In a tree of a million small nodes, that and the shared rules save
-//! a quarter of the memory.
+//! A node as the tree keeps it: with its key, in a single allocation. In a tree of a million small
+//! nodes, that and the shared rules save a quarter of the memory.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -8,7 +8,8 @@ use triomphe::ThinArc;
 
 use crate::store::znode::Node;
 
-/// Found and ordered by the bytes of its [`path::key`](crate::protocol::path::key). A clone shares it.
+/// Found and ordered by the bytes of its [`path::key`](crate::protocol::path::key). A clone shares
+/// it.
 #[derive(Clone, Debug)]
 pub(super) struct Entry(ThinArc<Node, u8>);
 

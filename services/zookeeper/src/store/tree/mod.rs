@@ -1,4 +1,5 @@
-//! The tree of nodes, and how requests change it. Every server runs the same checks in the same order, so all have the same tree.
+//! The tree of nodes, and how requests change it. Every server runs the same checks in the same
+//! order, so all have the same tree.
 
 mod entry;
 pub(super) mod quota;
@@ -90,7 +91,8 @@ pub(crate) struct Tree {
     quotas: usize,
     /// Bytes of all paths and data.
     pub(crate) bytes: u64,
-    /// The sum of [`AccessList::counted_bytes`]. A shared list counts for each node, as it does in a snapshot.
+    /// The sum of [`AccessList::counted_bytes`]. A shared list counts for each node, as it does in
+    /// a snapshot.
     pub(crate) acl_bytes: u64,
     /// The sum of the digests of all nodes, kept up to date with each change.
     pub(crate) digest: u64,
@@ -560,13 +562,15 @@ impl Tree {
     }
 }
 
-/// The properties that clients see. In ZooKeeper, the versions of the access list of [`CONFIG`] begin with -1.
+/// The properties that clients see. In ZooKeeper, the versions of the access list of [`CONFIG`]
+/// begin with -1.
 pub(crate) fn shown(path: &str, mut stat: Stat) -> Stat {
     stat.aversion = stat.aversion.wrapping_sub((path == CONFIG).into());
     stat
 }
 
-/// The version after a change, if the present one is the expected one. Clients mean any by -1, so that is skipped.
+/// The version after a change, if the present one is the expected one. Clients mean any by -1, so
+/// that is skipped.
 fn next_version(present: i32, expected: i32) -> Result<i32, Code> {
     if expected != -1 && expected != present {
         return Err(Code::BAD_VERSION);

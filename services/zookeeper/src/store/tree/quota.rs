@@ -1,5 +1,6 @@
-//! Quotas limit the number of nodes below a path, and their bytes. They are nodes themselves: clients write the limits to
-//! `/zookeeper/quota/PATH/zookeeper_limits`, and the servers keep what is used in `zookeeper_stats` beside it.
+//! Quotas limit the number of nodes below a path, and their bytes. They are nodes themselves:
+//! clients write the limits to `/zookeeper/quota/PATH/zookeeper_limits`, and the servers keep what
+//! is used in `zookeeper_stats` beside it.
 
 use super::{Change, Tree};
 use crate::protocol::path;
@@ -22,8 +23,8 @@ pub(super) fn is_limit(key: &str) -> bool {
     quota_of(key, LIMITS).is_some()
 }
 
-/// Whether the node with this path has the limits of a quota, or its usage. Each change below the quota reads these nodes, and
-/// creating the second one visits all nodes below it.
+/// Whether the node with this path has the limits of a quota, or its usage. Each change below the
+/// quota reads these nodes, and creating the second one visits all nodes below it.
 pub(in crate::store) fn is_quota_node(path: &str) -> bool {
     path.starts_with(DIR) && (path.ends_with(LIMITS) || path.ends_with(USED))
 }

@@ -1,4 +1,5 @@
-//! Tests the servers with the crate `nacos-sdk`: `nacos-sdk-steps SERVERS NAME`. `failover.py` explains the steps.
+//! Tests the servers with the crate `nacos-sdk`: `nacos-sdk-steps SERVERS NAME`. `failover.py`
+//! explains the steps.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

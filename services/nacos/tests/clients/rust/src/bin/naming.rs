@@ -1,5 +1,5 @@
-//! Runs the naming half of the crate `nacos_rust_client` against three servers: `naming HOST:PORT …`, the leader first. `run` explains the
-//! steps.
+//! Runs the naming half of the crate `nacos_rust_client` against three servers:
+//! `naming HOST:PORT …`, the leader first. `run` explains the steps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,8 +32,8 @@ async fn main() {
         until(&format!("told of {expected}"), is_told).await;
     };
 
-    // The client tells nobody whether a server has acknowledged an instance: one that is unknown is registered by its next beat, and one
-    // whose end no server has heard of expires without beats.
+    // The client tells nobody whether a server has acknowledged an instance: one that is unknown is
+    // registered by its next beat, and one whose end no server has heard of expires without beats.
     let instance = |port| Instance::new_simple("127.0.0.1", port, SERVICE, GROUP);
     one.register(instance(1));
     until_told(1).await;

@@ -1,4 +1,5 @@
-//! Runs the crate `nacos_rust_client` against three servers: `steps HOST:PORT …`, the leader first. `run` explains the steps.
+//! Runs the crate `nacos_rust_client` against three servers: `steps HOST:PORT …`, the leader first.
+//! `run` explains the steps.
 
 use std::sync::Arc;
 
