@@ -658,7 +658,7 @@ impl fmt::Display for StartError {
             } => {
                 let advice = if *has_peers {
                     "empty both directories, log and state, and start the node with \
-                         Builder::rejoin_with_empty_dir: it fetches everything from its peers"
+                     Builder::rejoin_with_empty_dir: it fetches everything from its peers"
                 } else {
                     "restore both directories, log and state, from backups of the same time"
                 };

@@ -25,10 +25,12 @@ pub(crate) struct History {
 impl History {
     /// Whether two nodes may be of one history. Otherwise they exchange no entry, snapshot or vote.
     pub(crate) fn fits(self, other: Self) -> bool {
-        match self.is_tentative || other.is_tentative {
-            _ if self.number == 0 || other.number == 0 => true,
-            true => self.number as u32 == other.number as u32,
-            false => self.number == other.number,
+        if self.number == 0 || other.number == 0 {
+            true
+        } else if self.is_tentative || other.is_tentative {
+            self.number as u32 == other.number as u32
+        } else {
+            self.number == other.number
         }
     }
 

@@ -170,8 +170,8 @@ struct RepairArgs {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct RepairKind {
-    /// End the exclusion of a node: it takes part in its group again at its next start. No data
-    /// change.
+    /// End the exclusion of a node: it takes part in its group again at its next start.
+    /// No data change.
     /// Run it on every excluded node of the group while all are stopped, and first stop or correct
     /// the node that has caused the exclusion.
     #[arg(long, verbatim_doc_comment)]
@@ -199,8 +199,8 @@ struct RepairKind {
     /// Only on ONE node. If the others still have a majority, the group exists TWICE.
     #[arg(long, verbatim_doc_comment)]
     unsafe_reset_members: bool,
-    /// Let the state machine never get the command or timer at this index, because `apply` fails at
-    /// it.
+    /// Let the state machine never get the command or timer at this index,
+    /// because `apply` fails at it.
     /// The effect of the command is LOST, also where it was applied.
     /// Only if ALL nodes fail at it, and then on ALL nodes: those that skip different
     /// commands refuse each other.

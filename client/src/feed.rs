@@ -77,9 +77,9 @@ impl Drop for OpenFetch {
 /// address in turn.
 #[derive(Debug)]
 struct Detour {
-    /// A client of only the address at `index`.
+    /// A client of only the address at `address_index`.
     client: Client,
-    index: usize,
+    address_index: usize,
     /// The entry from which the connected node has the feed.
     until: u64,
     /// The earliest entry after the position that any node has offered.
@@ -195,7 +195,7 @@ impl Feed {
     /// is no other way.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
         let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
-        let (index, until, first) = match (self.detour.take(), error) {
+        let (address_index, until, first) = match (self.detour.take(), error) {
             (None, Error::Compacted { first }) => (0, first, first),
             (None, error @ Error::Failed(_)) => {
                 damage = Some(error);
@@ -205,17 +205,19 @@ impl Feed {
             // The search begins anew, because a node that was passed over has the feed from here
             // on.
             (Some(it), _) if self.position.index() > it.first => return Ok(()),
-            (Some(it), Error::Compacted { first }) => (it.index + 1, it.until, first.min(it.first)),
-            (Some(it), _) => (it.index + 1, it.until, it.first),
+            (Some(it), Error::Compacted { first }) => {
+                (it.address_index + 1, it.until, first.min(it.first))
+            }
+            (Some(it), _) => (it.address_index + 1, it.until, it.first),
         };
         let client = self
             .client
-            .address(index)
+            .address(address_index)
             .and_then(|address| self.client.of_address(&address).ok())
             .ok_or_else(|| damage.take().unwrap_or(Error::Compacted { first }))?;
         self.detour = Some(Detour {
             client,
-            index,
+            address_index,
             until,
             first,
             damage,

@@ -165,11 +165,12 @@ impl<T: Send + Sync + 'static> Sender<T> {
         );
         let capacity = self.counters.capacity();
         self.counters.is_preallocated.store(true, Relaxed);
-        let (mut slots, mut slot) = (first_slots.min(capacity), &mut self.array);
+        let mut slots = first_slots.min(capacity);
+        let mut link = &mut self.array;
         while slots <= capacity {
             let (producer, poller) = make_slots(slots, &mut self.slot);
             self.counters.add_larger(Box::new(poller));
-            slot = &mut slot.insert(Array::new(producer, slots)).next;
+            link = &mut link.insert(Array::new(producer, slots)).next;
             slots *= 2;
         }
     }

@@ -20,10 +20,13 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("a source folder") {
         let path = entry.expect("a directory entry").path();
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        match path.is_dir() {
-            _ if name == "sim" || name == "tests" => {}
-            true => sources(&path, found),
-            false => found.push(path),
+        if name == "sim" || name == "tests" {
+            continue;
+        }
+        if path.is_dir() {
+            sources(&path, found);
+        } else {
+            found.push(path);
         }
     }
 }

@@ -31,10 +31,12 @@ pub(super) fn show(
     }
     let mut table = Table::new(["ID", "ROLE", "PRIORITY", "ADDRESS", "STATE"]);
     for member in &report.members.list {
-        let role = match member.votes {
-            _ if report.leader == Some(member.id) => "leader",
-            true => "voter",
-            false => "learner",
+        let role = if report.leader == Some(member.id) {
+            "leader"
+        } else if member.votes {
+            "voter"
+        } else {
+            "learner"
         };
         table.row([
             member.id.to_string(),

@@ -201,10 +201,12 @@ fn list_members(node: &Node, hosts: &mut Hosts) -> Reply {
 }
 
 fn describe(member: &MemberReport, report: &GroupReport, servers: &Servers) -> String {
-    let role = match member.votes {
-        _ if report.leader == Some(member.id) => "leader",
-        true => "voter",
-        false => "learner",
+    let role = if report.leader == Some(member.id) {
+        "leader"
+    } else if member.votes {
+        "voter"
+    } else {
+        "learner"
     };
     let peer = report.peers.iter().find(|peer| peer.id == member.id);
     let (up, behind) = match peer {

@@ -360,15 +360,15 @@ impl Engine {
     /// now, unless it lets another node lead. `limit`: they are longer than that, unless it is 0.
     pub(super) fn refused(&mut self, now_us: u64, by: u64, limit: u64, tokens: &[u8]) {
         let leads = self.core.leader() == Some(by) && !self.core.is_paused();
-        let failure = match leads {
-            _ if limit > 0 => Failure::TooLarge {
+        let failure = if limit > 0 {
+            Failure::TooLarge {
                 max: limit as usize,
-            },
-            true => {
-                self.overload.note_busy_leader(now_us);
-                Failure::Busy
             }
-            false => self.not_leading(),
+        } else if leads {
+            self.overload.note_busy_leader(now_us);
+            Failure::Busy
+        } else {
+            self.not_leading()
         };
         for token in forward::tokens(tokens).map(Token) {
             self.shared.table.complete(token, Err(failure.clone()), &[]);

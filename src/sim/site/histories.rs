@@ -79,10 +79,12 @@ impl Site<'_> {
         if let Some(found) = find(key).or_else(unskipped) {
             return found;
         }
-        let begin = match self.histories.iter().any(|one| one.key.0 == origin) {
-            _ if self.restored.contains(&founding) => Begin::Restored,
-            true => Begin::Reset,
-            false => Begin::Founded,
+        let begin = if self.restored.contains(&founding) {
+            Begin::Restored
+        } else if self.histories.iter().any(|one| one.key.0 == origin) {
+            Begin::Reset
+        } else {
+            Begin::Founded
         };
         let number = self.histories.len();
         trace!(self, "s{at} begins history {number}: {begin:?}");

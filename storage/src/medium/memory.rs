@@ -6,7 +6,7 @@
 //! in a journal. A file that grew and was not flushed has any length between the two, with zeros in
 //! place of lost sectors.
 //!
-//! [`Memory::power_cut`] returns what may be left, and changes nothing, so one run can be cut at
+//! [`Memory::power_cut`] returns what may be left, and changes nothing, so one test can be cut at
 //! many points. [`Memory::fail_at`] makes the n-th operation fail.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -885,7 +885,7 @@ impl Flusher for MemoryFlusher {
     type File = MemoryFile;
 
     fn start(&mut self, files: &mut Vec<MemoryFile>) -> io::Result<()> {
-        assert!(!self.running, "a flush was started while one runs");
+        assert!(!self.running, "a flush was started while one tests");
         self.running = true;
         std::mem::swap(&mut self.files, files);
         let mut world = locked(&self.world);
@@ -984,7 +984,7 @@ impl DirectWriter<MemoryFile> for MemoryWriter {
         let begun = self.begin(&file, offset, pages.bytes());
         let outcome = begun.unwrap_or_else(WriteOutcome::Failed);
         let before = locked(&self.running).replace((file, outcome));
-        assert!(before.is_none(), "a write was started while one runs");
+        assert!(before.is_none(), "a write was started while one tests");
     }
 
     fn poll(&self, wait: bool) {

@@ -194,7 +194,7 @@ fn any_node_resumes_after_any_item_also_after_its_snapshot_and_a_crash() {
 }
 
 #[test]
-fn a_position_is_refused_after_quiescenceore_also_after_a_second_one_of_the_same_backup() {
+fn a_position_is_refused_after_a_restore_also_after_a_second_one_of_the_same_backup() {
     let places = Places::new();
     let backup = places.dir.path().join("backup");
     let start = || {

@@ -70,7 +70,7 @@ fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
 }
 
 #[test]
-fn a_repeated_command_of_a_session_appears_once_also_after_quiescenceart() {
+fn a_repeated_command_of_a_session_appears_once_also_after_a_restart() {
     let places = Places::new();
     let start = || {
         start_single(

@@ -610,7 +610,7 @@ impl State {
             self.overrides
                 .update(&address, |it| it.client = Registered::of_claim(claim));
         } else {
-            drop(self.overrides.remove(&address));
+            self.overrides.remove(&address);
         }
         let since = self.instance(&address).map_or(0, |old| old.registered_at);
         let mut instance = self.described(
@@ -778,9 +778,9 @@ impl State {
             let of_instance = Arc::make_mut(&mut instance.metadata);
             for (name, value) in metadata {
                 if removes {
-                    drop(of_instance.remove(name));
+                    of_instance.remove(name);
                 } else {
-                    drop(of_instance.insert(name.clone(), value.clone()));
+                    of_instance.insert(name.clone(), value.clone());
                 }
             }
             self.put(service.clone(), key.clone(), instance);
