@@ -40,7 +40,7 @@ PARTS = {
     "embedding": Part("measure embedding --rounds 5 --seconds 1", figures(".*subscriber.*", "memory of a timer .*")),
     "members": Part(
         "measure members --rounds 5 --seconds 1 --cycles 1 --transfers 2 --removals 1",
-        figures("(before|a node catches up|the voters change): p50", "a node .*: p99 / before", ".*: longest wait", "elections .*", ".*writes failed"),
+        figures("(before|a node catches up|the voters change): p50", ".*: longest wait", "elections .*", ".*writes failed"),
     ),
     "guards": Part("measure guards --rounds 5 --seconds 1", figures(".* / no guard: 4096 in flight")),
     "groups": Part("measure groups --rounds 5 --seconds 1", figures("[^:/]*", ".* / .*", ".*: CPU per commit")),
