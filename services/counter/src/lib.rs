@@ -152,9 +152,9 @@ struct ServeArgs {
     /// node, in parts per million; it must be the same on every node.
     #[arg(long, value_name = "PPM", num_args = 0..=1, default_missing_value = "10000")]
     lease: Option<u32>,
-    /// Rejoin under the same id after the data directory was lost for good, with an empty one. All
-    /// other members must be running, and no process may use a copy of the old directory. Has no
-    /// effect if the directory is not empty.
+    /// Rejoin under the same id after the data directory was lost for good, with an empty one. A
+    /// majority of the voters must run without this node, and no process may use a copy of the old
+    /// directory. Has no effect if the directory is not empty.
     #[arg(long)]
     rejoin: bool,
     /// Size of a log segment in MiB. Segments are preallocated.

@@ -40,7 +40,7 @@ pub(crate) fn start_guarded(
         let addr = listener.local_addr().map_err(|error| error.to_string())?;
         tracing::info!(
             "raft address for `ringraft admin` and `backup`: {addr}. It changes with each start, unless the configuration has a \
-                 line server.1 and dataDir a file myid"
+                 line server.1"
         );
         node.listener(listener).start(machine)
     } else {

@@ -222,9 +222,34 @@ fn warn_if_ignored(config: &Config, follows: bool, list: &Membership, members: &
         return;
     }
     let (node, group) = (config.host.id.0, config.group.id);
-    let lines = list.members().iter();
-    let lines = lines.map(|line| format!("{}={}", line.id, line.address));
-    let lines = Vec::from_iter(lines).join(" ");
-    let set = format!("ringraft admin --peers {} set {lines}", config.host.addr);
+    let set = set_command(&config.host.addr, list.members());
     tracing::warn!(node, group, members = %members, "list of members ignored: {}", advice::list_ignored(follows, &set));
+}
+
+/// The command that makes these lines the members of the node at `address`.
+fn set_command(address: &str, lines: &[Member]) -> String {
+    let mut command = format!("ringraft admin --peers {address} set");
+    for line in lines {
+        let role = if line.voter { "" } else { ",learner" };
+        command += &format!(" {}={}{role}", line.id, line.address);
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_command_gives_a_learner_no_vote() {
+        let learner = Member {
+            voter: false,
+            learner: true,
+            ..Member::voter(2, "b:2")
+        };
+        assert_eq!(
+            set_command("a:1", &[Member::voter(1, "a:1"), learner]),
+            "ringraft admin --peers a:1 set 1=a:1 2=b:2,learner"
+        );
+    }
 }
