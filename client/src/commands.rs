@@ -398,3 +398,47 @@ impl<T> Slot<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ringraft_session::wire::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_busy_retry_after_a_lost_connection_leaves_the_outcome_unknown() {
+        let node = Status {
+            cluster: 1,
+            group: 0,
+            node: 1,
+            max_in_flight: 1,
+            max_request_bytes: 1,
+            role: Role::Leader,
+            has_sessions: true,
+            takes_claims: true,
+            generation: Some(0),
+        };
+        let mut errors = Vec::new();
+        let mut done = |(), result: Result<(u64, &[u8]), Error>| errors.push(result.err());
+        let mut outbox = Outbox::default();
+        let mut commands = Commands::new();
+        commands.session = Some(Session::new(1, 1));
+        commands.push((), b"+");
+        commands.on_time(0, 100);
+        assert!(commands.send(&node, &mut outbox, &mut done));
+        commands.on_link_lost(&mut done);
+        assert!(commands.send(&node, &mut outbox, &mut done));
+        let busy = Response {
+            is_call: false,
+            id: 1,
+            outcome: Outcome::Busy,
+            value: 0,
+            bytes: &[],
+        };
+        commands.on_response(&busy, 1, &mut done);
+        commands.release();
+        assert_eq!(commands.len(), 1, "it waits for another attempt");
+        commands.give_up(100, || Error::Busy, &mut done);
+        assert_eq!(errors, [Some(Error::Unknown)]);
+    }
+}
