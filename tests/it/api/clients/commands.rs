@@ -156,41 +156,48 @@ fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
 }
 
 #[test]
-fn busy_is_passed_on_but_never_for_a_command_in_doubt() {
+fn a_full_node_is_busy_and_the_commands_that_it_took_survive_their_connection() {
     let journal = Journal::default();
     let machine = || Sessions::new(Machine::new(&journal), SessionLimits::default());
     let mut service = Service::start(1, &ServeOptions::new(), machine, |builder| {
         builder.max_pending(64)
     });
-    let client = service.client_with(Options::new().max_pending(100));
-    assert_eq!(count(client.propose(b"+")), 1);
+    // A pipeline sends all commands together. One that comes after a `Busy` would wait in the
+    // client until the earlier ones have ended.
+    let options = Options::new().max_pending(100).timeout(DEADLINE);
+    let mut pipeline = Pipeline::new(&service.addresses, &options).expect("a client");
+    pipeline.propose(0, b"+").expect("room");
+    let answers = pipeline.poll(DEADLINE, |answer| assert_eq!(answer.result.err(), None));
+    assert_eq!(answers, 1);
     let gate = journal.shut();
-    let mut pending: Vec<_> = (0..100).map(|_| client.propose(b"+")).collect();
-    assert_eq!(
-        client.propose(b"+").err(),
-        Some(Error::Busy),
-        "the client is full"
-    );
-    assert_eq!(
-        outcome(pending.pop().expect("100")),
-        Err(Error::Busy),
-        "the node is full"
-    );
-    let refused = service.nodes[0].status().failed.busy;
+    (1..=100).for_each(|tag| pipeline.propose(tag, b"+").expect("room"));
+    let beyond_the_limit = pipeline.propose(101, b"+");
+    assert_eq!(beyond_the_limit, Err(Error::Busy), "the client is full");
+
+    let mut refused = Vec::new();
+    until("the node refuses the last command", || {
+        pipeline.poll(Duration::ZERO, |answer| {
+            assert_eq!(answer.result, Err(Error::Busy));
+            refused.push(answer.tag);
+        });
+        refused.contains(&100)
+    });
+    let taken = 100 - refused.len();
+    assert!(taken > 0);
+
     service.cut_connections();
-    until("the node refuses a retry", || {
-        service.nodes[0].status().failed.busy > refused
+    let before = service.nodes[0].status().failed.busy;
+    until("the node refuses the client's next attempt", || {
+        pipeline.poll(Duration::ZERO, |answer| panic!("{answer:?}"));
+        service.nodes[0].status().failed.busy > before
     });
     gate.open();
-    let errors: Vec<_> = pending
-        .into_iter()
-        .filter_map(|it| outcome(it).err())
-        .collect();
-    assert!(
-        errors.len() < 99 && errors.iter().all(|error| *error == Error::Busy),
-        "{errors:?}"
-    );
-    assert_eq!(total(&client), 100 - errors.len() as u64);
+    let mut applied = 0;
+    until("the other commands have succeeded", || {
+        applied += pipeline.poll(Duration::ZERO, |it| assert_eq!(it.result.err(), None));
+        applied == taken
+    });
+    assert_eq!(total(&service.client()), 1 + taken as u64);
 }
 
 #[test]
