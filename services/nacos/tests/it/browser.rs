@@ -7,6 +7,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::processes::DEADLINE;
+use test_support::skip::skip;
+
+/// An exit code of the shell.
+const COMMAND_NOT_FOUND: i32 = 127;
 
 pub(crate) struct Browser {
     process: Child,
@@ -27,17 +31,17 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    /// Opens a page. `None` where there is no Chromium.
+    /// Opens a page. Where no Chromium starts, it skips the test and returns `None`.
     pub(crate) fn open(url: &str) -> Option<Self> {
         Self::open_in("en-US", url)
     }
 
-    /// Opens a page for a user with this language. `None` where there is no Chromium.
+    /// Like `open`, for a user with this language.
     pub(crate) fn open_in(language: &str, url: &str) -> Option<Self> {
         let profile = tempfile::tempdir().expect("a directory");
         // It reads commands from the descriptor 3 and writes messages to 4. Its sandbox does not
         // work for root.
-        let script = "command -v chromium >&2 && exec chromium --headless --disable-gpu --disable-quic --no-first-run \
+        let script = "exec chromium --headless --disable-gpu --disable-quic --no-first-run \
                       $([ $(id -u) = 0 ] && echo --no-sandbox) \
                       --disable-background-networking --disable-component-update --disable-sync --no-proxy-server \
                       --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
@@ -71,9 +75,18 @@ impl Browser {
             errors: Vec::new(),
             _profile: profile,
         };
-        let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }))?;
+        let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
+        let Some(target) = target else {
+            drop(browser.commands.take());
+            match browser.process.wait().expect("a child") {
+                end if end.code() == Some(COMMAND_NOT_FOUND) => skip("there is no Chromium"),
+                end => skip(format!("Chromium is installed, but does not start ({end})")),
+            }
+            return None;
+        };
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
-        let session = browser.call("Target.attachToTarget", attach)?;
+        let session = browser.call("Target.attachToTarget", attach);
+        let session = session.expect("Chromium answers");
         browser.session = session["sessionId"].as_str().map(str::to_owned);
         for (method, parameters) in [
             ("Runtime.enable", json!({})),
@@ -84,7 +97,7 @@ impl Browser {
             ),
             ("Page.navigate", json!({ "url": url })),
         ] {
-            browser.call(method, parameters)?;
+            browser.call(method, parameters).expect("Chromium answers");
         }
         Some(browser)
     }

@@ -18,7 +18,6 @@ fn an_operator_changes_a_configuration_and_takes_it_back() {
     publish(&servers, &format!("open: true\nbanner: {attack}\n"));
     let url = format!("http://127.0.0.1:{}/nacos#/configurations", servers.port(0));
     let Some(mut page) = Browser::open(&url) else {
-        test_support::skip::skip("there is no Chromium");
         return;
     };
     page.until("document.querySelector('nav .row .name').innerText === 'shop.yaml'");
@@ -59,7 +58,6 @@ fn an_operator_creates_changes_and_deletes_a_namespace() {
     let servers = Servers::start(1);
     let url = format!("http://127.0.0.1:{}/nacos#/namespaces", servers.port(0));
     let Some(mut page) = Browser::open(&url) else {
-        test_support::skip::skip("there is no Chromium");
         return;
     };
     page.click("New");
@@ -123,7 +121,6 @@ fn stored_content_runs_no_script_in_the_origin_of_the_console() {
         servers.port(0)
     );
     let Some(mut page) = Browser::open(&url) else {
-        test_support::skip::skip("there is no Chromium");
         return;
     };
     page.until("document.readyState === 'complete' && document.getElementById('p')?.textContent === 'stored'");

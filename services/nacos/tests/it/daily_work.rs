@@ -13,11 +13,7 @@ use crate::{access, grpc};
 
 fn open(servers: &Servers, language: &str, place: &str) -> Option<Browser> {
     let url = format!("http://127.0.0.1:{}/nacos/#/{place}", servers.port(0));
-    let page = Browser::open_in(language, &url);
-    if page.is_none() {
-        test_support::skip::skip("there is no Chromium");
-    }
-    page
+    Browser::open_in(language, &url)
 }
 
 fn send(servers: &Servers, line: &str) -> String {
