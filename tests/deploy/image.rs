@@ -31,7 +31,9 @@ impl Image {
         let (build, last) = text.rsplit_once("\nFROM ").expect("two stages");
         let command = instruction(build, "RUN");
         assert!(command.contains("cargo build --profile dist --locked "));
-        let (_, built) = command.split_once(BUILT).expect("the built programs");
+        let target = format!("target={}/target,", instruction(build, "WORKDIR"));
+        assert!(command.contains(&target) && command.contains("&& cd target/dist "));
+        let (cargo, built) = command.split_once(BUILT).expect("the built programs");
 
         run(&["mount", "-t", "tmpfs", "-o", "mode=755", "deploy", "/run"]).expect("a mount");
         let root = PathBuf::from("/run/image");
@@ -41,7 +43,10 @@ impl Image {
         };
         for source in sources {
             let name = source.strip_prefix(BUILT).expect("a built program");
-            assert!(built.split(' ').any(|it| it == name), "{name} is not built");
+            let suffix = if name == "ringraft" { "-cli" } else { "" };
+            let package = format!("-p {name}{suffix} ");
+            assert!(cargo.contains(&package), "{name} is not built");
+            assert!(built.split(' ').any(|it| it == name), "{name} is not kept");
             bind(&programs.join(name), &root, &format!("{to}{name}"), "ro");
         }
         for folder in ["/usr/lib", "/usr/lib64", "/lib", "/lib64", "/proc"] {
