@@ -34,7 +34,7 @@ PARTS = {
     "own-disks": Part(f"{AERON} --own-disks --rounds 5 --cases rate-10000,rate-100000", render.systems, f"{QUICK_WARM_UP} --cases rate-300"),
     "apply-lag": Part(f"{RUN} --keep --seconds 1 --warm-up 0.3 --rounds 5 --cases apply-lag-1,apply-lag-3", render.systems),
     "reads": Part("measure reads --rounds 3 --seconds 1", render.reads),
-    "many-reads": Part("measure reads --clients 4096 --rounds 3 --seconds 1", figures("(leader|follower), (linearizable|lease|stale)")),
+    "many-reads": Part("measure reads --clients 4096 --rounds 3 --seconds 1", figures("leader, linearizable")),
     "failover": Part("measure failover --rounds 5 --kills 4", figures("from the kill .*"), "--kills 2"),
     "idle": Part("measure idle --rounds 5 --seconds 2", figures(".*")),
     "embedding": Part("measure embedding --rounds 5 --seconds 1", figures(".*subscriber.*", "memory of a timer .*")),
@@ -50,13 +50,12 @@ PARTS = {
         "--groups 10",
     ),
     "libraries": Part(
-        f"{RUN} --only jraft,etcd,dragonboat,hashicorp,openraft --keep --seconds 1 --warm-up 2,jraft=20 --rounds 3 --cases replicated-16-1024",
+        f"{RUN} --only jraft,etcd,dragonboat,hashicorp --keep --seconds 1 --warm-up 2,jraft=20 --rounds 3 --cases replicated-16-1024",
         render.systems,
         QUICK_WARM_UP,
     ),
     "counter": Part(f"{RUN} --only redis,valkey --keep --seconds 1 --rounds 5 --cases incr-64-1,incr-64-16", render.systems_with_p99),
     "log": Part(f"{RUN} --only raft-engine --seconds 1 --rounds 5 --cases log-1", render.systems),
-    "ring": Part(f"{RUN} --only disruptor,crossbeam,rtrb --seconds 1 --rounds 5 --cases ring-16", render.systems),
     "zookeeper": Part(
         "benches/peers/zookeeper --only set-1,set,get --warm-up 20 --rounds 5 --seconds 1",
         render.servers("ringraft-zookeeper", "ZooKeeper"),

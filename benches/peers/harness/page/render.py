@@ -80,7 +80,9 @@ def figures(*patterns: str) -> Render:
 def reads(output: str) -> str:
     """Shows `measure reads --json`, with a row for each kind of read, and their cost to writes."""
     found = json.loads(output)["figures"]
-    names = [name for name in found if f"{name}: p50" in found]
+    # A follower answers these kinds as the leader does, so their rows would differ only by noise.
+    local = ("follower, stale", "follower, at most")
+    names = [name for name in found if f"{name}: p50" in found and not name.startswith(local)]
     rows = [[name, *(Spread.of(found[name + end]).text() for end in ("", ": p50"))] for name in names]
     return table(["read", "reads/s", "p50, µs"], rows) + "\n\n" + figures("writes with .* / alone")(output)
 
