@@ -344,7 +344,8 @@ fn time_limits_are_kept_while_user_code_blocks() {
                     let query = (what == "query").then(|| node.read(b"", Consistency::Stale));
                     // A snapshot that has begun has no time limit, because writing it may take
                     // long.
-                    let begun = (what == "snapshot").then(|| node.snapshot());
+                    let begun =
+                        (what == "snapshot").then(|| node.with_timeout(DEADLINE).snapshot());
                     barrier.until_user_code_blocks();
                     let proposed = node.propose(b"y");
                     let reads = [
@@ -449,6 +450,7 @@ fn user_code_that_would_wait_for_its_own_node_is_refused_at_once() {
         };
         let (node, driver, _ports) = alone_with(&dir, machine, threads.as_ref());
         slot.set(node.clone()).expect("it is set once");
+        let node = node.with_timeout(DEADLINE);
         let driving = Driving::begin(driver);
         node.wait_for_leader(DEADLINE).expect("it elects itself");
         let expect_call = |what: &str| {

@@ -215,11 +215,13 @@ fn a_user_of_one_namespace_lands_there_and_sets_a_weight() {
 #[test]
 fn an_operator_finds_the_connection_of_an_application() {
     let servers = grpc::start(1);
-    let client = grpc::connect(&servers, 0);
-    assert!(client.register("s", 1));
     let Some(mut page) = open(&servers, "en-US", "connections?q=shop") else {
         return;
     };
+    page.shows(".pane", "Nothing found.");
+    // Only now: the server would drop a client that is silent during a slow start of the browser.
+    let client = grpc::connect(&servers, 0);
+    assert!(client.register("s", 1));
     page.until("/^127.0.0.1:\\d+\\sshop\\s[^]*\\s0\\s0\\s1$/.test(document.querySelector('.connections .row:last-child').innerText)");
     page.with(".search", "it.select()");
     page.type_text("nobody");
@@ -313,6 +315,7 @@ fn an_operator_selects_configurations_to_export_clone_and_delete() {
         "['G/a', 'G/b', 'G/c'].filter((name) => window.saved.includes(name)).join() === 'G/a,G/c'",
     );
     page.click("Clone");
+    page.until("document.querySelector('[name=tenant]').value === 'dev'");
     page.click("Copy");
     page.shows(".outcome", "2 published");
     page.click("Delete");
