@@ -24,6 +24,7 @@ from servers import (
     verdict,
 )
 from situations import (
+    ALONE,
     JUMBO_MTU,
     MAX_OVERHEAD,
     Backlog,
@@ -250,8 +251,8 @@ CASES = [
     Case("stall-counter", partial(commits_resume, "stall", 1.5, None)),
     Case("stall-100groups", partial(commits_resume, "stall", 1.5, 100), weight=2),
     Case("cut-counter", partial(commits_resume, "cut", 10, None)),
-    Case("overload-1group", partial(excess_load_is_busy, 1)),
-    Case("overload-100groups", partial(excess_load_is_busy, 100), weight=2),
+    Case("overload-1group", partial(excess_load_is_busy, 1), weight=ALONE),
+    Case("overload-100groups", partial(excess_load_is_busy, 100), weight=ALONE),
     Case("election-slow", partial(election_ends, 1.1, ms=1)),
     Case("election-slow-far", partial(election_ends, 2, ms=300)),
     Case("election-100groups", partial(many_elections_end, 100, 0.05), weight=2),

@@ -9,6 +9,7 @@ from time import monotonic as now
 from network import MBIT, Network
 from servers import MB, verdict
 from situations import (
+    ALONE,
     FULL_MBIT,
     JUMBO_MTU,
     MAX_OVERHEAD,
@@ -81,6 +82,7 @@ CASES = [
     *(Case(f"{kind}-10s-{GROUPS[groups]}", partial(recovery, kind, groups))
       for kind, groups in product(("stall", "cut"), GROUPS)),
     Case("stall-10s-counter", partial(recovery, "stall", None)),
-    *(Case(f"overload-{name}", partial(overload, groups)) for groups, name in GROUPS.items()),
+    *(Case(f"overload-{name}", partial(overload, groups), weight=ALONE)
+      for groups, name in GROUPS.items()),
     Case("failover-2s", partial(failover, 2)),
 ]

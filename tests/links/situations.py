@@ -1,5 +1,6 @@
 """The situations that both the checks and the benchmarks bring about."""
 
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -25,6 +26,8 @@ FULL_MS = 30
 FULL_MBIT = 20
 # Jumbo frames spare the router most of its work on fast and on full links.
 JUMBO_MTU = 9000
+# The weight of a case beside which no other runs.
+ALONE = sys.maxsize
 
 
 @dataclass(frozen=True)
@@ -102,7 +105,8 @@ class FullLinks:
 class Overload:
     """Offers node 1 twice the load that its links carry, and measures the second half of the time.
 
-    A half is longer than the timeout of a command.
+    A half is longer than the timeout of a command. The case has to run alone: when another one
+    stalls the disk, the buffers grow in one step, which looks like a backlog that grows.
     """
 
     HALF_SECONDS = 20
