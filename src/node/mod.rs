@@ -319,6 +319,9 @@ impl Node {
     /// with empty directories and empty lists, and add them with
     /// [`change_members`](Node::change_members).
     ///
+    /// A node with no entries of the group founds a new one. Until a client writes, that group
+    /// excludes itself when it meets a former member with commands.
+    ///
     /// `ringraft repair --unsafe-reset-members` does the same to the directory of a node that is
     /// stopped.
     ///

@@ -186,6 +186,8 @@ pub(crate) struct Operator {
     pub(crate) sent: Vec<(Index, Vec<u64>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,
+    /// A survivor has lacked the seats, and so all data of its group.
+    pub(crate) has_reset_empty_node: bool,
     is_retired: bool,
 }
 
@@ -200,6 +202,7 @@ impl Operator {
             request: None,
             sent: Vec::new(),
             survivor: None,
+            has_reset_empty_node: false,
             is_retired: false,
         }
     }

@@ -97,6 +97,15 @@ fn a_run_stops_after_the_given_steps() {
     assert_eq!(run(&options).steps, 5_000);
 }
 
+/// Node 2 of the second group is reset before its first entry, and node 3 returns with commands.
+#[test]
+fn a_node_that_was_reset_empty_yields_to_the_data_and_can_be_resumed() {
+    let report = run(&Options::new(1_023_185_640));
+    assert_eq!(report.failure, None);
+    let resumed = report.counts.of("operator: resumed after an empty reset");
+    assert_eq!(resumed, 1);
+}
+
 /// Node 5 still takes node 1 for the leader when that one is reset.
 #[test]
 fn a_former_member_may_remember_its_leader() {

@@ -4,6 +4,8 @@
 //! with an empty directory must be able to return only if the members were never changed
 //! (`docs/operating.md`).
 
+use storage::Dir;
+
 use crate::raft::Membership;
 use crate::sim::invariants::members::is_same;
 use crate::sim::invariants::{CheckResult, violation};
@@ -12,7 +14,7 @@ use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
-use crate::status::Role;
+use crate::status::{ExclusionCause, Role};
 
 impl World<'_> {
     /// Requires of each group that a leader exists, old requests end, a new one succeeds, and all
@@ -54,6 +56,7 @@ impl World<'_> {
                 return violation("liveness", progress);
             }
             if self.now_us > from_us + bound_us / 2 {
+                self.resume_after_empty_reset(unfinished)?;
                 self.stop_former_member(unfinished)?;
             }
             for (group, last) in last.iter_mut().enumerate() {
@@ -79,8 +82,40 @@ impl World<'_> {
         self.counts
             .add("operator: former member stopped for a node that joins");
         self.nodes[former].retired = true;
-        self.end_host(former.host, ProcessEnd::Killed)?;
-        for at in self.nodes.replicas(former.host) {
+        self.restart_at_once(former.host)
+    }
+
+    /// A node that was reset before it had the seats has founded a new history, which yields to a
+    /// former member's data until a client writes. The operator stops the former members and
+    /// resumes the excluded node, as `docs/operating.md` says, and the group has to serve then.
+    fn resume_after_empty_reset(&mut self, group: usize) -> CheckResult {
+        let operator = self.groups[group].operator.as_ref();
+        if !operator.is_some_and(|it| it.has_reset_empty_node) {
+            return Ok(());
+        }
+        let Some(excluded) = self.find(group, |_, node| {
+            let process = node.process.as_ref().filter(|_| !node.is_left_behind);
+            let exclusion = process.and_then(|it| it.node.status().excluded);
+            exclusion.is_some_and(|it| it.cause == ExclusionCause::FoundedOver)
+        }) else {
+            return Ok(());
+        };
+        self.counts.add("operator: resumed after an empty reset");
+        while let Some(former) = self.find(group, |_, node| node.is_left_behind && !node.retired) {
+            self.nodes[former].retired = true;
+            self.restart_at_once(former.host)?;
+        }
+        self.restart_at_once(excluded.host)?;
+        let disk = &self.nodes[excluded].disk;
+        let _ = disk.remove("excluded"); // It may not be written yet.
+        disk.sync_dir("").expect("no fault is armed");
+        Ok(())
+    }
+
+    /// Kills a host. Its nodes start in the next step, unless they are retired.
+    fn restart_at_once(&mut self, host: usize) -> CheckResult {
+        self.end_host(host, ProcessEnd::Killed)?;
+        for at in self.nodes.replicas(host) {
             let start_us = &mut self.nodes[at].start_us;
             if *start_us != u64::MAX {
                 *start_us = self.now_us + 1;
