@@ -154,7 +154,8 @@ struct ServeArgs {
     lease: Option<u32>,
     /// Rejoin under the same id after the data directory was lost for good, with an empty one. A
     /// majority of the voters must run without this node, and no process may use a copy of the old
-    /// directory. Has no effect if the directory is not empty.
+    /// directory. Has no effect if the directory is not empty. A group that has its first members
+    /// and no seats yet needs all other members.
     #[arg(long)]
     rejoin: bool,
     /// Size of a log segment in MiB. Segments are preallocated.
