@@ -230,15 +230,15 @@ impl Dir for Disk {
         let (path, reserve) = (self.path(name), self.0.env.reserve());
         let file = reserve.open(|| private::open_or_create(&path, false));
         let file = file.map_err(LockError::Io)?;
-        let (lock, name, place) = if self.0.env.flusher().is_none() {
-            let place = file.metadata();
-            (DiskLock::exclusive(file)?, name, place)
+        let (lock, name, metadata) = if self.0.env.flusher().is_none() {
+            let metadata = file.metadata();
+            (DiskLock::exclusive(file)?, name, metadata)
         } else {
             let lock = DiskLock::exclusive(file)?.without_descriptor();
             reserve.fill();
             (lock, "", fs::metadata(&self.0.root))
         };
-        let id = FileId::of(&place.map_err(LockError::Io)?);
+        let id = FileId::of(&metadata.map_err(LockError::Io)?);
         let _ = self.0.locked.set((name.to_owned(), id));
         self.0.env.reserve().begin();
         Ok(lock)

@@ -219,8 +219,8 @@ impl File for DiskFile {
         if !self.may_write_directly() {
             return self.write_at(offset, bytes);
         }
-        let place = (bytes.as_ptr().addr(), bytes.len());
-        let done = self.past_cache(offset, place, |file, from, to| {
+        let buffer = (bytes.as_ptr().addr(), bytes.len());
+        let done = self.past_cache(offset, buffer, |file, from, to| {
             rustix::io::pwrite(file, &bytes[from..to], offset + from as u64)
         })?;
         self.write_at(offset + done as u64, &bytes[done..])
@@ -228,8 +228,8 @@ impl File for DiskFile {
 
     #[cfg(target_os = "linux")]
     fn read_past_cache(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
-        let place = (out.as_ptr().addr(), out.len());
-        let mut done = self.past_cache(offset, place, |file, from, to| {
+        let buffer = (out.as_ptr().addr(), out.len());
+        let mut done = self.past_cache(offset, buffer, |file, from, to| {
             rustix::io::pread(file, &mut out[from..to], offset + from as u64)
         })?;
         while done < out.len() {
@@ -322,9 +322,9 @@ mod tests {
         assert!(flags.contains(OFlags::DIRECT), "{flags:?}");
         let len = 3 * ALIGNMENT + 100;
         for (offset, begin, moved) in [(0, 0, 3 * ALIGNMENT), (1, 0, 0), (0, 1, 0)] {
-            let place = (7 * ALIGNMENT + begin, len);
+            let buffer = (7 * ALIGNMENT + begin, len);
             let outcome =
-                file.past_cache(offset, place, |_, from, to| Ok(ALIGNMENT.min(to - from)));
+                file.past_cache(offset, buffer, |_, from, to| Ok(ALIGNMENT.min(to - from)));
             assert_eq!(outcome.expect("nothing fails"), moved);
         }
         let cut = file.past_cache(0, (0, len), |_, from, _| {

@@ -183,11 +183,11 @@ pub(crate) fn chunk_head(header_crc: u32, number: u64, payload: &[u8]) -> [u8; C
 }
 
 pub(crate) fn chunk_crc(header_crc: u32, number: u64, len: u32, payload: &[u8]) -> u32 {
-    let mut place = [0; 16];
-    place[..4].copy_from_slice(&header_crc.to_le_bytes());
-    place[4..12].copy_from_slice(&number.to_le_bytes());
-    place[12..].copy_from_slice(&len.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), payload)
+    let mut prefix = [0; 16];
+    prefix[..4].copy_from_slice(&header_crc.to_le_bytes());
+    prefix[4..12].copy_from_slice(&number.to_le_bytes());
+    prefix[12..].copy_from_slice(&len.to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c(&prefix), payload)
 }
 
 /// Adds a checksum to the digest.

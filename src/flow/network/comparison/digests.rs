@@ -143,10 +143,10 @@ impl DigestExchange {
         outputs.retain(|(to, _)| shared.levels.of(*to) >= Level::OUTPUTS);
         // If a message is lost, the next comparison may succeed.
         for (to, message) in std::mem::take(&mut self.comparison().states.outgoing) {
-            let place = (to, message.index, message.asks);
+            let key = (to, message.index, message.asks);
             match outputs
                 .iter()
-                .position(|(to, it)| (*to, it.index, it.asks) == place)
+                .position(|(to, it)| (*to, it.index, it.asks) == key)
             {
                 Some(at) => {
                     let both = OutputsMessage {
