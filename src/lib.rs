@@ -28,7 +28,9 @@
 //! let dir = tempfile::tempdir()?;
 //! let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
 //! let members = vec![Member::voter(NodeId(1), listener.local_addr()?.to_string())];
-//! let node = Node::builder(NodeId(1), dir.path(), members).listener(listener).start(Sum::default())?;
+//! let node = Node::builder(NodeId(1), dir.path(), members)
+//!     .listener(listener)
+//!     .start(Sum::default())?;
 //!
 //! node.wait_for_leader(std::time::Duration::from_secs(10))?;
 //! let reply = node.propose(b"hello")?.wait()?;
@@ -80,7 +82,7 @@
 //! ```text
 //! propose ─▶ consensus ─▶ append ─▶ disk
 //!                ├──────▶ network ─▶ the other nodes, which write it too and acknowledge
-//!                └ committed by a majority ─▶ apply: StateMachine::apply ─▶ reply ─▶ the caller
+//!                └ committed by a majority ─▶ StateMachine::apply ─▶ reply ─▶ the caller
 //! ```
 //!
 //! Stages pass work on through rings with one reader each. On a machine with enough cores, each

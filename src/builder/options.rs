@@ -59,7 +59,7 @@ impl<T: HasHost> Builder<T> {
     }
 
     /// How the connections to the other nodes, and those of administration clients, are protected:
-    /// by a shared key ([`Guard::shared_key`]), or by TLS ([`Guard::tls`], with the feature `tls`).
+    /// by a shared key ([`Guard::shared_key`]), or by TLS (`Guard::tls`, with the feature `tls`).
     /// Must be the same on every node. Default: not at all; keep the port inside a trusted network
     /// then.
     #[doc(alias("tls", "authentication"))]
