@@ -20,7 +20,8 @@ cp -au target/debug/{{.fingerprint,build,deps}} target/optimised/debug
 cargo build --config .ci/optimised.toml --workspace --locked --example counter --example simulate --test chaos"""
 COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
 SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
-MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS"'
+# The longest catchers take minutes on a slow machine. One that times out has caught nothing.
+MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS" --seconds 900'
 # The model uses one file of the crate, and no dependency.
 MODEL = """mkdir -p target
 rustc --edition 2024 --test -O -C codegen-units=1 tests/model/main.rs -o target/model
