@@ -336,20 +336,10 @@ mod tests {
     use ringraft_session::wire::Fetch;
 
     use super::*;
+    use crate::fixtures::LEADER;
 
     #[test]
     fn a_fetch_that_found_no_room_gets_the_next_free_slot() {
-        let node = Status {
-            cluster: 1,
-            group: 0,
-            node: 1,
-            max_in_flight: 1,
-            max_request_bytes: 1,
-            role: Role::Leader,
-            has_sessions: false,
-            takes_claims: false,
-            generation: None,
-        };
         let fetch = Call::Fetch(Fetch {
             position: Position::at(1),
             wait_ms: 1000,
@@ -359,7 +349,7 @@ mod tests {
         let (mut calls, mut outbox) = (Calls::new(), Outbox::default());
         for _ in 1..=3 {
             calls.push((), fetch, 1, 1 << 30);
-            assert!(calls.send(1, &node, &mut outbox, &mut done));
+            assert!(calls.send(1, &LEADER, &mut outbox, &mut done));
         }
         for (id, outcome) in [(3, Outcome::Busy), (2, Outcome::Busy), (1, Outcome::Done)] {
             let response = Response {
@@ -373,7 +363,7 @@ mod tests {
         }
         // The feed that was answered asks again at once.
         calls.push((), fetch, 2, 1 << 30);
-        assert!(calls.send(2, &node, &mut outbox, &mut done));
+        assert!(calls.send(2, &LEADER, &mut outbox, &mut done));
         let mut oldest = Vec::new();
         fetch.encode(2, &mut oldest);
         assert!(outbox.unsent().ends_with(&oldest));

@@ -401,22 +401,16 @@ impl<T> Slot<T> {
 
 #[cfg(test)]
 mod tests {
-    use ringraft_session::wire::Role;
-
     use super::*;
+    use crate::fixtures::LEADER;
 
     #[test]
     fn a_busy_retry_after_a_lost_connection_leaves_the_outcome_unknown() {
         let node = Status {
-            cluster: 1,
-            group: 0,
-            node: 1,
-            max_in_flight: 1,
-            max_request_bytes: 1,
-            role: Role::Leader,
             has_sessions: true,
             takes_claims: true,
             generation: Some(0),
+            ..LEADER
         };
         let mut errors = Vec::new();
         let mut done = |(), result: Result<(u64, &[u8]), Error>| errors.push(result.err());

@@ -1,0 +1,16 @@
+//! Values that the unit tests share.
+
+use ringraft_session::wire::{Role, Status};
+
+/// A leader without sessions, which takes one command of one byte at a time.
+pub(crate) const LEADER: Status = Status {
+    cluster: 1,
+    group: 0,
+    node: 1,
+    max_in_flight: 1,
+    max_request_bytes: 1,
+    role: Role::Leader,
+    has_sessions: false,
+    takes_claims: false,
+    generation: None,
+};
