@@ -1,13 +1,15 @@
 //! Tests of directories as servers, crashes and operators leave them.
 
+use std::cell::RefCell;
 use std::io::Write;
 
 use super::*;
 use crate::store::znode::{Node, Rules};
 
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/zookeeper-3.8");
+
 fn golden(name: &str) -> Vec<u8> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/zookeeper-3.8/version-2");
-    fs::read(dir.join(name)).expect("a file")
+    fs::read(Path::new(GOLDEN).join("version-2").join(name)).expect("a file")
 }
 
 /// The last zxid in a directory with these files.
@@ -26,6 +28,40 @@ fn last_zxid(files: &[(&str, &[u8])], needs_snapshot: bool) -> Result<i64, Strin
 fn assert_says<T>(result: Result<T, String>, parts: &[&str]) {
     let why = result.err().expect("an error");
     assert!(parts.iter().all(|part| why.contains(part)), "{why}");
+}
+
+fn imported(data: &Data) -> State {
+    let state = RefCell::new(State::new());
+    in_steps(data, |step| state.borrow_mut().import(step)).expect("imported");
+    state.into_inner()
+}
+
+#[test]
+fn nodes_keep_their_properties_and_time_limits_on_the_way_in_and_out() {
+    let dir = Path::new(GOLDEN);
+    let files = Files::find(dir, dir, true).expect("the files");
+    let first = imported(&files.read().expect("valid"));
+    let mut exported = Vec::new();
+    snapshot::write(&first, &mut exported).expect("memory takes all");
+    let second = imported(&snapshot::read_alone(&exported).expect("valid"));
+
+    let lines = fs::read_to_string(dir.join("nodes.txt")).expect("a text");
+    let hex = |bytes: Vec<u8>| -> String { bytes.iter().map(|it| format!("{it:02x}")).collect() };
+    for tree in [first.tree, second.tree] {
+        for line in lines.lines() {
+            let (path, replies) = line.split_once('\t').expect("a path");
+            let node = tree.get(path).expect(path);
+            let (mut data, mut list) = (Vec::new(), Vec::new());
+            data.buffer(node.data.as_deref());
+            node.stat().write(&mut data);
+            list.list(node.acl().iter(), |out, entry| entry.write(out));
+            node.stat().write(&mut list);
+            assert_eq!(format!("{}\t{}", hex(data), hex(list)), replies, "{path}");
+        }
+        let end_ms = tree.get("/limited").expect("a node").mtime + 1_000_000_000;
+        assert!(tree.expired(end_ms, None).is_empty());
+        assert_eq!(tree.expired(end_ms + 1, None), ["/limited"]);
+    }
 }
 
 #[test]

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use test_support::zookeeper::{Client, GET, GET_ACL, Packet, Session};
+use test_support::zookeeper::{Client, DELETE, GET, GET_ACL, Packet, Session};
 
-use crate::{Servers, path};
+use crate::{NO_NODE, Servers, path};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/zookeeper-3.8");
 /// The session that was open when the server stopped.
@@ -15,6 +15,10 @@ const OPEN: Session = Session {
     id: 0x0100_0236_7f36_0000,
     password: 0x4838_d2a9_35d8_074c_6678_735a_0630_0049_u128.to_be_bytes(),
 };
+
+/// A node with a time limit. Whether it has expired depends on the date, so this test deletes it.
+/// `src/migration/tests.rs` compares it and its parent, without a clock.
+const LIMITED: &str = "/limited";
 
 /// Runs a command in place of a server.
 fn run(servers: &Servers, at: usize, verb: &str, option: &str, dir: &Path) -> String {
@@ -38,11 +42,16 @@ fn assert_same_nodes(client: &mut Client) {
     auth.0.extend(proof.0);
     client.send(&auth).expect("sent");
     client.receive().expect("a reply");
+    let (code, _) = client.call(DELETE, path(LIMITED).int(-1)).expect("a reply");
+    assert!(matches!(code, 0 | NO_NODE), "{code}");
     let nodes = fs::read_to_string(Path::new(GOLDEN).join("nodes.txt"));
     for line in nodes.expect("a text").lines() {
         let [node, data, acl] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{line}");
         };
+        if matches!(node, LIMITED | "/") {
+            continue;
+        }
         let mut read = |operation, body| {
             let (code, reply) = client.call(operation, body).expect("a reply");
             assert_eq!(code, 0, "{node}");
@@ -73,7 +82,7 @@ fn data_of_zookeeper_moves_in_and_out() {
     let exported = tempfile::tempdir().expect("a directory");
     let moved = run(&servers, 0, "export", "--to", exported.path());
     assert!(
-        moved.starts_with("exported 25 nodes and 1 sessions"),
+        moved.starts_with("exported 24 nodes and 1 sessions"),
         "{moved}"
     );
 
