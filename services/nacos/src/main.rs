@@ -50,7 +50,8 @@ struct Args {
     #[arg(long)]
     no_follow_list: bool,
     /// Start with an empty directory in place of one that is lost for good, also at another address
-    /// or with --no-follow-list. Unsafe if it can come back
+    /// or with --no-follow-list. Unsafe if it can come back. A cluster that has its first members
+    /// and no seats yet needs all other members
     #[arg(long)]
     rejoin: bool,
     #[command(flatten)]
