@@ -219,6 +219,12 @@ impl Operator {
     }
 }
 
+/// Does what `ringraft repair --resume` does to the directory of a stopped node.
+pub(crate) fn resume(dir: &impl storage::Dir) {
+    let _ = dir.remove("excluded"); // Not each node has written one.
+    dir.sync_dir("").expect("no fault is armed");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,9 +2,8 @@
 //! any node, and takes the first step in the text whose condition holds. It knows the steps by
 //! their words, so a text that names a harmful step first fails the run.
 
-use storage::Dir;
-
 use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::operator;
 use crate::sim::site::remedies::Applied;
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
@@ -141,9 +140,7 @@ impl Site<'_> {
     pub(super) fn resume_all(&mut self, servers: &[usize]) -> CheckResult {
         servers.iter().try_for_each(|at| self.stop(*at))?;
         for &at in servers {
-            let disk = &self.servers[at].dir.disk;
-            let _ = disk.remove("excluded"); // Not each node has one.
-            disk.sync_dir("").expect("no fault is armed");
+            operator::resume(&self.servers[at].dir.disk);
             self.restart_all(&[at], &self.servers[at].list.clone())?;
         }
         Ok(())

@@ -4,14 +4,13 @@
 //! with an empty directory must be able to return only if the members were never changed
 //! (`docs/operating.md`).
 
-use storage::Dir;
-
 use crate::raft::Membership;
 use crate::sim::invariants::members::is_same;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Replica;
+use crate::sim::operator;
 use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
 use crate::status::{ExclusionCause, Role};
@@ -106,9 +105,7 @@ impl World<'_> {
             self.restart_at_once(former.host)?;
         }
         self.restart_at_once(excluded.host)?;
-        let disk = &self.nodes[excluded].disk;
-        let _ = disk.remove("excluded"); // It may not be written yet.
-        disk.sync_dir("").expect("no fault is armed");
+        operator::resume(&self.nodes[excluded].disk);
         Ok(())
     }
 
