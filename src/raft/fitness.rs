@@ -10,6 +10,11 @@
 //! A follower reports its delays to the leader only while they are notable. A healthy follower is
 //! therefore silent, and one of an earlier release stays eligible. A node does not quiesce while
 //! work waits, so heartbeats keep the samples coming.
+//!
+//! A follower has caught up once it has applied the leader's commit index. Appends carry that
+//! index; heartbeats carry only what the follower has acknowledged. An idle leader may send no
+//! append, as after a snapshot that ends with its last entry. So a follower that has none within an
+//! election timeout asks for a read index, which leaders of all releases give.
 
 use crate::raft::{Core, Role};
 use crate::unfit::Unfit;
@@ -154,6 +159,8 @@ pub(super) struct Fitness {
     applied: u64,
     /// The sender of the last append and its commit index, which may be beyond this node's log.
     pub(super) leader_commit: Option<(u64, u64)>,
+    /// At the last sample, `leader_commit` was overdue.
+    lacks_leader_commit: bool,
     has_caught_up: bool,
     /// The last writes that have all stalled, up to [`MAX_STALLED_WRITES`].
     stalled_writes: u8,
@@ -171,6 +178,13 @@ impl Fitness {
     fn set_waits(&mut self, waits: Waits) {
         if self.waits.is_some() || waits != Waits::default() {
             **self.waits.get_or_insert_default() = waits;
+        }
+    }
+
+    /// A read index of the leader stands for an append that has not come.
+    pub(super) fn on_read_index(&mut self, leader: u64, index: u64) {
+        if self.lacks_leader_commit {
+            self.leader_commit.get_or_insert((leader, index));
         }
     }
 
@@ -291,7 +305,15 @@ impl Core {
         }
         let is_catching_up = has_leader && !own.has_caught_up;
         let catching_up_us = waits.catching_up.observe(self.now_us, is_catching_up);
+        let is_overdue = is_known && catching_up_us >= self.config.election_timeout_us;
+        own.lacks_leader_commit = is_overdue && own.leader_commit.is_none();
         waits.behind.delay_us().max(catching_up_us)
+    }
+
+    /// Whether the caller has to request a [read](Self::read), so that this node learns how far it
+    /// is behind. Called after a sample.
+    pub(crate) fn needs_read_index(&self) -> bool {
+        self.fitness.lacks_leader_commit && !self.reads.await_leader()
     }
 
     /// Returns the length of the [`Silence`] that has ended since the last sample, or 0.

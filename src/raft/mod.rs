@@ -589,7 +589,7 @@ impl Core {
         }
         self.note_connection(id, u64::MAX);
         self.lost_peer = Some(id);
-        // A leader begins each connection with an append, which has its commit index of then.
+        // The leader may go on meanwhile.
         self.fitness.leader_commit.take_if(|(from, _)| *from == id);
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.connected = false;

@@ -131,6 +131,11 @@ impl Reads {
         self.pending.is_empty() && self.open.is_empty()
     }
 
+    /// Whether a request to the leader is unanswered.
+    pub(super) fn await_leader(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
     pub(super) fn round(&self) -> u64 {
         self.round
     }
@@ -238,6 +243,7 @@ impl Core {
             Some(index) => {
                 // True when it was asked for, not when the reply arrived.
                 self.reads.bound_commit(sent_us, index);
+                self.fitness.on_read_index(from, index);
                 Output::ReadReady { request_id, index }
             }
             None => Output::ReadFailed { request_id },

@@ -106,6 +106,12 @@ fn a_node_that_was_reset_empty_yields_to_the_data_and_can_be_resumed() {
     assert_eq!(resumed, 1);
 }
 
+/// A snapshot ends with the last entry of an idle leader, which then sends no append.
+#[test]
+fn a_follower_becomes_fit_without_an_append() {
+    assert_eq!(run(&Options::new(1_023_185_738)).failure, None);
+}
+
 /// Node 5 still takes node 1 for the leader when that one is reset.
 #[test]
 fn a_former_member_may_remember_its_leader() {

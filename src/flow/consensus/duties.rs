@@ -261,7 +261,8 @@ impl Duty for SmallMessages {
     }
 }
 
-/// Asks the leader for its commit index while the state on disk is ahead of the log.
+/// Asks the leader for its commit index while the state on disk is ahead of the log, or if no
+/// append has brought it.
 struct CommitIndexQuery;
 
 impl Duty for CommitIndexQuery {

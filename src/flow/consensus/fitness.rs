@@ -21,6 +21,8 @@ pub(super) struct Sampler {
     /// The stall that the log has named last.
     logged: Option<Unfit>,
     was_quiescent: bool,
+    /// The last sample has asked for a read index, and the request is not made yet.
+    pub(super) needs_read_index: bool,
 }
 
 impl Sampler {
@@ -79,6 +81,7 @@ impl Engine {
         }
         self.sampler.due_us = now_us + (self.limits.heartbeat_us / 2).clamp(1, MAX_PAUSE_US);
         self.sampler.verdict = verdict;
+        self.sampler.needs_read_index = self.core.needs_read_index();
         self.sampler.was_quiescent = is_quiescent;
         self.log_fitness(now_us);
     }

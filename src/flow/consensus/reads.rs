@@ -49,13 +49,14 @@ impl Engine {
     pub(super) fn can_ask_for_commit_index(&self) -> bool {
         let is_due =
             |state: &StateAhead| state.asked_in < self.core.term() && self.core.leader().is_some();
-        self.state_ahead.as_deref().is_some_and(is_due)
+        self.sampler.needs_read_index || self.state_ahead.as_deref().is_some_and(is_due)
     }
 
-    /// Begins a round without a read, so that a state that is ahead of the whole group is noticed
-    /// even if nobody reads.
+    /// Begins a round without a read. Even if nobody reads or writes, a node then notices that it
+    /// has caught up, or that its state is ahead of the whole group.
     #[cold]
     pub(super) fn ask_for_commit_index(&mut self, now_us: u64) {
+        self.sampler.needs_read_index = false;
         if let Some(state) = &mut self.state_ahead {
             state.asked_in = self.core.term();
         }

@@ -24,6 +24,7 @@ struct Machine {
     applied: u64,
     verdict: Option<Unfit>,
     reports: u64,
+    reads: u64,
 }
 
 struct Group {
@@ -159,6 +160,10 @@ impl Machine {
         cluster.call(id, |core, now_us, _| {
             self.verdict = core.check_fitness(now_us, sample)
         });
+        if cluster.node(id).core().needs_read_index() {
+            self.reads += 1;
+            cluster.read(id, self.reads);
+        }
         if let Some((leader, delays)) = cluster.input(id).0.due_report() {
             self.reports += 1;
             cluster.call(leader, |core, now_us, _| {
@@ -287,6 +292,44 @@ fn a_node_that_was_cut_off_is_fit_once_it_has_applied_the_log() {
     assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
     group.run(2);
     assert_eq!(group.verdicts(), [None; 3]);
+}
+
+/// An idle group whose node 3 has just connected again, and needs a snapshot of the whole log.
+fn with_compacted_log() -> Group {
+    let mut group = Group::new(&[]);
+    group.cluster.isolated.insert(3);
+    group.cluster.peer_down(1, 3);
+    group.cluster.peer_down(3, 1);
+    group.run(2);
+    group.has_load = false;
+    group.run(1);
+    group.cluster.call(1, |core, now_us, log| {
+        core.compact(now_us, core.commit(), log);
+    });
+    group.cluster.isolated.clear();
+    group.cluster.peer_up(1, 3);
+    group.cluster.peer_up(3, 1);
+    (0..4).for_each(|_| group.step());
+    group
+}
+
+#[test]
+fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
+    let mut group = with_compacted_log();
+    group.set(&[3], |it| it.link_us = TIMEOUT_US / 4);
+    let (_, to, snapshot) = group.cluster.snapshots.pop().expect("a snapshot");
+    group.cluster.deliver_snapshot(to, snapshot);
+    group.run(2);
+    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!([1, 2, 3].map(|id| group.machines[&id].reads), [0, 0, 1]);
+}
+
+#[test]
+fn a_read_index_does_not_make_a_node_fit_before_it_has_applied_it() {
+    let mut group = with_compacted_log();
+    group.run(3);
+    assert_eq!(group.machines[&3].reads, 1);
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
 }
 
 #[test]
