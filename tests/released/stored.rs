@@ -80,6 +80,7 @@ pub(crate) fn read_back<S: Server>(nodes: Nodes, dir: &Path, expected: &Path) {
     let mut cluster = Cluster::new(nodes, dir);
     cluster.start_all::<S>(Build::current());
     until_all_show::<S>(&cluster, &expected);
+    // Only now: a change makes Nacos drop the history that is older than 30 days.
     cluster.until(1, |mut client: S| client.put("later"));
     cluster.until(nodes.count, |mut client: S| {
         if client.has("later")? {
