@@ -149,6 +149,8 @@ struct Waits {
     commit_stall: Stopwatch,
     leaderless: Stopwatch,
     catching_up: Stopwatch,
+    /// For an append with the leader's commit index.
+    append: Stopwatch,
 }
 
 /// A node's measurements of itself.
@@ -157,7 +159,7 @@ pub(super) struct Fitness {
     /// `None` on a quiescent node, and until the next wait begins.
     waits: Option<Box<Waits>>,
     applied: u64,
-    /// The sender of the last append and its commit index, which may be beyond this node's log.
+    /// The leader and the commit index that it has last told, which may be beyond this node's log.
     pub(super) leader_commit: Option<(u64, u64)>,
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
@@ -190,7 +192,7 @@ impl Fitness {
 
     pub(super) fn release_memory(&mut self) {
         self.waits.take_if(|waits| {
-            waits.silence = None;
+            (waits.silence, waits.append) = (None, Stopwatch::default());
             **waits == Waits::default()
         });
     }
@@ -279,7 +281,8 @@ impl Core {
     fn measure_distance(&mut self, waits: &mut Waits, sample: Sample, has_leader: bool) -> u64 {
         // A new leader's commit index may be far too low, until an entry of its term is committed.
         let is_current = self.log.term(self.commit) == Some(self.term);
-        let sampled_us = (!self.is_quiescent()).then_some(self.now_us);
+        let is_awake = !self.is_quiescent();
+        let sampled_us = is_awake.then_some(self.now_us);
         let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
         let was_suspended =
             before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
@@ -305,8 +308,9 @@ impl Core {
         }
         let is_catching_up = has_leader && !own.has_caught_up;
         let catching_up_us = waits.catching_up.observe(self.now_us, is_catching_up);
-        let is_overdue = is_known && catching_up_us >= self.config.election_timeout_us;
-        own.lacks_leader_commit = is_overdue && own.leader_commit.is_none();
+        let awaits_append = is_awake && is_known && own.leader_commit.is_none();
+        let append_us = waits.append.observe(self.now_us, awaits_append);
+        own.lacks_leader_commit = append_us >= self.config.election_timeout_us;
         waits.behind.delay_us().max(catching_up_us)
     }
 

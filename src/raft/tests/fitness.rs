@@ -295,14 +295,17 @@ fn a_node_that_was_cut_off_is_fit_once_it_has_applied_the_log() {
 }
 
 /// An idle group whose node 3 has just connected again, and needs a snapshot of the whole log.
-fn with_compacted_log() -> Group {
+fn with_compacted_log(steps_away: usize) -> Group {
     let mut group = Group::new(&[]);
+    group.has_load = false;
+    group.run(1); // Node 3 keeps no uncommitted entry.
+    group.has_load = true;
     group.cluster.isolated.insert(3);
     group.cluster.peer_down(1, 3);
     group.cluster.peer_down(3, 1);
-    group.run(2);
+    (0..steps_away).for_each(|_| group.step());
     group.has_load = false;
-    group.run(1);
+    (0..4).for_each(|_| group.step());
     group.cluster.call(1, |core, now_us, log| {
         core.compact(now_us, core.commit(), log);
     });
@@ -315,7 +318,7 @@ fn with_compacted_log() -> Group {
 
 #[test]
 fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
-    let mut group = with_compacted_log();
+    let mut group = with_compacted_log(50);
     group.set(&[3], |it| it.link_us = TIMEOUT_US / 4);
     let (_, to, snapshot) = group.cluster.snapshots.pop().expect("a snapshot");
     group.cluster.deliver_snapshot(to, snapshot);
@@ -325,11 +328,26 @@ fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
 }
 
 #[test]
-fn a_read_index_does_not_make_a_node_fit_before_it_has_applied_it() {
-    let mut group = with_compacted_log();
+fn a_commit_index_from_before_a_snapshot_does_not_make_a_node_fit() {
+    let mut group = with_compacted_log(50);
     group.run(3);
     assert_eq!(group.machines[&3].reads, 1);
+    group.has_load = true;
+    group.run(3);
+    let (_, to, snapshot) = group.cluster.snapshots.pop().expect("a snapshot");
+    group.cluster.deliver_snapshot(to, snapshot);
+    group.step();
     assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
+    group.run(1);
+    assert_eq!(group.verdicts(), [None; 3]);
+}
+
+#[test]
+fn a_node_whose_snapshot_does_not_come_is_behind_after_a_short_absence_too() {
+    let mut group = with_compacted_log(4);
+    assert_eq!(group.verdicts(), [None; 3]);
+    group.run(12);
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::Behind)]);
 }
 
 #[test]
