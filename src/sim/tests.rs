@@ -112,6 +112,12 @@ fn a_follower_becomes_fit_without_an_append() {
     assert_eq!(run(&Options::new(1_023_185_738)).failure, None);
 }
 
+/// A leader is cut off, and a held command becomes too old between two heartbeats.
+#[test]
+fn an_overloaded_leader_says_when_it_has_work() {
+    assert_eq!(run(&Options::new(1_023_189_099)).failure, None);
+}
+
 /// Node 5 still takes node 1 for the leader when that one is reset.
 #[test]
 fn a_former_member_may_remember_its_leader() {

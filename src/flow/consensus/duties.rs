@@ -55,7 +55,7 @@ macro_rules! duties {
 }
 
 duties! {
-    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, TrimTimer, ReviewTimer, Pacing, Fitness;
+    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, LoadTimer, TrimTimer, ReviewTimer, Pacing, Fitness;
     with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, Version, BulkMessages, Proposals,
         JointChange, Reset, MemberReview, LeadershipTransfer, ReadAhead, Trimming, Status;
 }
@@ -162,6 +162,23 @@ impl Duty for BusyAnswers {
             engine.answer_busy();
         }
         is_due.into()
+    }
+}
+
+/// Reviews the load while proposals are held and nothing is committed, so that the oldest get
+/// `Busy`.
+struct LoadTimer;
+
+impl Duty for LoadTimer {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.overload.deadline_us(engine.core.uncommitted_bytes())
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if now_us >= Self::deadline_us(engine) {
+            engine.review_load(now_us);
+        }
+        0
     }
 }
 
@@ -382,15 +399,18 @@ impl Duty for Compaction {
     }
 }
 
-/// Adapts the limit on uncommitted bytes. While there are any, the leader's heartbeats cause turns.
+/// Adapts the limit on uncommitted bytes.
 struct LoadReview;
 
 impl Duty for LoadReview {
-    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
-        if engine
-            .overload
-            .needs_review(now_us, engine.core.uncommitted_bytes())
-        {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        let Engine { core, overload, .. } = engine;
+        overload.has_missed_commit(core.uncommitted_bytes(), core.committed_bytes())
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        let backlog_bytes = engine.core.uncommitted_bytes();
+        if engine.overload.needs_review(now_us, backlog_bytes) || Self::has_work(engine, inputs) {
             engine.review_load(now_us);
         }
         0

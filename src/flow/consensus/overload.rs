@@ -42,6 +42,8 @@ pub(super) struct Overload {
     interval_us: u64,
     /// `Load::committed_bytes` at the end of the last intervals, the oldest first.
     samples: [u64; SAMPLES],
+    /// `Load::committed_bytes` at the last review.
+    reviewed_bytes: u64,
     /// When the present interval ends.
     due_us: u64,
     /// The limit of the backlog, and whether that was old, as of the last review.
@@ -69,6 +71,7 @@ impl Overload {
             max_wait_us: micros(config.max_link_wait()),
             interval_us: micros(config.proposal_timeout) / 20,
             samples: [0; SAMPLES],
+            reviewed_bytes: 0,
             due_us: 0,
             max_bytes: window_bytes,
             is_old: false,
@@ -82,12 +85,29 @@ impl Overload {
         }
     }
 
-    /// Whether a review could change a decision now. Most turns need none.
+    /// Whether the next decision needs a review. Most turns need none. While proposals are held,
+    /// only a commit or the deadline leads to one.
     pub(super) fn needs_review(&self, now_us: u64, backlog_bytes: u64) -> bool {
-        self.due_us <= now_us || self.max_bytes < backlog_bytes || self.is_old
+        let is_outdated = self.due_us <= now_us || self.max_bytes < backlog_bytes || self.is_old;
+        is_outdated && !self.holds(backlog_bytes)
+    }
+
+    /// Whether proposals are held by a limit from before the last commit.
+    pub(super) fn has_missed_commit(&self, backlog_bytes: u64, committed_bytes: u64) -> bool {
+        self.holds(backlog_bytes) && self.reviewed_bytes != committed_bytes
+    }
+
+    /// When held proposals need a review, even if nothing is committed.
+    pub(super) fn deadline_us(&self, backlog_bytes: u64) -> u64 {
+        if self.holds(backlog_bytes) {
+            self.next_sweep_us.min(self.due_us)
+        } else {
+            u64::MAX
+        }
     }
 
     pub(super) fn review(&mut self, now_us: u64, load: Load) {
+        self.reviewed_bytes = load.committed_bytes;
         if self.due_us <= now_us {
             let ended = 1 + (now_us - self.due_us) / self.interval_us;
             self.due_us += ended * self.interval_us;
@@ -271,6 +291,26 @@ mod tests {
         assert!(overload.sweeps(10_000_000, None), "its caller has given up");
         assert!(!overload.sweeps(10_000_000, Some(7_100_000)));
         assert!(overload.holds(4 * MB));
+    }
+
+    #[test]
+    fn held_commands_are_reviewed_at_a_deadline_or_after_a_commit() {
+        let mut overload = after(MB, 3000, true);
+        assert!(!overload.sweeps(10_000_000, Some(9_000_000)));
+        assert!(!overload.needs_review(10_000_001, 4 * MB));
+        assert!(!overload.has_missed_commit(4 * MB, 10 * MB));
+        assert!(overload.has_missed_commit(4 * MB, 11 * MB));
+
+        let due_us = overload.deadline_us(4 * MB);
+        assert_eq!(due_us, 10_000_000 + overload.pause_us);
+        let load = Load {
+            committed_bytes: 10 * MB,
+            oldest_us: Some(7_000_000),
+            is_congested: true,
+        };
+        overload.review(due_us, load);
+        assert!(!overload.holds(4 * MB), "a sweep is due");
+        assert_eq!(overload.deadline_us(4 * MB), u64::MAX);
     }
 
     #[test]
