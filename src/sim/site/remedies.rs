@@ -19,6 +19,7 @@
 //! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
 //! | a node beside stays out of its group, where an empty node of the site has taken its open seat | removes it, lets it join, and adds it |
 //! | the empty nodes beside have met the site before their founding, and wait to join it | empties all of them |
+//! | a node beside has joined the site's group, and its own cluster serves and refuses it | empties its directory |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
 
@@ -66,7 +67,8 @@ impl Site<'_> {
                 || self.correct_leaving_lists()?
                 || self.reset_outdated_members()?
                 || self.refound_beside()?
-                || self.rejoin_beside()?;
+                || self.rejoin_beside()?
+                || self.empty_strays(&[])?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
@@ -160,24 +162,27 @@ impl Site<'_> {
     fn resume_beside(&mut self) -> Applied {
         let is_excluded = |at: &usize| self.status(*at).is_some_and(|it| it.excluded.is_some());
         let excluded = Vec::from_iter((OWN..self.servers.len()).filter(is_excluded));
-        // An empty node at a reused address joins the group that it meets first.
-        let has_strayed = |at: &usize| {
-            let server = &self.servers[*at];
-            let history = server.dir.history.map(|it| &self.histories[it]);
-            let is_cause = server.is_on() && !excluded.is_empty() && !excluded.contains(at);
-            is_cause && history.is_some_and(|it| !it.is_beside)
-        };
-        let strayed = Vec::from_iter((OWN..self.servers.len()).filter(has_strayed));
-        self.remedy(
-            "remedy: node beside taken out of the site's group",
-            &strayed,
-        );
-        for at in strayed {
-            self.empty_directory(at)?;
-            self.restart_all(&[at], &self.servers[at].list.clone())?;
+        if !excluded.is_empty() {
+            self.empty_strays(&excluded)?;
         }
         self.resume_all(&excluded)?;
         Ok(self.remedy("remedy: cluster beside resumed", &excluded))
+    }
+
+    /// An empty node at a reused address joins the group that it meets first.
+    fn empty_strays(&mut self, except: &[usize]) -> Applied {
+        let has_strayed = |at: &usize| {
+            let server = &self.servers[*at];
+            let history = server.dir.history.map(|it| &self.histories[it]);
+            server.is_on() && !except.contains(at) && history.is_some_and(|it| !it.is_beside)
+        };
+        let strays = Vec::from_iter((OWN..self.servers.len()).filter(has_strayed));
+        let has_applied = self.remedy("remedy: node beside taken out of the site's group", &strays);
+        for at in strays {
+            self.empty_directory(at)?;
+            self.restart_all(&[at], &self.servers[at].list.clone())?;
+        }
+        Ok(has_applied)
     }
 
     fn refound_beside(&mut self) -> Applied {

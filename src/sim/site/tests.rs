@@ -95,3 +95,10 @@ fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() {
     let remedy = "remedy: node beside removed and added again";
     assert!(passes(449_236_800).counts.of(remedy) > 0);
 }
+
+/// The node has its seat in the new cluster, but no entry, when the former cluster takes it.
+#[test]
+fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() {
+    let remedy = "remedy: node beside taken out of the site's group";
+    assert!(passes(3_006_916_269).counts.of(remedy) > 0);
+}
