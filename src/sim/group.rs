@@ -1,5 +1,7 @@
 //! A simulated group: its clients and its operator, and what all of its nodes must agree on.
 
+use std::collections::BTreeMap;
+
 use crate::sim::clients::Clients;
 use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::EntryRegistry;
@@ -21,6 +23,8 @@ pub(crate) struct SimGroup {
     pub(crate) registry: EntryRegistry,
     pub(crate) members: KnownMembers,
     pub(crate) service: Service,
+    /// The number of reads that were sent to deposed leaders, by the term of the new one.
+    pub(crate) probes: BTreeMap<u64, u32>,
     pub(crate) subscriber: MovingSubscriber,
 }
 
@@ -39,6 +43,7 @@ impl SimGroup {
             registry: EntryRegistry::default(),
             members: KnownMembers::new(plan.founders),
             service: Service::default(),
+            probes: BTreeMap::new(),
             subscriber: MovingSubscriber::at(1),
         }
     }

@@ -10,6 +10,10 @@ use crate::sim::nodes::Replica;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
 
+/// The answer to a probe's write causes the next probe. On links of microseconds there would be
+/// millions before the deposed leader steps down.
+const MAX_PROBES_PER_TERM: u32 = 2_000;
+
 impl World<'_> {
     /// Hands the node's answers to the clients.
     pub(crate) fn take_answers(&mut self, at: Replica, limit: usize) -> Result<usize, Violation> {
@@ -79,9 +83,12 @@ impl World<'_> {
         let Some(older) = older.filter(|_| role == Role::Leader && !self.fault_free) else {
             return Ok(());
         };
-        if self.groups[newer.group].clients.open() > self.plan.max_open {
+        let group = &mut self.groups[newer.group];
+        let probes = group.probes.entry(term).or_default();
+        if group.clients.open() > self.plan.max_open || *probes == MAX_PROBES_PER_TERM {
             return Ok(());
         }
+        *probes += 1;
         self.counts.add("path: read sent to a deposed leader");
         if self.runs(newer) {
             self.start_operation_of(newer, OperationKind::Write)?;
