@@ -190,6 +190,12 @@ impl Fitness {
         }
     }
 
+    /// The leader may have gone on during the transfer, which may be too short for a sample.
+    pub(super) fn on_snapshot(&mut self) {
+        self.leader_commit = None;
+        (self.lacks_leader_commit, self.has_caught_up) = (false, false);
+    }
+
     pub(super) fn release_memory(&mut self) {
         self.waits.take_if(|waits| {
             (waits.silence, waits.append) = (None, Stopwatch::default());
@@ -310,7 +316,8 @@ impl Core {
         let catching_up_us = waits.catching_up.observe(self.now_us, is_catching_up);
         let awaits_append = is_awake && is_known && own.leader_commit.is_none();
         let append_us = waits.append.observe(self.now_us, awaits_append);
-        own.lacks_leader_commit = append_us >= self.config.election_timeout_us;
+        own.lacks_leader_commit =
+            awaits_append && append_us.max(catching_up_us) >= self.config.election_timeout_us;
         waits.behind.delay_us().max(catching_up_us)
     }
 

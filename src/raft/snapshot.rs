@@ -56,7 +56,7 @@ impl Core {
         }
         self.record(Step::ReceiveSnapshot { index });
         if index > self.commit {
-            self.fitness.leader_commit = None; // The leader may have gone on during the transfer.
+            self.fitness.on_snapshot();
             if term > self.term {
                 self.become_follower(term, None);
             }

@@ -103,6 +103,11 @@ impl Group {
         panic!("no node is elected");
     }
 
+    fn install_snapshot(&mut self) {
+        let (_, to, snapshot) = self.cluster.snapshots.pop().expect("a snapshot");
+        self.cluster.deliver_snapshot(to, snapshot);
+    }
+
     fn run(&mut self, timeouts: u64) {
         (0..timeouts * TIMEOUT_US / STEP_US).for_each(|_| self.step());
     }
@@ -320,8 +325,7 @@ fn with_compacted_log(steps_away: usize) -> Group {
 fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
     let mut group = with_compacted_log(50);
     group.set(&[3], |it| it.link_us = TIMEOUT_US / 4);
-    let (_, to, snapshot) = group.cluster.snapshots.pop().expect("a snapshot");
-    group.cluster.deliver_snapshot(to, snapshot);
+    group.install_snapshot();
     group.run(2);
     assert_eq!(group.verdicts(), [None; 3]);
     assert_eq!([1, 2, 3].map(|id| group.machines[&id].reads), [0, 0, 1]);
@@ -334,8 +338,7 @@ fn a_commit_index_from_before_a_snapshot_does_not_make_a_node_fit() {
     assert_eq!(group.machines[&3].reads, 1);
     group.has_load = true;
     group.run(3);
-    let (_, to, snapshot) = group.cluster.snapshots.pop().expect("a snapshot");
-    group.cluster.deliver_snapshot(to, snapshot);
+    group.install_snapshot();
     group.step();
     assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
     group.run(1);
@@ -348,6 +351,9 @@ fn a_node_whose_snapshot_does_not_come_is_behind_after_a_short_absence_too() {
     assert_eq!(group.verdicts(), [None; 3]);
     group.run(12);
     assert_eq!(group.verdicts(), [None, None, Some(Unfit::Behind)]);
+    group.install_snapshot();
+    group.step();
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
 }
 
 #[test]
