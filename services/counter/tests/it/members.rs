@@ -30,6 +30,16 @@ fn members(cluster: &Cluster, id: usize) -> Vec<String> {
     }
 }
 
+/// After a founding or a reset, the leader records the seats by a change of its own.
+fn members_without_change(cluster: &Cluster, id: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    until("no change is in progress", || {
+        lines = members(cluster, id);
+        !lines.iter().any(|it| it.starts_with("change in progress"))
+    });
+    lines
+}
+
 fn raft_addr(cluster: &Cluster, id: usize) -> String {
     format!("127.0.0.1:{}", cluster.raft_port(id))
 }
@@ -122,7 +132,7 @@ fn a_change_that_cannot_be_made_says_what_to_do() {
     let leader = cluster.until_leader();
     let follower = leader % 3 + 1;
     let (own, other) = (raft_addr(&cluster, leader), raft_addr(&cluster, follower));
-    let before = members(&cluster, leader);
+    let before = members_without_change(&cluster, leader);
     for (command, says) in [
         ("GROW".into(), "Try RAFT HELP"),
         ("ADD 4".into(), "usage: RAFT ADD <id> <host:port>"),
@@ -154,7 +164,7 @@ fn a_change_that_cannot_be_made_says_what_to_do() {
             assert!(error.contains(says), "{command} on {id}: {error}");
         }
     }
-    assert_eq!(members(&cluster, leader).len(), before.len());
+    assert_eq!(members_without_change(&cluster, leader).len(), before.len());
     let help = raft(&cluster, leader, "HELP");
     assert!(matches!(help, Ok(Value::Array(lines)) if lines.len() > 10));
 
@@ -300,7 +310,8 @@ fn the_last_server_goes_on_alone_only_if_told_what_may_be_lost() {
             false
         }
     });
-    assert_eq!(members(&cluster, 1).len(), 1);
+    let listed = members_without_change(&cluster, 1);
+    assert_eq!(listed.len(), 1, "{listed:?}");
     assert_eq!(cluster.incr(1, "a"), 2);
 
     // If the others were not lost after all, there are two clusters. Each server changes its own.
