@@ -16,8 +16,18 @@ use crate::promises::{self, DEMANDS, Lines};
 use crate::release::{Release, from_script, root, run};
 use crate::signature::{Printer, flag, items, text, variant};
 
-/// The crates beneath `ringraft`, whose items are public mostly for its sake.
-const INNER: [&str; 3] = ["ringbuf", "storage", "net"];
+/// The crates beneath `ringraft` and those of the servers, whose items are public mostly for the
+/// sake of other crates of this workspace.
+const INNER: [&str; 8] = [
+    "ringbuf",
+    "storage",
+    "net",
+    "common",
+    "monitoring",
+    "counter",
+    "zookeeper",
+    "nacos",
+];
 /// The first words after the path of an item.
 const ITEMS: [&str; 10] = [
     "module", "struct", "enum", "trait", "fn", "async", "type", "const", "static", "macro",
@@ -84,9 +94,10 @@ fn a_new_item_of_an_inner_crate_is_noticed() {
          storage::Log::new: fn()
          net::Kind: enum<T>
          net::Kind<T>::of: fn()
+         nacos::serve: fn()
          ringraft::Node::new: fn()",
     );
-    let expected = BTreeSet::from(["net::Kind", "storage::Log::new"]);
+    let expected = BTreeSet::from(["nacos::serve", "net::Kind", "storage::Log::new"]);
     assert_eq!(newly_shown(&released, &now), expected);
 }
 

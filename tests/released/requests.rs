@@ -46,6 +46,7 @@ fn every_released_route_word_and_command_is_known() {
         "nacos PATCH /nacos/v1/cs/configs",
         "nacos GET /nacos/v2/cs/gone",
         "nacos PATCH /nacos/v3/admin/cs/config",
+        "nacos-console GET /v3/console/health/gone",
         "nacos-grpc GoneRequest",
         "zookeeper gone",
         "zookeeper-admin GET /commands/gone",
@@ -82,6 +83,7 @@ fn record() {
             for version in ["v2", "v3", "v3/admin"] {
                 add(format!("nacos {method} /nacos/{version}/{path}"));
             }
+            add(format!("nacos-console {method} /v3/{path}"));
         }
     }
     for path in quoted("services/monitoring/src")
@@ -156,7 +158,8 @@ struct Servers {
     _running: [(Cluster, TempDir); 3],
 }
 
-/// The port for clients. Metrics have the next one, and the admin server the one after that.
+/// The port for clients. Metrics have the next one, and the admin server or the console the one
+/// after that.
 const fn port<S: Server>() -> u16 {
     S::PORTS + 51
 }
@@ -169,6 +172,9 @@ fn start<S: Server>(build: &Build) -> (Cluster, TempDir) {
     let (metrics, admin) = (port::<S>() + 1, port::<S>() + 2);
     if S::NAME == Counter::NAME {
         command.args(["--metrics", &format!("127.0.0.1:{metrics}")]);
+    }
+    if S::NAME == Nacos::NAME {
+        command.env("JAVA_OPT", format!("-Dnacos.console.port={admin}"));
     }
     for file in files(dir.path(), ".cfg") {
         let more = format!(
@@ -215,6 +221,7 @@ impl Servers {
             "counter" => self.command(request),
             "counter-metrics" => self.http(port::<Counter>() + 1, request),
             "nacos" => self.http(port::<Nacos>(), request),
+            "nacos-console" => self.http(port::<Nacos>() + 2, request),
             "nacos-grpc" => {
                 let answer = Grpc::connect(port::<Nacos>())?.call(&format!("{request} {{}}"))?;
                 Ok(answer.to_string())

@@ -8,8 +8,8 @@
 //! | `= NAME NUMBER` | the code of an outcome or a role, of which one node cannot show all |
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
+use std::net::TcpStream;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -17,21 +17,20 @@ use std::time::Duration;
 use net::channel::Outbox;
 use ringraft::session::Request;
 use ringraft::{Position, ServeOptions};
-use ringraft_client::{Client, Options};
-use ringraft_session::wire::{self, Call, Commands, Consistency, Fetch, Outcome, Response, Role};
-use test_support::processes::DEADLINE;
+use ringraft_session::wire::{
+    self, Call, Claim, Consistency, Fetch, Hold, Outcome, Response, Role,
+};
 use test_support::wait::until;
 
+use super::port::{self, BODY, FRAME_LENGTH, KIND, receive, receive_kind};
 use super::{Case, Group, feed, open_session, request};
 use crate::release::{Release, claim_ports};
 
 const PORTS: u16 = 11_400;
+const MAX_HOLD_BYTES: u64 = 1 << 20;
 
 // Places in a frame, in a hello, and in a frame with one answer (`docs/wire_format.md`).
 const CHECKSUM: Range<usize> = 0..4;
-const FRAME_LENGTH: Range<usize> = 4..8;
-const KIND: usize = 12;
-const BODY: usize = 16;
 const NEWEST_VERSION: Range<usize> = 24..26;
 const VALUE: Range<usize> = 22..30;
 const REPLY_LENGTH: Range<usize> = 30..34;
@@ -74,7 +73,7 @@ fn record() {
     let case = case();
     let running = case.start(dir.path());
     let node = &running.groups[0][0];
-    let [session, closed] = [(); 2].map(|()| open_session(node));
+    let [session, closed, claimed] = [(); 3].map(|()| open_session(node));
     let first = Request::Numbered {
         session,
         sequence: 1,
@@ -133,6 +132,9 @@ fn record() {
         });
         recorder.call(Call::Close { session });
         recorder.command(session, 5, "after the end", Outcome::Expired);
+        recorder.claim(claimed);
+        recorder.hold();
+        recorder.cancel();
     });
     fs::write(release.new_file("client.txt"), lines.join("\n") + "\n").expect("written");
 }
@@ -145,10 +147,7 @@ struct Recorder<'a> {
 impl Recorder<'_> {
     /// Sends the hello of a real client, and a ping.
     fn greet(&mut self) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let _client = Client::new(listener.local_addr(), &Options::new()).expect("a client");
-        let hello = receive(&mut listener.accept().expect("it connects").0);
-        self.send("hello", &hello);
+        self.send("hello", &port::hello());
         let answer = masked(&receive(self.socket), &[CHECKSUM, NEWEST_VERSION]);
         self.lines.push(format!("< {answer}"));
         self.lines.push(format!("< {}", hex(&receive(self.socket))));
@@ -158,28 +157,65 @@ impl Recorder<'_> {
         self.lines.push(format!("< {}", hex(&receive(self.socket))));
     }
 
-    fn command(&mut self, session: u64, first: u64, command: &str, expected: Outcome) {
-        let (mut outbox, mut packed) = (Outbox::default(), Vec::new());
-        wire::put_bytes(&mut packed, command.as_bytes());
-        let commands = Commands {
-            session,
-            first,
-            acked_below: 1,
-            packed: &packed,
-        };
-        commands.encode(outbox.frame(wire::COMMANDS));
+    /// Gives a key to a session that has none, uses the session, and closes it.
+    fn claim(&mut self, session: u64) {
+        let claim = port::claim(session, 0x4b);
+        self.call(Call::Claim(port::claim(0, 0x4a)));
+        self.call(Call::Claim(claim));
+        self.command(session, 1, "claimed", Outcome::Done);
+        self.command(session, 3, "too early", Outcome::OutOfOrder);
+        self.call_with(Call::Claim(port::claim(session, 0x4c)), Outcome::Expired);
+        self.call(Call::Claim(Claim {
+            closes: true,
+            ..claim
+        }));
+    }
+
+    fn hold(&mut self) {
+        for (max_bytes, expected) in [
+            (MAX_HOLD_BYTES, Outcome::Done),
+            (2 * MAX_HOLD_BYTES, Outcome::HoldRefused),
+            (0, Outcome::Done),
+        ] {
+            let hold = Hold {
+                name: "export",
+                from: Position::at(1),
+                max_bytes,
+            };
+            self.call_with(Call::Hold(hold), expected);
+        }
+    }
+
+    /// Cancels a fetch that waits for a later entry.
+    fn cancel(&mut self) {
+        let fetch = Call::Fetch(Fetch {
+            position: Position::at(1_000),
+            wait_ms: 5_000,
+            outputs_only: false,
+        });
+        let id = self.lines.len() as u32;
+        for call in [fetch, Call::Cancel] {
+            self.send(&format!("{call:?}"), &port::call(id, call));
+        }
+        self.answer(Outcome::Unavailable, false);
+    }
+
+    fn command(&mut self, session: u64, number: u64, command: &str, expected: Outcome) {
         self.send(
-            &format!("command {first} of session {session}: {expected:?}"),
-            outbox.unsent(),
+            &format!("command {number} of session {session}: {expected:?}"),
+            &port::command(session, number, command),
         );
         self.answer(expected, false);
     }
 
     fn call(&mut self, call: Call<'_>) {
-        let mut outbox = Outbox::default();
-        call.encode(self.lines.len() as u32, outbox.frame(wire::CALL));
-        self.send(&format!("{call:?}"), outbox.unsent());
-        self.answer(Outcome::Done, matches!(call, Call::Fetch(_)));
+        self.call_with(call, Outcome::Done);
+    }
+
+    fn call_with(&mut self, call: Call<'_>, expected: Outcome) {
+        let id = self.lines.len() as u32;
+        self.send(&format!("{call:?}"), &port::call(id, call));
+        self.answer(expected, matches!(call, Call::Fetch(_)));
     }
 
     fn send(&mut self, title: &str, frame: &[u8]) {
@@ -188,7 +224,8 @@ impl Recorder<'_> {
             .extend([format!("# {title}"), format!("> {}", hex(frame))]);
     }
 
-    /// Leaves out what no release promises: the index of a new entry, and the length of a batch.
+    /// Leaves out what no release promises: the index of a new entry, the length of a batch, and the
+    /// words of a refusal.
     fn answer(&mut self, expected: Outcome, is_batch: bool) {
         let frame = receive_kind(self.socket, wire::ANSWERS);
         let mut response = Response::decode(&mut &frame[BODY..]).expect("an answer");
@@ -196,9 +233,11 @@ impl Recorder<'_> {
         let pattern = if is_batch {
             wire::take_item(&mut response.bytes).expect("an item");
             let first_item = &frame[..frame.len() - response.bytes.len()];
-            masked(first_item, &[CHECKSUM, FRAME_LENGTH, REPLY_LENGTH]) + "*"
+            masked(first_item, &[CHECKSUM, FRAME_LENGTH, VALUE, REPLY_LENGTH]) + "*"
         } else if expected == Outcome::TooLarge {
             hex(&frame)
+        } else if expected != Outcome::Done && !response.bytes.is_empty() {
+            masked(&frame[..VALUE.start], &[CHECKSUM, FRAME_LENGTH]) + "*"
         } else {
             masked(&frame, &[CHECKSUM, VALUE])
         };
@@ -226,11 +265,10 @@ fn with_connection(dir: &Path, talk: impl FnOnce(&mut TcpStream)) {
     case().notes(node);
     let options = ServeOptions::new()
         .max_in_flight(100)
+        .max_hold_bytes(MAX_HOLD_BYTES)
         .max_request_bytes(10_000);
     let server = node.serve("127.0.0.1:0", &options).expect("a free port");
-    let mut socket = TcpStream::connect(server.local_addr()).expect("connected");
-    socket.set_read_timeout(Some(DEADLINE)).expect("a socket");
-    talk(&mut socket);
+    talk(&mut port::connect(&server));
     running.shut_down();
 }
 
@@ -250,6 +288,8 @@ fn codes() -> impl Iterator<Item = String> {
         Failed,
         Compacted,
         OtherHistory,
+        OutOfOrder,
+        HoldRefused,
     ];
     let roles = [
         Role::OutOfService,
@@ -261,27 +301,6 @@ fn codes() -> impl Iterator<Item = String> {
     outcomes
         .into_iter()
         .chain(roles.map(|role| format!("= {role:?} {}", role as u8)))
-}
-
-fn receive(socket: &mut TcpStream) -> Vec<u8> {
-    let mut frame = vec![0; FRAME_LENGTH.end];
-    socket.read_exact(&mut frame).expect("a frame");
-    let rest = u32::from_le_bytes(frame[FRAME_LENGTH].try_into().expect("four bytes"));
-    frame.resize(FRAME_LENGTH.end + rest as usize, 0);
-    socket
-        .read_exact(&mut frame[FRAME_LENGTH.end..])
-        .expect("a whole frame");
-    frame
-}
-
-/// Passes over statuses, which a client takes at any time, unless `kind` asks for one.
-fn receive_kind(socket: &mut TcpStream, kind: u8) -> Vec<u8> {
-    loop {
-        let frame = receive(socket);
-        if frame[KIND] == kind || frame[KIND] != wire::STATUS {
-            return frame;
-        }
-    }
 }
 
 fn fits(found: &str, pattern: &str) -> bool {

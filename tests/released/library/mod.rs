@@ -28,11 +28,21 @@
 //! |---|---|
 //! | `feed` | like `timers`, on three nodes: outputs, ends of sessions, positions and named holds |
 //! | `seats` | the open seat of a founder that has never run, and therefore no runs |
+//!
+//! From 20d35f97 on, the directories have commit indexes and confirmed addresses, and there are
+//! these cases:
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `versions` | three nodes with a version of the commands and claimed sessions, both in the snapshot and after it; a file of `write_backup` |
+//! | `versions-on-disk` | the same on one node with a state on disk |
 
+mod claims;
 mod client;
 mod conversation;
 mod feed;
 mod notes;
+mod port;
 mod writer;
 
 use std::fs;
@@ -47,6 +57,7 @@ use ringraft::{
 use serde::{Deserialize, Serialize};
 use storage::inspect::{Dumped, ReadOnly, dump, inspect};
 use storage::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER};
+use storage::{Disk, Log};
 use test_support::processes::{DEADLINE, Processes};
 
 use self::notes::{FIRED, Notes};
@@ -98,6 +109,9 @@ struct Group {
     members: Vec<String>,
     /// Commands in sessions, with their replies.
     retries: Vec<(Vec<u8>, Vec<u8>)>,
+    claimed: Vec<claims::ClaimedSession>,
+    /// The version of the commands that is in force.
+    version: u16,
 }
 
 /// The running nodes of a case, by group.
@@ -138,6 +152,7 @@ impl Case {
                     settings: self.settings.clone(),
                     file: self.is_on_disk.then(|| dir.join(format!("{id}.state"))),
                     emits: self.emits,
+                    newest_version: group.version,
                     ..Notes::default()
                 };
                 let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
@@ -229,11 +244,15 @@ impl Case {
             for (request, reply) in &group.retries {
                 assert_eq!(&propose(&nodes[0], request), reply, "the reply to a retry");
             }
+            for session in &group.claimed {
+                session.check(&nodes[0]);
+            }
             for node in nodes {
                 let (_, notes) = self.notes(node);
                 assert_eq!(notes.len(), group.notes.len(), "group {}", group.id);
                 assert!(notes == group.notes, "the notes of group {}", group.id);
                 assert_eq!(members(node), group.members);
+                assert_eq!(node.version_in_force(), group.version);
             }
             let mut timers = group.timers.clone();
             self.check_timers(&nodes[0], &mut timers);
@@ -489,6 +508,40 @@ fn the_logs_that_are_read_back_have_runs() {
             }
         });
     }
+}
+
+#[test]
+fn the_stored_commit_indexes_and_confirmed_addresses_are_read() {
+    with_case("20d35f97", "versions", |case, dir| {
+        for &id in &case.nodes {
+            let group = dir.join(format!("{id}/group-0"));
+            assert!(has_confirmed_addresses(&group), "node {id}");
+            let committed = stored_commit_index(&group);
+            assert!(300 < committed, "node {id}: {committed}");
+
+            // The host replays its journal, without which the log does not open.
+            let host = when_free(|| Host::start(case.config(dir, id, 0).host));
+            host.expect("it starts").shutdown().expect("no fault");
+            let stored = inspect(&group).expect("read");
+            let owner = &stored.identity.value().expect("intact").identity;
+            let mut options = storage::Options::default();
+            options.machine.clone_from(&owner.machine);
+            let opened = Log::open(Disk::new(&group), options, owner.cluster_id, 0, id.into());
+            assert_eq!(opened.expect("it opens").0.committed(), committed);
+        }
+    });
+}
+
+/// Reads it by `docs/file_format.md`, without the code under test.
+fn stored_commit_index(group: &Path) -> u64 {
+    let meta = fs::read(group.join("meta")).expect("read");
+    u64::from_le_bytes(meta[528..536].try_into().expect("eight bytes"))
+}
+
+fn has_confirmed_addresses(group: &Path) -> bool {
+    let stored = inspect(group).expect("read");
+    let seats = stored.membership_in_force().expect("members");
+    seats.members().iter().all(|it| it.has_confirmed_address())
 }
 
 fn read_case(dir: &Path) -> Case {

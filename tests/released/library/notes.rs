@@ -8,6 +8,8 @@
 //! | `time` | none | the log time |
 //! | `poison` | `apply` fails, as it does when the timer [`POISON_TIMER`] fires | |
 //! | any other | is a note | the length of all notes |
+//!
+//! An upgrade of the commands adds the note `version N`.
 
 use std::fs;
 use std::io::{self, Read};
@@ -18,6 +20,7 @@ use ringraft::{
 };
 
 pub(super) const FIRED: &str = "fired ";
+pub(super) const VERSION: &str = "version ";
 pub(super) const POISON: &str = "poison";
 pub(super) const POISON_TIMER: u64 = 1_000;
 
@@ -31,6 +34,7 @@ pub(super) struct Notes {
     pub(super) file: Option<PathBuf>,
     /// Whether each entry has the output `reply NUMBER`, and each end of a session `end of ID`.
     pub(super) emits: bool,
+    pub(super) newest_version: u16,
 }
 
 impl Notes {
@@ -92,6 +96,20 @@ impl StateMachine for Notes {
 
     fn settings(&self) -> Vec<Vec<u8>> {
         self.settings.iter().cloned().map(Vec::from).collect()
+    }
+
+    fn newest_version(&self) -> u16 {
+        self.newest_version
+    }
+
+    fn version_in_force(&self) -> u16 {
+        let text = String::from_utf8_lossy(&self.text);
+        text.lines().filter(|it| it.starts_with(VERSION)).count() as u16
+    }
+
+    fn upgrade(&mut self, to: u16, _at: u64) -> io::Result<()> {
+        self.add(&format!("{VERSION}{to}"));
+        Ok(())
     }
 
     fn durable(&mut self) -> Option<&mut dyn DurableState> {

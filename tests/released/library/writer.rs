@@ -5,19 +5,23 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use ringraft::session::Request;
-use ringraft::{Member, Node, NodeId, Position, StartOptions};
+use ringraft::offline::{BackupOrigin, write_backup};
+use ringraft::session::{Request, SessionLimits};
+use ringraft::{Member, Node, NodeId, Position, Sessions, StartOptions};
 use rustix::process::{Signal, getpid, kill_process};
 use test_support::processes::{DEADLINE, Processes};
+use test_support::wait::until;
 
-use super::notes::{FIRED, Notes, POISON, POISON_TIMER};
+use super::claims::ClaimedSession;
+use super::notes::{FIRED, Notes, POISON, POISON_TIMER, VERSION};
 use super::{
     Case, Group, Running, SOON_US, feed, members, open_session, propose, read_case, request,
+    stored_commit_index,
 };
 use crate::release::{Build, Release, files, from_script, run};
 
 /// Each has ten ports.
-const CASES: [&str; 11] = [
+const CASES: [&str; 13] = [
     "plain",
     "sessions",
     "groups",
@@ -29,6 +33,8 @@ const CASES: [&str; 11] = [
     "list",
     "feed",
     "seats",
+    "versions",
+    "versions-on-disk",
 ];
 const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
 
@@ -135,11 +141,16 @@ fn write() {
     case.ports = 11_000 + 10 * position as u16;
     match name {
         "sessions" | "timers" => case.sessions = true,
-        "checkpoints" => (case.sessions, case.is_on_disk) = (true, true),
+        "checkpoints" | "versions-on-disk" => (case.sessions, case.is_on_disk) = (true, true),
         "groups" => case.groups = (1..=13).map(group).collect(),
         "members" => (case.founders, case.nodes) = (vec![1, 2, 3], (1..=5).collect()),
         "list" => (case.founders, case.nodes) = (vec![1, 2, 3], vec![1, 2, 3]),
         "seats" => (case.founders, case.nodes) = (vec![1, 2, 3], vec![1, 2]),
+        "versions" => {
+            case.founders = vec![1, 2, 3];
+            case.nodes = vec![1, 2, 3];
+            case.sessions = true;
+        }
         "feed" => {
             case.founders = vec![1, 2, 3];
             case.nodes = vec![1, 2, 3];
@@ -155,6 +166,7 @@ fn write() {
     }
     let running = match name {
         "repaired" => write_and_repair(&mut case, dir),
+        "versions" | "versions-on-disk" => write_two_versions(&mut case, name, dir),
         _ => write_with_snapshots(&mut case, name, dir),
     };
     for (group, nodes) in case.groups.iter_mut().zip(&running.groups) {
@@ -189,6 +201,11 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
             case.subscribe_from = Some((next, case.groups[0].notes.len()));
         }
         write_round(case, &running, round);
+        if name.starts_with("versions") {
+            let session = ClaimedSession::open(first, 0x4b00 + u64::from(round));
+            case.groups[0].notes.push(session.note());
+            case.groups[0].claimed.push(session);
+        }
         if has_timers {
             let (request, reply) = case.groups[0].retries.last().expect("a command");
             assert_eq!(&propose(first, request), reply);
@@ -232,6 +249,46 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
         notes.push(note);
     }
     running
+}
+
+/// The snapshots have version 1 of the commands, and the log after them switches to version 2.
+fn write_two_versions(case: &mut Case, name: &str, dir: &Path) -> Running {
+    let raise_version = |group: &mut Group| {
+        group.version += 1;
+        group.notes.push(format!("{VERSION}{}", group.version));
+    };
+    raise_version(&mut case.groups[0]);
+    let unwritten = case.groups[0].clone();
+    write_with_snapshots(case, name, dir).shut_down();
+    write_offline_backup(case, unwritten, dir);
+
+    raise_version(&mut case.groups[0]);
+    let running = case.start(dir);
+    let first = &running.groups[0][0];
+    until("version 2 is in force", || first.version_in_force() == 2);
+    write_round(case, &running, 3);
+    let applied = first.status().applied;
+    for id in &case.nodes {
+        until("the commit index is stored", || {
+            applied <= stored_commit_index(&dir.join(format!("{id}/group-0")))
+        });
+    }
+    running
+}
+
+/// Adds a backup of a state that no node has run.
+fn write_offline_backup(case: &mut Case, mut group: Group, dir: &Path) {
+    group.notes.push("imported".into());
+    let notes = Notes {
+        text: (group.notes.join("\n") + "\n").into(),
+        newest_version: group.version,
+        ..Notes::default()
+    };
+    let mut machine = Sessions::new(notes, SessionLimits::default());
+    let mut file = fs::File::create(dir.join("offline.backup")).expect("created");
+    let origin = BackupOrigin::new(group.id).index(5_000).term(70);
+    write_backup(&mut machine, origin, &mut file).expect("written");
+    case.backups.push(("offline.backup".into(), group));
 }
 
 /// Deletes the last two groups, and founds the first of them again.
