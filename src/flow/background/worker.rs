@@ -68,6 +68,8 @@ pub(crate) struct BackgroundWorker<D: Dir> {
     reclaim_due_us: u64,
     /// The log is damaged before this index: a snapshot is to supersede it. 0: no damage.
     damaged_upto: Index,
+    /// The last snapshot that this worker has restored. The apply stage publishes it only later.
+    restored: Index,
     /// Set by the first turn, which looks at the snapshots of earlier processes.
     has_started: bool,
     check_due_us: u64,
@@ -96,6 +98,7 @@ impl<D: Dir> BackgroundWorker<D> {
             pruned: Reclaim::default(),
             reclaim_due_us: 0,
             damaged_upto: 0,
+            restored: 0,
             snapshots,
             shared,
             consensus: context.wakers.consensus.clone(),
@@ -153,6 +156,9 @@ impl<D: Dir> BackgroundWorker<D> {
             }
             Some(Job::Restore { machine, index }) => {
                 let returned = self.restore(machine, index);
+                if let Ok((state, _)) = &returned.outcome {
+                    self.restored = state.index;
+                }
                 self.prune();
                 self.shared.handoff.return_machine(returned);
             }
@@ -241,7 +247,7 @@ impl<D: Dir> BackgroundWorker<D> {
                 report.repairs().last = Some(what.clone());
                 report.snapshots().damage = Some(what);
                 self.damaged_upto = self.damaged_upto.max(upto);
-                if self.snapshots.newest().is_some_and(|id| id.index >= upto) {
+                if self.newest_if_applied().is_some_and(|id| id.index >= upto) {
                     self.prune();
                 } else {
                     self.shared.handoff.want();
@@ -396,10 +402,20 @@ impl<D: Dir> BackgroundWorker<D> {
         }
     }
 
+    /// The last entry that the state machine has.
+    fn applied(&self) -> Index {
+        self.shared.watermarks.applied.get().max(self.restored)
+    }
+
+    /// A received snapshot may not be installed yet, and cannot replace the log until then.
+    fn newest_if_applied(&self) -> Option<SnapshotId> {
+        let newest = self.snapshots.newest();
+        newest.filter(|id| id.index <= self.applied())
+    }
+
     /// Keeps the two newest snapshots, and publishes how far the log may be compacted.
     fn prune(&mut self) {
-        let watermarks = &self.shared.watermarks;
-        if watermarks.restore.get() > watermarks.applied.get() {
+        if self.shared.watermarks.restore.get() > self.applied() {
             self.report_snapshots();
             return; // One of them is about to be restored.
         }
@@ -410,7 +426,8 @@ impl<D: Dir> BackgroundWorker<D> {
             0
         });
         let newest = self.report_snapshots();
-        let upto = if self.damaged_upto > 0 && newest >= self.damaged_upto {
+        let applied = self.applied();
+        let upto = if self.damaged_upto > 0 && (self.damaged_upto..=applied).contains(&newest) {
             // A damaged log is of no use to a follower, nor to the older snapshot.
             let (node, group) = self.shared.ids();
             tracing::info!(node, group, newest, "damage superseded by a snapshot");
@@ -420,7 +437,7 @@ impl<D: Dir> BackgroundWorker<D> {
         } else {
             let tail = newest.saturating_sub(self.trailing_entries);
             let within = self.extent.back_from(newest, self.trailing_bytes);
-            upto.min(tail.max(within.saturating_sub(1)))
+            upto.min(tail.max(within.saturating_sub(1))).min(applied)
         };
         if upto > self.shared.watermarks.compact.get() {
             self.watermarks.set_compact(upto);
@@ -455,10 +472,7 @@ impl<D: Dir> BackgroundWorker<D> {
     /// for slow followers and for the case that the newest snapshot goes bad: the log before it,
     /// and the older snapshot.
     fn make_room(&mut self) {
-        let watermarks = &self.shared.watermarks;
-        // One that was received may not be installed yet.
-        let is_applied = |id: &SnapshotId| id.index <= watermarks.applied.get();
-        let Some(newest) = self.snapshots.newest().filter(is_applied) else {
+        let Some(newest) = self.newest_if_applied() else {
             return;
         };
         let is_short = |free| free < self.segment_bytes + newest.bytes;
