@@ -9,11 +9,12 @@
 //! cargo run --release --example simulate -- --hours 8
 //! ```
 //!
-//! Exit code 1: a check failed, and the command that replays the seed is printed; or a long run did
-//! not reach every kind of fault and every rare path.
+//! Exit code 1: a check failed or a seed has not ended, and the command that replays the seed is
+//! printed; or a long run did not reach every kind of fault and every rare path.
 
 mod many;
 mod options;
+mod search;
 
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
@@ -97,6 +98,10 @@ fn print_failure(report: &Report, options: &Options) {
     if let Some(failure) = &report.failure {
         println!("seed {seed} failed: {failure}");
     }
+    print_replay(seed, options);
+}
+
+fn print_replay(seed: u64, options: &Options) {
     let groups = options.groups.map(|groups| format!(" --groups {groups}"));
     let operator = match (options.operator, options.erring_operator) {
         (true, _) => " --operator",

@@ -1,76 +1,74 @@
 //! Runs many seeds on several threads, shows progress, and sums up which faults and paths were
 //! reached.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ringraft::sim::{self, Counts, Report};
 
 use crate::options::Options;
+use crate::search::{Event, Search};
 
 /// A run of at least this many seeds must reach every fault and path.
 const MIN_SEEDS_FOR_COVERAGE: u64 = 2_000;
 
 /// Returns whether every seed passed and every expected path was reached.
 pub fn run(options: &Options) -> bool {
-    let next = AtomicU64::new(options.seeds.start);
-    let stop = AtomicBool::new(false);
+    let stop = Cell::new(false);
     let started = Instant::now();
     let limit = options
         .hours
         .map(|hours| Duration::from_secs_f64(hours * 3600.0));
-    let (reports, done) = mpsc::channel();
+    let seeds = (options.seeds.start..=u64::MAX).take_while(|seed| match limit {
+        _ if stop.get() => false,
+        Some(limit) => started.elapsed() < limit,
+        None => *seed < options.seeds.end,
+    });
+    let runs = seeds.map(|seed| options.of(seed));
     let mut total = Total::default();
     // The simulator catches panics and reports them with their seed. Print only where they
     // happened.
     std::panic::set_hook(Box::new(|panic| eprintln!("\n{panic}")));
-    let failed = thread::scope(|scope| {
-        for _ in 0..options.jobs {
-            let reports = reports.clone();
-            scope.spawn(|| {
-                let reports = reports;
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let over = match limit {
-                        Some(limit) => started.elapsed() >= limit,
-                        None => seed >= options.seeds.end,
-                    };
-                    if over || stop.load(Ordering::Relaxed) {
-                        return;
-                    }
-                    if reports.send(sim::run(&options.of(seed))).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-        drop(reports);
-        let mut progress = Progress::new(started, options.seeds.end - options.seeds.start, limit);
-        let mut failed: Option<Report> = None;
-        for report in done {
-            total.add(&report);
-            progress.show(&total);
-            if let Some(failure) = report.failure.as_ref().filter(|_| options.keep_going) {
-                println!("seed {}: {failure}", report.seed);
+    let mut progress = Progress::new(started, options.seeds.end - options.seeds.start, limit);
+    let mut failed: Option<Report> = None;
+    let mut overdue = BTreeSet::new();
+    for event in Search::new(runs, options.jobs.into(), options.seed_limit) {
+        let report = match event {
+            Event::Ended(report) => report,
+            Event::Overdue(seed) => {
+                let limit = options.seed_limit;
+                println!("seed {seed} takes more than {limit:?} of CPU time (--seed-limit)");
+                overdue.insert(seed);
+                continue;
             }
-            // Seeds in progress are finished, so that the lowest failing one is reported.
-            if report.failure.is_some()
-                && failed.as_ref().is_none_or(|first| report.seed < first.seed)
-            {
-                stop.store(!options.keep_going, Ordering::Relaxed);
-                failed = Some(report);
-            }
+        };
+        overdue.remove(&report.seed);
+        total.add(&report);
+        progress.show(&total);
+        if let Some(failure) = report.failure.as_ref().filter(|_| options.keep_going) {
+            println!("seed {}: {failure}", report.seed);
         }
-        progress.end();
-        failed
-    });
+        // Seeds in progress are finished, so that the lowest failing one is reported.
+        if report.failure.is_some() && failed.as_ref().is_none_or(|first| report.seed < first.seed)
+        {
+            stop.set(!options.keep_going);
+            failed = Some(report);
+        }
+    }
+    progress.end();
     let _ = std::panic::take_hook();
     total.print(started.elapsed());
+    for seed in &overdue {
+        println!("seed {seed} has not ended");
+        crate::print_replay(*seed, options);
+    }
     if let Some(report) = failed {
         crate::print_failure(&report, options);
+        return false;
+    }
+    if !overdue.is_empty() {
         return false;
     }
     let missing = total.missing(options);

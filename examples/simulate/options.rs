@@ -1,6 +1,7 @@
 //! The command line options of the simulator.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use clap::Parser;
 use ringraft::sim;
@@ -50,6 +51,10 @@ pub struct Options {
     /// Start at seed A and run for this many hours, ignoring B
     #[arg(long, value_name = "H", value_parser = hours)]
     pub hours: Option<f64>,
+    /// Name a seed that takes more CPU time than this, and go on beside it; the search fails if
+    /// that seed has not ended with the others
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "300", conflicts_with = "seed")]
+    pub seed_limit: Duration,
 }
 
 impl Options {
@@ -81,6 +86,13 @@ fn range(text: &str) -> Result<Range<u64>, String> {
         return Err(format!("the range {text} is empty"));
     }
     Ok(range)
+}
+
+fn seconds(text: &str) -> Result<Duration, String> {
+    match text.parse().map(Duration::try_from_secs_f64) {
+        Ok(Ok(time)) if !time.is_zero() => Ok(time),
+        _ => Err(format!("`{text}` is not a number of seconds above 0")),
+    }
 }
 
 fn hours(text: &str) -> Result<f64, String> {

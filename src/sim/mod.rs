@@ -44,6 +44,8 @@ mod nodes;
 mod operator;
 mod plan;
 mod rng;
+#[cfg(test)]
+mod scenario_tests;
 mod service;
 mod site;
 mod subscriber;

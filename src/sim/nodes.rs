@@ -1,5 +1,6 @@
 //! The simulated nodes of all groups, indexed by group and host.
 
+use std::fmt;
 use std::ops::{Index, IndexMut};
 
 use crate::flow::network::Network;
@@ -28,6 +29,12 @@ impl Replica {
     /// The number of its group on the threads of its host.
     pub(crate) fn number(self) -> usize {
         self.group + 1
+    }
+}
+
+impl fmt::Display for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "n{} g{}", self.id(), self.number())
     }
 }
 

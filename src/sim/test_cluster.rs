@@ -79,7 +79,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// Each method that lets time pass panics if a node fails, for example because its state machine
 /// does, or if one of the simulator's checks does.
 pub struct TestCluster {
-    world: World<'static>,
+    pub(super) world: World<'static>,
     /// By node: whether it is cut off from the others.
     is_cut: Vec<bool>,
     /// The ids of sender and receiver.
@@ -307,7 +307,8 @@ impl TestCluster {
         }
     }
 
-    /// Lets time pass until the future is ready, and returns its result.
+    /// Lets time pass until the future is ready, and returns its result. It passes only while the
+    /// future waits, so a loop of stale reads never sees a later state.
     ///
     /// # Panics
     /// If it takes more than ten minutes of simulated time.
@@ -454,6 +455,7 @@ impl TestCluster {
 impl World<'_> {
     /// Lets every node look for requests. The simulation does not see calls of a [`Node`].
     fn notice_requests(&mut self) {
+        self.standstill.restart();
         (0..self.hosts.len()).for_each(|host| self.schedule_all(host));
     }
 }

@@ -71,14 +71,10 @@ fn a_fixed_set_of_seeds_passes() {
         "feed: end of a session",
         "feed: position of another history refused",
     ];
-    // One where a node sends something and fails in the same step, one where a node without a log
-    // meets a peer that has replaced its directory, and one where only a node that was removed and
-    // added again can lead.
-    let special = [800_963, 819_549, 1_662];
     // Seeds 14, 20, 5672 and 1281 are short and reach all paths. After a change that gives them
     // other runs, the search goes on.
-    for seed in special.into_iter().chain([14, 20, 5672, 1281]).chain(0..60) {
-        if missing.is_empty() && !special.contains(&seed) {
+    for seed in [14, 20, 5672, 1281].into_iter().chain(0..60) {
+        if missing.is_empty() {
             break;
         }
         let report = run(&Options::new(seed));
@@ -106,28 +102,6 @@ fn a_node_that_was_reset_empty_yields_to_the_data_and_can_be_resumed() {
     assert_eq!(resumed, 1);
 }
 
-/// A snapshot ends with the last entry of an idle leader, which then sends no append.
-#[test]
-fn a_follower_becomes_fit_without_an_append() {
-    assert_eq!(run(&Options::new(1_023_185_738)).failure, None);
-}
-
-/// A leader is cut off, and a held command becomes too old between two heartbeats.
-#[test]
-fn an_overloaded_leader_says_when_it_has_work() {
-    assert_eq!(run(&Options::new(1_023_189_099)).failure, None);
-}
-
-/// Node 5 still takes node 1 for the leader when that one is reset.
-#[test]
-fn a_former_member_may_remember_its_leader() {
-    let options = Options {
-        groups: Some(4),
-        ..Options::new(701_460)
-    };
-    assert_eq!(run(&options).failure, None);
-}
-
 /// A run whose hosts have a single group with fixed members.
 fn one_group(seed: u64) -> Options {
     Options {
@@ -137,17 +111,22 @@ fn one_group(seed: u64) -> Options {
     }
 }
 
+/// Those of these runs that have three hosts, with their seeds, before the first step.
+fn worlds_of_three() -> impl Iterator<Item = (u64, World<'static>)> {
+    let worlds = (0..).map(|seed| (seed, World::new(&one_group(seed), None)));
+    worlds.filter(|(_, world)| world.hosts.len() == 3)
+}
+
 /// A cluster of three running nodes with a leader and some committed entries.
 fn running_cluster() -> World<'static> {
     cluster_with(false)
 }
 
 fn cluster_with(is_driven: bool) -> World<'static> {
-    for seed in 0.. {
-        let mut world = World::new(&one_group(seed), None);
+    for (_, mut world) in worlds_of_three() {
         (world.hosts.iter_mut()).for_each(|host| host.is_driven = is_driven);
         world.run(2_000_000, u64::MAX).expect("a sound seed");
-        if world.hosts.len() == 3 && all_run(&world) && world.groups[0].leadership.committed() > 5 {
+        if all_run(&world) && world.groups[0].leadership.committed() > 5 {
             return world;
         }
     }
@@ -296,16 +275,14 @@ fn an_embedder_that_sleeps_too_long_is_found() {
 #[test]
 fn two_wiped_nodes_of_three_elect_no_leader() {
     let mut seeds = 0;
-    for seed in 0.. {
+    for (seed, mut world) in worlds_of_three() {
         if seeds == 12 {
             break;
         }
-        let mut world = World::new(&one_group(seed), None);
         world.run(2_000_000, u64::MAX).expect("a sound seed");
         let known = (0..2).all(|at| world.is_known_to_all_peers(on(at)))
             && !world.is_any_damaged(0, |_| true);
-        if world.hosts.len() != 3
-            || !all_run(&world)
+        if !all_run(&world)
             || !known
             || is_excluded(&world, 2)
             || world.groups[0].leadership.committed() < 5
@@ -404,10 +381,9 @@ fn no_refusal_excludes_a_node_with_a_seat() {
 /// A cluster of three nodes that have been quiescent for a short time, with its leader and a
 /// follower.
 fn quiescent_cluster() -> (World<'static>, Replica, Replica) {
-    let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
-    let mut world = worlds
+    let (_, mut world) = worlds_of_three()
         .take(100)
-        .find(|world| world.hosts.len() == 3 && world.plan.config.group.rest_after.is_some())
+        .find(|(_, world)| world.plan.config.group.rest_after.is_some())
         .expect("many seeds qualify");
     (world.hosts.iter_mut()).for_each(|host| host.is_driven = false);
     world.groups[0].clients.retire();

@@ -72,10 +72,7 @@ impl<'a> Trace<'a> {
     /// A line about a node.
     pub(crate) fn node_line(&mut self, now_us: u64, at: Replica, what: fmt::Arguments<'_>) {
         if self.names_groups {
-            self.line(
-                now_us,
-                format_args!("n{} g{} {what}", at.id(), at.group + 1),
-            );
+            self.line(now_us, format_args!("{at} {what}"));
         } else {
             self.line(now_us, format_args!("n{} {what}", at.id()));
         }

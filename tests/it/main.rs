@@ -15,6 +15,7 @@ mod imports;
 mod ledger;
 mod logs;
 mod mutants;
+mod seed_search;
 mod tidy;
 mod transitions;
 mod workspace;

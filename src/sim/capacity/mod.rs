@@ -38,6 +38,7 @@ use crate::sim::capacity::clients::Clients;
 use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, Scenario};
 use crate::sim::capacity::server::{Running, Server};
 use crate::sim::counts::Counts;
+use crate::sim::invariants::standstill::Standstill;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::nodes::Replica;
@@ -64,6 +65,7 @@ struct Testbed<'a> {
     missed_commits: Vec<u64>,
     steps: u64,
     most_steps: u64,
+    standstill: Standstill,
     number: HostNumber,
     servers: Vec<Server>,
     network: SimNetwork,
@@ -135,6 +137,7 @@ impl<'a> Testbed<'a> {
             fault_us: 0,
             missed_commits: Vec::new(),
             steps: 0,
+            standstill: Standstill::default(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
             servers: (0..plan.hosts).map(server).collect(),

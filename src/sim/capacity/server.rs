@@ -324,6 +324,9 @@ impl Testbed<'_> {
     pub(super) fn run_server(&mut self, host: usize) -> CheckResult {
         while let Some(running) = &mut self.servers[host].running {
             let has_received = running.receive();
+            let poller = || format!("the connections of n{}", host + 1);
+            self.standstill
+                .check(self.now_us, has_received.into(), poller)?;
             match running.nodes.timers.first() {
                 Some(&(wake_us, group)) if wake_us <= self.now_us => {
                     self.run_node(Replica { host, group })?;
@@ -352,6 +355,8 @@ impl Testbed<'_> {
                 runnable &= !task.bit();
                 let polled = node.poll(task, &mut server.disk, &mut running.connections);
                 let work = polled.map_err(|fault| failed(at, fault))?;
+                let poller = || format!("{task:?} of {at}");
+                self.standstill.check(now_us, work, poller)?;
                 if work > 0 {
                     total += work as u64;
                     runnable |= task.wakes() & tasks;

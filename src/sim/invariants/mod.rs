@@ -9,6 +9,7 @@
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |
 //! | `events` | the events of a node tell whom it follows, and its committed members |
 //! | `quiesce` | a quiescent group has no timer; no follower stays quiescent without its leader |
+//! | `standstill` | simulated time advances, so every run ends |
 //! | `wakes` | a thread polls each group that has work; a fault ends only its group |
 //!
 //! The reference history (`machine::reference`) checks that state machines agree and that no
@@ -22,6 +23,7 @@ pub(crate) mod logs;
 pub(crate) mod members;
 pub(crate) mod promises;
 pub(crate) mod quiesce;
+pub(crate) mod standstill;
 pub(crate) mod wakes;
 
 use std::fmt;

@@ -135,7 +135,7 @@ pub(crate) struct Channel {
     /// The connection whose `Up` the host has taken and whose `Down` it has not.
     pub(crate) up_epoch: Option<u64>,
     /// The peer had no room to announce its groups, and tries again.
-    repeats_announcement: bool,
+    pub(crate) repeats_announcement: bool,
     /// Frames held back by a cut.
     held_back: VecDeque<Delivery>,
     cut: bool,

@@ -37,6 +37,7 @@ use storage::Membership;
 use crate::config::Config;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
+use crate::sim::invariants::standstill::Standstill;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
@@ -159,6 +160,7 @@ struct Site<'a> {
     now_us: u64,
     steps: u64,
     most_steps: u64,
+    standstill: Standstill,
     number: HostNumber,
     /// The operator's own, then those beside them.
     servers: Vec<Server>,
@@ -237,6 +239,7 @@ impl<'a> Site<'a> {
             plan,
             now_us: 0,
             steps: 0,
+            standstill: Standstill::default(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
             clients: Clients::default(),
@@ -350,6 +353,10 @@ impl<'a> Site<'a> {
             Some(Ok(work)) => work,
             Some(Err(fault)) => return self.on_fault(at, &fault),
         };
+        self.standstill.check(self.now_us, work, || match task {
+            Some(task) => format!("{task:?} of s{at}"),
+            None => format!("the clients of s{at}"),
+        })?;
         let running = self.servers[at].running.as_mut().expect("it runs");
         if work == 0 {
             running.runnable &= !bit;

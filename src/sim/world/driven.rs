@@ -30,6 +30,8 @@ impl World<'_> {
         let Some(work) = self.call_driver(host, Worker::poll)? else {
             return Ok(false);
         };
+        let poller = || format!("the driver of n{}", host + 1);
+        self.standstill.check(self.now_us, work, poller)?;
         let polls_again = work > 0 && self.order.chance(200_000);
         let driver = self.driver(host);
         driver.spins *= u32::from(work == 0);

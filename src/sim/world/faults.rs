@@ -542,7 +542,7 @@ impl World<'_> {
     }
 
     /// Flips a bit in an applied record of a running node. `false`: there is none.
-    fn corrupt_applied_record(&mut self, at: Replica) -> bool {
+    pub(crate) fn corrupt_applied_record(&mut self, at: Replica) -> bool {
         let node = &mut self.nodes[at];
         let rng = &mut self.faults.rng;
         let process = node.process.as_ref().expect("it runs");

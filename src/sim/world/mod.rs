@@ -31,6 +31,7 @@ use crate::sim::driver::SimDriver;
 use crate::sim::fault_schedule::FaultSchedule;
 use crate::sim::group::SimGroup;
 use crate::sim::host::SimHost;
+use crate::sim::invariants::standstill::Standstill;
 use crate::sim::invariants::wakes::Threads;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::journal::SimJournal;
@@ -50,6 +51,7 @@ pub(crate) struct World<'a> {
     pub(crate) plan: RunPlan,
     pub(crate) now_us: u64,
     pub(crate) steps: u64,
+    pub(crate) standstill: Standstill,
     /// Stands for all hosts: their parts run on one thread.
     pub(crate) number: HostNumber,
     pub(crate) hosts: Vec<SimHost>,
@@ -110,6 +112,7 @@ impl<'a> World<'a> {
         Self {
             now_us: 0,
             steps: 0,
+            standstill: Standstill::default(),
             number: HostNumber::next(),
             hosts,
             trace: Trace::new(listener, groups.len()),
@@ -258,6 +261,10 @@ impl<'a> World<'a> {
                 ^ at.host as u64
                 ^ (at.group as u64) << 60,
         );
+        if bit == CLIENT {
+            let poller = || format!("the clients of {at}");
+            self.standstill.check(self.now_us, work, poller)?;
+        }
         if bit == RECEIVE {
             self.hosts[at.host].receives &= work > 0;
         } else if work > 0 {
@@ -316,6 +323,8 @@ impl<'a> World<'a> {
         }
         match polled {
             Ok(work) => {
+                let poller = || format!("{task:?} of {at}");
+                self.standstill.check(self.now_us, work, poller)?;
                 if work > 0 {
                     trace!(self, at => "{task:?} {work}");
                     if was_idle {
@@ -374,6 +383,8 @@ impl<'a> World<'a> {
             violation("no disk delays the connections", what)?;
         }
         let received = nodes.received;
+        let poller = || format!("the connections of n{}", host + 1);
+        self.standstill.check(self.now_us, work, poller)?;
         self.trace_link_events();
         for at in self.nodes.replicas(host) {
             if received >> at.group & 1 == 1 {

@@ -642,7 +642,7 @@ impl SimNode {
     }
 
     /// The node's term and leader, while it runs and has one.
-    pub(super) fn known_leader(&self) -> Option<(u64, u64)> {
+    pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
         let core = self.process.as_ref()?.stages.consensus.core();
         core.leader().map(|leader| (core.term(), leader))
     }

@@ -1,0 +1,265 @@
+//! Scripted cases that seeds have found. Unlike a seed, a script reaches its case with any order of
+//! the polls.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::config::group::GroupConfig;
+use crate::error::ProposeError;
+use crate::node::Consistency;
+use crate::raft::Message;
+use crate::sim::TestCluster;
+use crate::sim::network::SentPromise;
+use crate::sim::node::Process;
+use crate::sim::node::task::Task;
+use crate::sim::nodes::Replica;
+use crate::state_machine::{Batch, CapturedState, StateMachine};
+use crate::types::{Index, NodeId};
+use crate::util::panic;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+type Hook = Box<dyn FnMut() + Send>;
+
+/// A machine without a state. A query calls the hook.
+#[derive(Clone, Default)]
+struct Stateless(Arc<Mutex<Option<Hook>>>);
+
+impl StateMachine for Stateless {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while batch.next().is_some() {}
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {
+        if let Some(hook) = &mut *self.0.lock().unwrap() {
+            hook();
+        }
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Ok(Box::new(|_| Ok(())))
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Three nodes that have applied a command, their leader, and a follower.
+fn cluster(configure: impl FnOnce(&mut GroupConfig)) -> (TestCluster, NodeId, NodeId) {
+    let mut cluster = TestCluster::configured(1, 3, Stateless::default, |config| {
+        config.trailing_entries = 0;
+        configure(config);
+    });
+    let leader = cluster.leader();
+    write(&mut cluster, leader);
+    cluster.run_for(SECOND);
+    (cluster, leader, NodeId(leader.0 % 3 + 1))
+}
+
+fn write(cluster: &mut TestCluster, leader: NodeId) -> Index {
+    let pending = cluster.node(leader).propose(b"x").unwrap();
+    cluster.block_on(pending).unwrap().index
+}
+
+fn replica(id: NodeId) -> Replica {
+    Replica::of(0, id.0.into())
+}
+
+fn host(id: NodeId) -> usize {
+    replica(id).host
+}
+
+fn process(cluster: &mut TestCluster, id: NodeId) -> &mut Process {
+    let node = &mut cluster.world.nodes[replica(id)];
+    node.process.as_mut().unwrap()
+}
+
+/// Cuts the follower off until it needs a snapshot, which ends with the leader's last entry.
+/// Returns that index.
+fn outrun(cluster: &mut TestCluster, leader: NodeId, follower: NodeId) -> Index {
+    cluster.disconnect(follower);
+    cluster.run_for(5 * SECOND);
+    let mut last = 0;
+    for _ in 0..3 {
+        last = write(cluster, leader);
+        let pending = cluster.node(leader).snapshot().unwrap();
+        cluster.block_on(pending).unwrap();
+    }
+    cluster.run_for(SECOND);
+    cluster.reconnect(follower);
+    last
+}
+
+#[test]
+fn a_follower_becomes_fit_without_an_append() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    let last = outrun(&mut cluster, leader, follower);
+    let until_us = cluster.world.now_us + 1_000_000;
+    while process(&mut cluster, follower)
+        .shared
+        .watermarks
+        .restore
+        .get()
+        < last
+    {
+        assert!(!cluster.world.turn(until_us).unwrap(), "no snapshot comes");
+    }
+    // The follower's acknowledgement overtakes the end of the transfer, so no probe follows that.
+    cluster.world.hosts[host(leader)].stalled = Some((Task::Transfer.bit(), until_us));
+    cluster.run_for(SECOND / 4);
+    let node = cluster.node(follower);
+    assert_eq!(node.status().snapshot.restored, 1);
+    assert_eq!(node.status().applied, last);
+    assert!(node.fitness().is_err(), "an append has come");
+    cluster.run_for(2 * SECOND);
+    assert_eq!(node.fitness(), Ok(()));
+    assert_eq!(cluster.node(leader).status().applied, last, "it is idle");
+}
+
+#[test]
+fn a_follower_keeps_only_the_two_newest_snapshots_that_it_has_received() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    let mut received = Vec::new();
+    for _ in 0..4 {
+        received.push(outrun(&mut cluster, leader, follower));
+        cluster.run_for(SECOND);
+    }
+    let log = process(&mut cluster, follower).stages.append.log();
+    let kept = Vec::from_iter(log.snapshots().list().iter().map(|id| id.index));
+    assert_eq!(kept, received[2..]);
+
+    cluster.power_off(follower);
+    cluster.disconnect(follower);
+    cluster.restart(follower);
+    assert_eq!(cluster.node(follower).status().applied, received[3]);
+}
+
+#[test]
+fn a_snapshot_that_is_not_installed_yet_supersedes_no_damage() {
+    let (mut cluster, leader, follower) = cluster(|it| it.scrub_every = Some(SECOND));
+    let last = outrun(&mut cluster, leader, follower);
+    cluster.disconnect(follower);
+    // The transfer stage stores a snapshot before the consensus stage hears of it.
+    let [from, to] =
+        [leader, follower].map(|id| process(&mut cluster, id).stages.append.log().snapshots());
+    let sent = from.open(from.newest().unwrap()).unwrap();
+    assert_eq!(
+        to.create(sent.meta()).unwrap().finish().unwrap().index,
+        last
+    );
+
+    assert!(cluster.world.corrupt_applied_record(replica(follower)));
+    cluster.run_for(30 * SECOND);
+    let shared = &process(&mut cluster, follower).shared;
+    assert!(shared.report.snapshots().damage.is_some());
+    assert!(shared.watermarks.compact.get() <= shared.watermarks.applied.get());
+}
+
+#[test]
+fn a_snapshot_that_is_due_during_a_restore_sets_no_deadline() {
+    let (mut cluster, leader, follower) = cluster(|it| it.snapshot_every = Some(30 * SECOND));
+    let last = outrun(&mut cluster, leader, follower);
+    cluster.world.hosts[host(follower)].stalled = Some((Task::Background.bit(), u64::MAX));
+    cluster.run_for(60 * SECOND);
+    let process = process(&mut cluster, follower);
+    let watermarks = &process.shared.watermarks;
+    assert!(watermarks.applied.get() < last && watermarks.restore.get() == last);
+    assert!(process.clock.now_us() < process.stages.apply.deadline_us());
+}
+
+/// The simulator also checks that the stage has stated a deadline for the refusal.
+#[test]
+fn a_leader_that_commits_nothing_refuses_a_held_command_in_time() {
+    let (mut cluster, leader, _) = cluster(|config| {
+        config.election_timeout = 5 * SECOND;
+        config.heartbeat = Some(SECOND);
+        config.proposal_timeout = 10 * SECOND;
+        config.max_append_bytes = 4 << 10;
+        config.max_inflight_bytes = 4 << 10;
+    });
+    cluster.disconnect(leader);
+    let node = cluster.node(leader);
+    let _backlog = node.propose(&[0; 8 << 10]).unwrap();
+    cluster.run_for(SECOND / 10);
+    let proposed = cluster.elapsed();
+    let held = node.propose(b"held").unwrap();
+    assert_eq!(cluster.block_on(held), Err(ProposeError::Busy));
+    // Three tenths of the timeout, and at most half a heartbeat more.
+    let waited_ms = (cluster.elapsed() - proposed).as_millis();
+    assert!((3_000..=3_500).contains(&waited_ms), "{waited_ms}");
+}
+
+/// The case of seed 1798769769. The room in the queue is of no use to the next process, which has
+/// no connection.
+#[test]
+fn a_driven_host_sleeps_after_its_predecessor_has_found_a_full_queue() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    let network = cluster.world.network.clone();
+    cluster.kill(follower);
+    let queue_frames = std::mem::take(&mut network.state().conditions.queue_frames);
+    cluster.restart(follower);
+    cluster.run_for(SECOND / 2);
+    let (to, from) = (host(leader), host(follower));
+    assert!(network.state().channel(to, from).repeats_announcement);
+
+    cluster.kill(follower);
+    cluster.disconnect(follower);
+    network.state().conditions.queue_frames = queue_frames;
+    cluster.world.hosts[from].is_driven = true;
+    cluster.restart(follower);
+    cluster.run_for(SECOND);
+    assert!(cluster.world.counts.of("driver: embedder slept") > 0);
+}
+
+/// Of a member from before a reset, the simulator demands only that it finds no leader anew.
+#[test]
+fn a_former_member_may_remember_its_leader() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    cluster.disconnect(follower);
+    let node = &mut cluster.world.nodes[replica(follower)];
+    node.is_left_behind = true;
+    node.former_leader = node.known_leader();
+    cluster.run_for(SECOND / 10);
+    assert_eq!(cluster.node(follower).leader(), Some(leader));
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.node(follower).leader(), None);
+
+    cluster.reconnect(follower);
+    let world = &mut cluster.world;
+    let found = world.run(world.now_us + 5_000_000, u64::MAX).unwrap_err();
+    assert_eq!(found.check, "former members are out after a reset");
+}
+
+#[test]
+fn a_message_is_checked_although_its_stage_fails_in_the_same_poll() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    let world = &mut cluster.world;
+    world.network.state().sent_promises.push(SentPromise {
+        by: host(follower),
+        to: host(leader),
+        message: Message::HeartbeatReply { term: 99, round: 0 },
+    });
+    let fault = panic::fault("network", &"after it has sent");
+    let found = world.on_fault(replica(follower), fault).unwrap_err();
+    assert_eq!(found.check, "promises are durable");
+}
+
+/// Each read causes the next one.
+#[test]
+fn a_spin_fails_the_run_and_names_its_stages() {
+    let machine = Stateless::default();
+    let hook = machine.0.clone();
+    let mut cluster = TestCluster::new(1, 1, move || machine.clone());
+    let (node, mut pending) = (cluster.node(NodeId(1)), None);
+    let mut read = move || drop(pending.replace(node.read(b"", Consistency::Stale).unwrap()));
+    read();
+    *hook.lock().unwrap() = Some(Box::new(read));
+    let world = &mut cluster.world;
+    world.schedule_all(0);
+    let found = world.run(world.now_us + 1, u64::MAX).unwrap_err();
+    assert_eq!(found.check, "time advances");
+    assert!(found.facts.contains("Apply of n1 g1"), "{}", found.facts);
+}
