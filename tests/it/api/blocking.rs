@@ -122,6 +122,10 @@ impl Group {
         let machine = |_: &Journal| Blocking(barrier.clone());
         let three = Three::start_with(machine, |builder| {
             builder
+                // A leader hands over when its state machine has blocked for ten of these, and a
+                // blocked request times out. Both have to take longer than the test waits.
+                .election_timeout(DEADLINE / 10)
+                .proposal_timeout(2 * DEADLINE)
                 .heartbeat(Duration::from_millis(10))
                 .threads(threads.clone())
                 .forward(false)

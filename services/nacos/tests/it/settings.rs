@@ -52,5 +52,7 @@ fn a_list_among_javas_options_makes_a_cluster_that_answers_the_probes_of_the_cha
     }
     assert_eq!(status(console, "/nacos/v1/cs/configs"), Some(404));
     processes.kill(1);
-    assert_eq!(status(console, "/v3/console/health/readiness"), Some(500));
+    processes.until("the first server is not ready without the second", || {
+        status(console, "/v3/console/health/readiness").filter(|it| *it == 500)
+    });
 }

@@ -39,11 +39,13 @@ fn a_command_may_take_longer_on_the_link_than_a_ping_is_given() {
 fn a_move_to_the_leader_waits_for_a_command_on_its_way() {
     let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
     let links = [1, 0].map(|at| SlowLink::to(service.addresses[at], LOW_RATE, ROUND_TRIP));
-    let client =
-        Client::new(links.iter().map(|link| link.addr), &Options::new()).expect("a client");
+    let client = Client::new([links[0].addr], &Options::new()).expect("a client");
     let pending = client.propose(LONG);
     until("the command has begun", || links[0].request_bytes() > 1_000);
     lead(&service.nodes, 1);
+    // Only now: during the election its node has no leader, and a client leaves such a one at once.
+    let addresses = links.iter().map(|link| link.addr);
+    client.set_addresses(addresses).expect("two addresses");
     assert_eq!(count(pending), 1);
     until("the client has moved", || client.node() == Some(1));
     let bytes: usize = links.iter().map(SlowLink::request_bytes).sum();
