@@ -87,11 +87,11 @@ impl StateMachine for Ledger {
     }
 }
 
-/// A transfer between any two of ten accounts.
+/// A transfer between any two of ten accounts. The amounts are round, so accounts often run empty.
 fn transfer(random: &mut Rng) -> Vec<u8> {
     let mut account = || random.below(10) as u8;
     let (from, to) = (account(), account());
-    vec![from, to, random.below(200) as u8]
+    vec![from, to, 125 * random.below(3) as u8]
 }
 
 /// Runs the ledger in a simulated cluster for each seed.

@@ -33,20 +33,7 @@ fn requests_of(payload: usize) -> usize {
 }
 
 /// The number of allocations in each round, up to the first round without any.
-fn allocations(
-    threads: &Threads,
-    payload: usize,
-    sessions: bool,
-    choose: impl Fn(&Cluster) -> &Node,
-) -> Result<usize, Vec<u64>> {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let shape = Shape {
-        threads: threads.clone(),
-        sessions,
-        ..Shape::default()
-    };
-    let cluster = shape.start(dir.path());
-    let node = choose(&cluster);
+fn allocations(node: &Node, payload: usize, sessions: bool) -> Result<usize, Vec<u64>> {
     let mut load = if sessions {
         Load::in_session(node, Clients::writers(requests_of(payload), payload))
     } else {
@@ -68,7 +55,6 @@ fn allocations(
         counts.push(allocator::allocations() - before);
     }
     load.finish();
-    cluster.shutdown().expect("the nodes stop in order");
     if counts.last() == Some(&0) {
         Ok(counts.len())
     } else {
@@ -93,8 +79,16 @@ fn an_entry_causes_no_allocation() {
         // Short replies are stored inline in the session table.
         ("in a session", Threads::Shared, 16, true),
     ] {
-        let on_leader = allocations(&threads, payload, sessions, Cluster::leader);
-        let on_follower = allocations(&threads, payload, sessions, Cluster::follower);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let shape = Shape {
+            threads,
+            sessions,
+            ..Shape::default()
+        };
+        let cluster = shape.start(dir.path());
+        let on_leader = allocations(cluster.leader(), payload, sessions);
+        let on_follower = allocations(cluster.follower(), payload, sessions);
+        cluster.shutdown().expect("the nodes stop in order");
         println!(
             "{what}: first round without an allocation: {on_leader:?}, on a follower {on_follower:?}"
         );

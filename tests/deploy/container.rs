@@ -212,6 +212,7 @@ fn set_link(host: usize, state: &str) {
 fn wait_for<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     let begin = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(found) = find() {
             return found;
         }
@@ -219,6 +220,8 @@ fn wait_for<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
             begin.elapsed() < DEADLINE,
             "not within {DEADLINE:?}: {what}"
         );
-        std::thread::sleep(Duration::from_millis(100));
+        // Many polls start a process for each container, which takes CPU time from all plays.
+        let pause = 4 * asked.elapsed();
+        std::thread::sleep(pause.clamp(Duration::from_millis(100), Duration::from_millis(500)));
     }
 }

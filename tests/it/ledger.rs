@@ -14,9 +14,7 @@ mod jobs;
 #[test]
 fn the_sum_of_all_accounts_is_conserved_and_the_planted_bug_is_found() {
     example::check(0..4, false);
-    // Few seeds show the bug, and each takes a second. If this test gets slow, start at the seed
-    // that it prints.
-    let panic = catch_unwind(|| example::check(58..200, true)).expect_err("there is a bug");
+    let panic = catch_unwind(|| example::check(0..20, true)).expect_err("there is a bug");
     let text = panic.downcast::<String>().expect("a sentence");
     for says in [
         "invariant of the state machine: node",

@@ -24,9 +24,12 @@ const PROGRAMS: [&str; 5] = [
 
 #[test]
 fn every_released_flag_and_subcommand_is_accepted() {
+    let flags_of = |release| promises::read(release, "flags.txt");
+    // Each line costs a process, and most are in several releases.
+    let of_any = Release::all().into_iter().flat_map(flags_of).collect();
+    let holding = holding(Build::current(), &of_any);
     for release in Release::all() {
-        let released = promises::read(release, "flags.txt");
-        promises::assert_kept(release, &released, &holding(Build::current(), &released));
+        promises::assert_kept(release, &flags_of(release), &holding);
     }
 }
 

@@ -224,8 +224,8 @@ impl Recorder<'_> {
             .extend([format!("# {title}"), format!("> {}", hex(frame))]);
     }
 
-    /// Leaves out what no release promises: the index of a new entry, the length of a batch, and the
-    /// words of a refusal.
+    /// Leaves out what no release promises: the index of a new entry, the length of a batch, and
+    /// the words of a refusal.
     fn answer(&mut self, expected: Outcome, is_batch: bool) {
         let frame = receive_kind(self.socket, wire::ANSWERS);
         let mut response = Response::decode(&mut &frame[BODY..]).expect("an answer");
