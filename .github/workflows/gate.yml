@@ -1,4 +1,4 @@
-# Runs the gate, which CONTRIBUTING.md describes. Add new checks to `.ci/run`.
+# Runs the gate, which CONTRIBUTING.md describes. Add new checks to `.ci/plan.py`.
 name: gate
 
 on:

@@ -10,14 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 # As in the gate.
-ENVIRONMENT = {"CARGO_TERM_COLOR": "never", "CARGO_INCREMENTAL": "0"}
+ENVIRONMENT = {"CARGO_TERM_COLOR": "never"}
 
 # With an example among the targets, the dependencies have the features of `cargo test --workspace`.
-DEBUG = "cargo build --workspace --locked --bins --example counter --example mutants"
-OPTIMISED = f"""{DEBUG}
-mkdir -p target/optimised/debug
-cp -au target/debug/{{.fingerprint,build,deps}} target/optimised/debug
-cargo build --config .ci/optimised.toml --workspace --locked --example counter --example simulate --test chaos"""
+DEBUG = "cargo build --workspace --profile test --locked --bins --example counter --example mutants"
+OPTIMISED = ".ci/step build\n.ci/step optimised"
 COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
 SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
 # The longest catchers take minutes on a slow machine. One that times out has caught nothing.
@@ -26,6 +23,15 @@ MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS" --seconds 900'
 MODEL = """mkdir -p target
 rustc --edition 2024 --test -O -C codegen-units=1 tests/model/main.rs -o target/model
 target/model --ignored --show-output --test-threads "$JOBS\""""
+TESTS = "cargo test --workspace --locked --no-fail-fast"
+LOADED = f"""{TESTS} --no-run
+for _ in $(seq "$(nproc)"); do timeout 2h sh -c 'while :; do :; done' & done
+{TESTS}"""
+# Cargo would delete the downloads that it has not used for ten years.
+FUTURE = f"""{TESTS} --no-run
+cc -O2 -shared -fPIC tests/proof/future.c -o target/future.so
+CARGO_CACHE_AUTO_CLEAN_FREQUENCY=never LD_PRELOAD=$PWD/target/future.so {TESTS}"""
+PROGRAM_PASSED = r"^test result: ok\. [1-9]"
 CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
 SEEDS = r"^([1-9]\d* seeds) passed$"
 STEP_PASSED = r"^\S.* ok \([\d.]+ s\)"
@@ -65,10 +71,11 @@ def fuzz(target: str) -> Part:
 
 def every(root: Path, binaries: dict[str, Path]) -> list[Part]:
     chaos = f"""{OPTIMISED}
-cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
-    links = f"""{OPTIMISED} --example links-host
+cargo test --config .ci/optimised.toml --profile dev --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
+    links = f"""{OPTIMISED}
+cargo build --config .ci/optimised.toml --workspace --locked --example links-host
 tests/links/run --counter {COUNTER} --host target/optimised/debug/examples/links-host"""
-    zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
+    zookeeper = """cargo build --workspace --profile test --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
 ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seconds "$DURATION\""""
@@ -77,6 +84,8 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
         Part("seeds-capacities", f"{OPTIMISED}\n{SIMULATE} --capacities", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
+        Part("tests-loaded", LOADED, PROGRAM_PASSED),
+        Part("tests-future", FUTURE, PROGRAM_PASSED),
         Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
         histories("zookeeper"),
@@ -89,6 +98,8 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("clients-nacos", f"{DEBUG}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
         Part("kubernetes", f"{DEBUG}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),
         Part("packages", "tests/shipped/packages", r"^(from \w+: \d+ programs) passed$"),
+        Part("git", "client/tests/from_git", r"^(built with .*)$"),
+        Part("targets", "tests/shipped/targets", r"^(.*): passed$"),
         Part("image", "tests/shipped/image", r"^(\d+ servers in .*): passed$"),
         *(fuzz(file.stem) for file in sorted((root / "fuzz/fuzz_targets").glob("*.rs"))),
     ]

@@ -1,0 +1,98 @@
+"""The steps of the gate, their order, and the paths that call for each. `.ci/step` has their commands."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+FOREGROUND = "foreground"
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    title: str
+    # The steps that install or build for this one. They run before it, also if they have passed.
+    needs: tuple[str, ...] = ("tools",)
+    # The steps of a lane run one at a time. All lanes but the foreground get only idle CPU time.
+    lane: str = FOREGROUND
+    # It waits for those of these steps that the run has.
+    after: tuple[str, ...] = ()
+    # The step that does all that this one does.
+    part_of: str | None = None
+
+
+BUILD, OPTIMISED = ("build",), ("optimised",)
+# These take Cargo's lock of `target/debug`, which an idle lane could hold for minutes.
+LOCKING = (
+    *("build", "tests", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
+    *("storage-without-io-uring", "zookeeper-features", "demo"),
+)
+
+STEPS = [
+    Step("tools", "Debian's packages and the crates of others", ()),
+    Step("build", "the build of the README's tests", lane="debug"),
+    Step("format", "the formatting of Rust"),
+    Step("scripts", "the linters of other languages, and the width of comments"),
+    Step("workflow", "the hosted workflow"),
+    Step("runners", "the tests of the gate and of the long proof"),
+    Step("alerts", "the dashboard's queries parse, and the alerts fire"),
+    Step("dependencies", "lock files, licences, sources and known vulnerabilities"),
+    Step("packages", "the archives of the published crates"),
+    Step("optimised", "the optimised build", BUILD, "optimised"),
+    Step("seeds-clusters", "3,000 simulated clusters", OPTIMISED, "optimised"),
+    Step("loom", "wake-ups under loom", lane="other", after=BUILD),
+    Step("seeds-operator", "500 simulated sites whose operator errs", OPTIMISED, "other"),
+    Step("seeds-capacities", "100 simulated clusters with capacities", OPTIMISED, "other"),
+    Step("tests", "the README's test command", BUILD),
+    Step("tests-manual", "the tests that read the manual or the sources", BUILD, part_of="tests"),
+    Step("tests-counter", "the tests that run the counter server", BUILD, part_of="tests"),
+    Step("tests-zookeeper", "the tests that run the ZooKeeper server", BUILD, part_of="tests"),
+    Step("tests-nacos", "the tests that run the Nacos server", BUILD, part_of="tests"),
+    Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
+    Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
+    Step("demo", "the README's first command", after=BUILD),
+    Step("clippy", "Clippy, with each set of features", lane="debug", after=LOCKING),
+    Step("rustdoc", "the documentation of the API", lane="debug", after=LOCKING),
+    Step("released-api", "the API of the released commits", lane="debug", after=LOCKING),
+    Step("flush-thread", "the library's tests with the flush thread", BUILD),
+    Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD),
+    Step("clients-redis", "the counter's demo, and Redis clients", OPTIMISED),
+    Step("chaos", "faults on real processes", OPTIMISED),
+    Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",)),
+    Step("released-clients", "the clients of the released commits", after=("build", "clippy", "rustdoc", "released-api")),
+]
+
+ALL = [step.name for step in STEPS]
+MANUAL = ["packages", "tests-manual"]
+SCRIPTS = ["scripts", "tests-manual"]
+SERVER = [*MANUAL, "format", "scripts", "clippy", "rustdoc", "released-api"]
+
+# The first pattern that matches a changed path names its steps. `*` also matches `/`.
+PATHS = [
+    ("*.md", MANUAL),
+    ("docs/*", MANUAL),
+    ("*Cargo.toml", ALL),
+    ("services/counter/*", [*SERVER, "tests-counter", "flush-thread-counter", "clients-redis", "chaos"]),
+    ("services/zookeeper/*", [*SERVER, "tests-zookeeper", "clients-zookeeper"]),
+    ("services/nacos/*", [*SERVER, "tests-nacos"]),
+    ("tests/clients/*", [*SCRIPTS, "clients-redis"]),
+    ("tests/proof/*", [*SCRIPTS, "runners"]),
+    ("tests/kubernetes/*", SCRIPTS),
+    ("tests/shipped/*", SCRIPTS),
+    ("tests/mutants/list/*", ["tests-manual"]),
+    (".github/*", ["workflow", "tests-manual"]),
+    ("*", ALL),
+]
+
+
+def names_for(path: str) -> list[str]:
+    return next(names for pattern, names in PATHS if fnmatchcase(path, pattern))
+
+
+def complete(names: Iterable[str]) -> list[Step]:
+    """These steps and all that they need, in the order of a run, without those that another one includes."""
+    wanted = set(names)
+    for step in reversed(STEPS):
+        if step.name in wanted:
+            wanted.update(step.needs)
+    return [step for step in STEPS if step.name in wanted and step.part_of not in wanted]
