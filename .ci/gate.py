@@ -94,6 +94,7 @@ class Run:
         job.cpu_seconds = usage.ru_utime + usage.ru_stime
         self.ended.append(job)
         if status != 0:
+            print(f"\n== {job.step.name} has failed; no further step begins", flush=True)
             self.failed.append(job.step)
             return
         self.remaining.remove(job.step)
@@ -107,7 +108,7 @@ class Run:
         for step in sorted(outputs, key=lambda step: step in self.failed):
             if step.lane != FOREGROUND:
                 print(f"\n== {step.name}: {step.title}\n{outputs[step]}", end="")
-            elif step in self.failed:
+            elif step in self.failed and any(other.lane != FOREGROUND for other in outputs):
                 print(f"\n== the end of {step.name}", *outputs[step].splitlines()[-100:], sep="\n")
         print(f"\n== times in seconds; the steps overlap\n{'wall':>6} {'CPU':>6}")
         for job in self.ended:
@@ -137,7 +138,7 @@ def main() -> int:
     parser.add_argument("--resume", action="store_true", help="run the steps that earlier runs have failed in or not reached")
     parser.add_argument("--since", metavar="COMMIT", help="run the steps for the paths that differ from this commit")
     parser.add_argument("--list", action="store_true", help="print all steps, or the chosen ones, and run nothing")
-    args = parser.parse_args()
+    args = parser.parse_intermixed_args()
 
     names: list[str] = list(args.names)
     for name in names:
@@ -154,12 +155,12 @@ def main() -> int:
             parser.error(f"--since takes a commit of this repository, and `{args.since}` is none")
     is_whole = not args.names and not args.resume and args.since is None
     steps = plan.complete(plan.ALL if is_whole else names)
+    if not steps:
+        print("== no step has to run")
+        return 0
     if args.list:
         for step in plan.STEPS if is_whole else steps:
             print(f"{step.name:26}{step.title}{f' (part of `{step.part_of}`)' if step.part_of else ''}")
-        return 0
-    if not steps:
-        print("== no step has to run")
         return 0
 
     OPEN.mkdir(parents=True, exist_ok=True)

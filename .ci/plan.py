@@ -31,7 +31,7 @@ LOCKING = (
 STEPS = [
     Step("tools", "Debian's packages and the crates of others", ()),
     Step("build", "the build of the README's tests", lane="debug"),
-    Step("format", "the formatting of Rust"),
+    Step("format", "the formatting of Rust", ()),
     Step("scripts", "the linters of other languages, and the width of comments"),
     Step("workflow", "the hosted workflow"),
     Step("runners", "the tests of the gate and of the long proof"),
