@@ -90,6 +90,9 @@ struct Args {
     /// temporary directory.
     #[arg(long)]
     data: Option<PathBuf>,
+    /// In place of --data: one parent for each node, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    disks: Vec<PathBuf>,
     /// The threads that run the stages.
     #[arg(long, value_enum, default_value_t = ThreadsArg::Auto)]
     threads: ThreadsArg,
@@ -143,6 +146,10 @@ impl Args {
     /// Describes a conflict between the options, if there is one.
     fn problem(&self) -> Option<String> {
         let problems = [
+            (
+                ![0, self.nodes as usize].contains(&self.disks.len()),
+                "--disks needs one directory for each node",
+            ),
             (
                 !self.inflight.is_multiple_of(self.groups as usize),
                 "--inflight must be a multiple of --groups",
@@ -243,7 +250,16 @@ fn main() {
     }
     let dir = temp_dir(args.data.as_deref())
         .unwrap_or_else(|error| refuse(format!("{error}. Name another one with --data")));
-    let shape = args.shape();
+    let on_disk = |disk: &PathBuf| {
+        temp_dir(Some(disk))
+            .unwrap_or_else(|error| refuse(format!("{error}. Name another one with --disks")))
+    };
+    let disks: Vec<_> = args.disks.iter().map(on_disk).collect();
+    let dir = disks.first().unwrap_or(&dir);
+    let shape = Shape {
+        disks: disks.iter().map(|it| it.path().to_owned()).collect(),
+        ..args.shape()
+    };
     let floor = FlushFloor {
         alone: storage::flush_floor(dir.path(), 500).expect("the disk's own flush can be measured"),
         of_all: floor::of_concurrent_flushes(dir.path(), args.nodes)

@@ -1,6 +1,6 @@
 //! The options of a cluster that `load` and the benchmarks vary.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringraft::session::{MAX_WINDOW, SessionLimits, Sessions};
@@ -27,6 +27,8 @@ pub struct Shape {
     pub snapshot_every_bytes: u64,
     /// Wraps the state machine in sessions, and lets the load use one.
     pub sessions: bool,
+    /// The parents of the first nodes' directories, if these are on disks of their own.
+    pub disks: Vec<PathBuf>,
 }
 
 impl Default for Shape {
@@ -44,6 +46,7 @@ impl Default for Shape {
             max_pending: 16 << 10,
             snapshot_every_bytes: 256 << 20,
             sessions: false,
+            disks: Vec::new(),
         }
     }
 }
@@ -64,6 +67,9 @@ impl Shape {
         let mut cluster = Cluster::new(dir, self.nodes as usize)
             .with_host(move |host| host.threads(threads.clone()).idle(idle).flush(flush));
         cluster.driven = self.driven;
+        for (at, disk) in (0..self.nodes as usize).zip(&self.disks) {
+            cluster.set_parent_dir(at, disk);
+        }
         let mut cluster = cluster.start_hosts().expect("the hosts start");
         let (ids, set) = (0..self.groups, |group| self.options(group));
         let groups = if self.sessions {
