@@ -47,6 +47,14 @@ def build(argv, directory, env=None):
         raise NotBuilt(f"{' '.join(argv)}: {tail(errors or text, 2)}")
 
 
+def build_c(source: str, output: str, *flags: str) -> None:
+    """Compiles a C file into the cache. The output is replaced atomically, because another run may be using it."""
+    os.makedirs(CACHE, exist_ok=True)
+    built = f"{output}.{os.getpid()}"
+    build(["cc", "-O2", "-Wall", "-Wextra", "-Werror", *flags, source, "-o", built], HERE)
+    os.replace(built, output)
+
+
 def own_target():
     """The directory of the project's own release builds."""
     return os.path.join(os.path.abspath(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))), "release")
