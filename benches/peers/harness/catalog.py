@@ -3,6 +3,8 @@
 from harness.peers import aeron, parts, redis, replicated, ringraft, valkey
 
 AERON = aeron.Aeron()
+# Only in runs with `--model-disks`.
+AERON_ON_TIMERS = aeron.AeronOnTimers(AERON)
 VALKEY = valkey.Valkey()
 PEERS = [
     ringraft.Cluster(),

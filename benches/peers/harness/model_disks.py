@@ -15,6 +15,7 @@ import ctypes
 import fcntl
 import mmap
 import os
+import shutil
 import struct
 import subprocess
 import sys
@@ -126,6 +127,19 @@ class ModelDisks(contextlib.AbstractContextManager["ModelDisks"]):
         """Returns the number of reads and writes of each disk so far."""
         return list(self._control.request_counts)
 
+    @contextlib.contextmanager
+    def temporary_directories(self) -> Iterator[list[str]]:
+        """Creates a directory on each disk, and removes them afterwards."""
+        created = [tempfile.mkdtemp(prefix="peers-", dir=directory) for directory in self.directories]
+        try:
+            yield created
+        finally:
+            with self.at_full_speed():
+                for directory in created:
+                    shutil.rmtree(directory, ignore_errors=True)
+                    # Otherwise ext4 would commit the removal during the next measurement.
+                    _sync_directory(os.path.dirname(directory))
+
     def _mount_disks(self, control: int, stack: contextlib.ExitStack) -> None:
         with open("/dev/fuse", "r+b", buffering=0) as device:
             fuse = device.fileno()
@@ -186,6 +200,14 @@ def _mount(source: str, directory: str, kind: str, options: str = "", flags: int
 def _check_call(result: int, call: str) -> None:
     if result != 0:
         raise OSError(f"{call}: {os.strerror(ctypes.get_errno())}")
+
+
+def _sync_directory(path: str) -> None:
+    directory = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
 
 
 def _await_exit(server: subprocess.Popen[bytes]) -> None:

@@ -25,15 +25,12 @@ def prepare(data: str) -> None:
     """Checks the directory, and builds the library that replaces the flushes."""
     kind, _ = machine.file_system(data)
     if kind != "tmpfs":
-        raise machine.Unsuitable(f"{data} is on {kind}: --own-disks needs --data with a directory on tmpfs")
-    os.makedirs(tools.CACHE, exist_ok=True)
-    built = f"{LIBRARY}.{os.getpid()}"
-    tools.build(["cc", "-O2", "-shared", "-fPIC", f"-DFLUSH_US={FLUSH_US}", "own_disks.c", "-o", built], tools.HERE)
-    os.replace(built, LIBRARY)
+        raise machine.Unsuitable(f"{data} is on {kind}: a model of disks needs --data with a directory on tmpfs")
+    tools.build_c("own_disks.c", LIBRARY, "-shared", "-fPIC", f"-DFLUSH_US={FLUSH_US}")
 
 
-def check(figures: dict[str, Any]) -> None:
-    """Refuses the figures of a program whose flushes have evidently missed the library, as those of a static build do."""
+def check(figures: dict[str, Any], flush_us: int = FLUSH_US) -> None:
+    """Refuses the figures of a program whose flushes have evidently missed the model, as those of a static build miss the library."""
     p50_us = figures.get("write_p50_us", figures["p50_us"])
-    if p50_us < FLUSH_US:
-        raise Failed(f"a write took {p50_us:.0f} µs, less than a flush of the model: the program does not flush through {LIBRARY}")
+    if p50_us < flush_us:
+        raise Failed(f"a write took {p50_us:.0f} µs, less than a flush of the model: the program bypasses the model")

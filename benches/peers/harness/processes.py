@@ -4,6 +4,7 @@ Each process leads its own session, so that its children are stopped with it. Th
 this program dies first.
 """
 
+import contextlib
 import ctypes
 import os
 import signal
@@ -36,6 +37,8 @@ class Processes:
     def __init__(self, directory):
         self.directory = directory
         self.running = []
+        # Resources that are released after the processes have stopped.
+        self.resources = contextlib.ExitStack()
 
     def __enter__(self):
         return self
@@ -52,6 +55,7 @@ class Processes:
             # Even if it has exited by itself: a child may still be running.
             _signal(process, signal.SIGKILL)
             process.wait()
+        self.resources.close()
 
     def start(self, name, argv, env=None, piped=False):
         """Starts a server. Its output goes to `name.log` in the directory, unless input and output are `piped`."""

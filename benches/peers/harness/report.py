@@ -7,7 +7,7 @@ import statistics
 
 from harness import own_disks
 
-FIGURES = ["ops_per_s", "p50_us", "p99_us", "p999_us", "cpu_s_per_1k_ops", "stolen_share"]
+FIGURES = ["ops_per_s", "p50_us", "p99_us", "p999_us", "cpu_s_per_1k_ops", "cores", "stolen_share"]
 # The share of the offered rate that counts as holding it. The rest allows for the wait for the last answers.
 HELD_SHARE = 0.98
 
@@ -61,6 +61,9 @@ def rows(cases, peers, measured):
                 "rounds": len(rounds),
                 **summary(rounds),
             }
+            if peer.disks:
+                row["title"] += f", ext4 with {peer.disks.speed} (a model)"
+                row["model_disks"] = peer.disks.speed._asdict()
             if case.rate:
                 row["p99_us_of_rounds"] = [each["p99_us"] for each in rounds]
                 row["rounds_held"] = sum(holds(case.rate, each) for each in rounds)
@@ -81,6 +84,8 @@ def conditions(case, peer, rounds):
     text = peer.conditions.format_map({"version": "version unknown", "flush_backend": "backend unknown", **facts})
     if peer.has_own_disks:
         text += f"; {own_disks.DESCRIPTION}"
+    if peer.disks:
+        text += f"; {peer.describe_model()}"
     if rounds[-1].get("stays"):
         text += "; one cluster for all rounds"
     if failed:
@@ -126,22 +131,23 @@ def ratios(ours, peer):
 def table(found):
     """Formats the rows as Markdown, one table per case."""
     lines = []
-    case = None
+    title = None
     for row in found:
-        if row["case"] != case:
-            case = row["case"]
+        if row["title"] != title:
+            title = row["title"]
             lines += ["", f"**{row['title']}**", ""]
             lines.append(
-                f"| | {row['unit']}: median (min - max) | p50 / p99 / p99.9 | CPU s per 1000 "
+                f"| | {row['unit']}: median (min - max) | p50 / p99 / p99.9 | CPU s per 1000 | cores "
                 "| ours / it: per second | per CPU-second | p50 | p99 | conditions |"
             )
-            lines.append("|---|---:|---:|---:|---:|---:|---:|---:|---|")
+            lines.append("|---|---:|---:|---:|---:|---:|---:|---:|---:|---|")
         times = row.get("ratios", {})
         cells = [
             row["peer"],
             _spread(row["ops_per_s"]),
             _latencies(row),
             _plain(row.get("cpu_s_per_1k_ops")),
+            f"{row['cores']['median']:.2f}" if "cores" in row else "-",
             *(_ratio(times.get(name), row["ours"]) for name in ("per_second", "per_cpu_second", "p50", "p99")),
             row["conditions"],
         ]

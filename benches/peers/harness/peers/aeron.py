@@ -6,6 +6,7 @@ and a round needs only a short warm-up. Between its turns the JVM waits for inpu
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import tempfile
@@ -111,6 +112,7 @@ class Aeron(base.JavaPeer):
         """Tries each candidate in each case, and keeps the best. Returns a line about each case."""
         if len(self.candidates) == 1:
             return []
+        self.chosen.clear()
         lines = []
         for case in cases:
             costs, results = {}, []
@@ -118,7 +120,7 @@ class Aeron(base.JavaPeer):
                 try:
                     with tempfile.TemporaryDirectory(prefix="peers-", dir=data) as directory:
                         trial = replace(case, warm_up=TRIAL_WARM_UP_SECONDS)
-                        figures = self._warm_jvm(data).measure(trial, setting, TRIAL_SECONDS, directory)
+                        figures = self._measure_cluster(trial, setting, TRIAL_SECONDS, directory)
                     costs[setting] = cost(case, figures)
                     results.append(f"{setting} {report.brief(case, figures)}")
                 except (Failed, OSError) as error:
@@ -134,7 +136,7 @@ class Aeron(base.JavaPeer):
         setting = self.chosen.get(case.key) if count > 1 else self.candidates[0]
         if setting is None:
             raise Failed("all its settings failed in the tuning pass")
-        figures = self._warm_jvm(processes.directory).measure(case, setting, seconds, processes.directory)
+        figures = self._measure_cluster(case, setting, seconds, processes.directory)
         origin = f"the best of {count} settings" if count > 1 else "as requested"
         return {**figures, "setting": setting, "origin": origin, "client": "UDP" if case.remote else "shared memory"}
 
@@ -143,11 +145,25 @@ class Aeron(base.JavaPeer):
             self.jvm.stop()
             self.jvm = None
 
+    def _measure_cluster(self, case: base.Case, setting: str, seconds: float, directory: str) -> Figures:
+        jvm = self._warm_jvm(directory)
+        with contextlib.ExitStack() as stack:
+            if self.disks:
+                for member, on_disk in enumerate(stack.enter_context(self.disks.temporary_directories())):
+                    os.symlink(on_disk, f"{directory}/node-{member}")
+            return jvm.measure(case, setting, seconds, directory)
+
+    def _environment(self) -> dict[str, str]:
+        if self.disks:
+            # For `AeronOnTimers`. The library passes flushes on ext4 to the kernel.
+            return {**own_disks.ENVIRONMENT, "MODEL_DISKS_CONTROL": self.disks.control_path}
+        return own_disks.ENVIRONMENT if self.has_own_disks else {}
+
     def _warm_jvm(self, data: str) -> Jvm:
         """Returns the JVM. A new one first runs each kind of load, so that all paths are compiled."""
         if self.jvm and self.jvm.process.poll() is None:
             return self.jvm
-        self.jvm = Jvm(self.java("AeronLoad", flags=JVM_FLAGS), own_disks.ENVIRONMENT if self.has_own_disks else {})
+        self.jvm = Jvm(self.java("AeronLoad", flags=JVM_FLAGS), self._environment())
         loads = [base.replicated(16, 16384), base.at_rate(100_000), base.replicated(16, 1)]
         for turn, case in enumerate(loads if self.jvm_warm_up else []):
             # The first, a middle and the last candidate.
@@ -155,3 +171,27 @@ class Aeron(base.JavaPeer):
             with tempfile.TemporaryDirectory(prefix="peers-", dir=data) as directory:
                 self.jvm.measure(case, setting, self.jvm_warm_up / len(loads), directory)
         return self.jvm
+
+
+class AeronOnTimers(Aeron):
+    """Aeron's best case at the latency of the model disks: on tmpfs, where a flush is one timer.
+
+    On ext4, the flush of a growing file takes three requests. Both models share one JVM.
+    """
+
+    key = "aeron-timers"
+    name = "Aeron Cluster, on timers (a model)"
+
+    def __init__(self, on_ext4: Aeron) -> None:
+        super().__init__()
+        self.on_ext4 = on_ext4
+
+    def describe_model(self) -> str:
+        assert self.disks
+        return f"a MODEL of its best case: tmpfs, no quota, and a flush sleeps {self.disks.speed.latency_us:,} µs"
+
+    def close(self) -> None:
+        self.on_ext4.close()
+
+    def _measure_cluster(self, case: base.Case, setting: str, seconds: float, directory: str) -> Figures:
+        return self.on_ext4._warm_jvm(directory).measure(case, setting, seconds, directory)

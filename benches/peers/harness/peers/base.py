@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Optional
 
 from harness import tools
+from harness.model_disks import ModelDisks
 from harness.processes import Failed, tail
 
 
@@ -55,9 +56,10 @@ def _variant(inflight, variant, title):
     return replace(plain, key=f"{plain.key}-{variant}", title=f"{plain.title}, ringraft {title}", variant=variant)
 
 
-def at_rate(rate):
+def at_rate(rate, payload=16):
     """The case with an open loop at this rate."""
-    return Case(f"rate-{rate}", f"Replicated, three nodes: 16 B, {rate:,} offered per second", inflight=16384, rate=rate)
+    key = f"rate-{rate}" if payload == 16 else f"rate-{rate}-{payload}"
+    return Case(key, f"Replicated, three nodes: {payload:,} B, {rate:,} offered per second", payload=payload, inflight=16384, rate=rate)
 
 
 def _server(inflight, batch):
@@ -73,7 +75,9 @@ def _server(inflight, batch):
 REPLICATED = [
     replicated(16, 1),
     _variant(1, "driven", "without hand-overs"),
-    *(replicated(16, inflight) for inflight in (64, 1024, 4096, 16384)),
+    replicated(16, 64),
+    _variant(64, "single-calls", "with one call per command"),
+    *(replicated(16, inflight) for inflight in (1024, 4096, 16384)),
     _variant(16384, "single-calls", "with one call per command"),
     replicated(4096, 64),
     at_rate(100_000),
@@ -126,6 +130,12 @@ class Peer:
     warm_up: Optional[int] = None
     # Whether it runs on the model of `own_disks`.
     has_own_disks = False
+    # The disks of a run with `--model-disks`.
+    disks: Optional[ModelDisks] = None
+
+    def describe_model(self):
+        """The conditions of a run with `--model-disks`."""
+        return f"a MODEL of a disk for each node: journaled ext4, with {self.disks.speed}"
 
     def can_stay(self, case):
         """Whether its processes are idle after `measure`, which can then be called with them again."""

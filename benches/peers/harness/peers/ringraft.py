@@ -10,7 +10,7 @@ from harness import own_disks, tools
 from harness.peers import base
 from harness.peers.redis import Server, benchmark
 from harness.processes import ask, free_ports
-from harness.turns import next_report
+from harness.turns import await_start, next_report
 
 # Time beyond the measured window, for start, warm-up and stop.
 SPARE_SECONDS = 90
@@ -57,6 +57,8 @@ class Cluster(Example):
         if not super().supports(case):
             return False
         needed = {option for option in self._options(case, 1) if str(option).startswith("--")}
+        if self.disks:
+            needed.add("--disks")
         return not self.binaries or self.tool_missing() is not None or needed <= self._flags
 
     def can_stay(self, case):
@@ -74,9 +76,14 @@ class Cluster(Example):
         elif "--until-direct" in self._flags and not case.first_seconds:
             argv.append("--until-direct")
             until_direct = " after the wait for direct flushes"
+        if self.disks and not processes.running:
+            argv += ["--disks", ",".join(processes.resources.enter_context(self.disks.temporary_directories()))]
         if self.can_stay(case):
             if not processes.running:
-                processes.start("load", [*argv, "--on-request"], env, piped=True)
+                process = processes.start("load", [*argv, "--on-request"], env, piped=True)
+                if self.disks:
+                    with self.disks.at_full_speed():
+                        await_start(process, SPARE_SECONDS)
             report = next_report(processes.running[0], "", limit)
         else:
             report = base.last_json(processes.run(argv, limit, env))

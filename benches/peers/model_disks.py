@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a command on three model disks: journaled ext4 with a latency, and any number of requests at once.
 
-    benches/peers/model_disks --latency-us 2000 -- sh -c 'target/release/examples/load --disks $MODEL_DISKS'
+    benches/peers/model_disks.py --latency-us 2000 -- sh -c 'target/release/examples/load --disks $MODEL_DISKS'
 
 MODEL_DISKS has the directories with commas between them, and MODEL_DISK_0 to MODEL_DISK_2 one each.
 Only the command sees the disks, and they are removed when it ends. Needs root.
