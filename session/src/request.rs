@@ -76,7 +76,7 @@ impl Request {
     ///
     /// # Panics
     /// If `acked_below` is above `sequence`.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Self::Plain => out.push(PLAIN),
@@ -98,10 +98,11 @@ impl Request {
                             .map_or(ACK_UNKNOWN - 1, |b| b.min(ACK_UNKNOWN - 1))
                     }
                 };
-                out.push(NUMBERED);
-                out.extend_from_slice(&session.to_le_bytes());
-                out.extend_from_slice(&sequence.to_le_bytes());
-                out.extend_from_slice(&behind.to_le_bytes());
+                let mut header = [NUMBERED; NUMBERED_BYTES];
+                header[1..9].copy_from_slice(&session.to_le_bytes());
+                header[9..17].copy_from_slice(&sequence.to_le_bytes());
+                header[17..].copy_from_slice(&behind.to_le_bytes());
+                out.extend_from_slice(&header);
             }
             Self::Open => out.push(OPEN),
             Self::Close { session } => {
@@ -134,7 +135,7 @@ impl Request {
     }
 
     /// Decodes a request and returns the bytes after it. `None`: the bytes are not a request.
-    #[inline]
+    #[inline(always)]
     pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&tag, rest) = bytes.split_first()?;
         let request = match tag {

@@ -257,7 +257,7 @@ impl Requests {
             .map_err(RequestError::Propose)
     }
 
-    #[inline]
+    #[inline(always)]
     fn encode(&mut self, header: Request, bytes: &[u8]) {
         if self.status.has_sessions {
             header.encode(&mut self.encoded);

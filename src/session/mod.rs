@@ -181,26 +181,7 @@ fn command(request: Request, rest: &[u8]) -> Vec<u8> {
 
 impl<S: StateMachine> StateMachine for Sessions<S> {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        let mut filter = SessionFilter {
-            outer: batch,
-            table: &mut self.table,
-            current: None,
-            is_held: false,
-        };
-        loop {
-            self.machine.apply(&mut Batch::lent(&mut filter))?;
-            if filter.is_held {
-                return Err(io::Error::other(
-                    "apply returned before the batch was empty",
-                ));
-            }
-            if filter.table.ended.is_empty() {
-                filter.finish_current();
-                return Ok(());
-            }
-            filter.end_sessions(&mut self.machine);
-            filter.is_held = filter.current.is_some();
-        }
+        apply_filtered(&mut self.machine, &mut self.table, batch)
     }
 
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
@@ -323,10 +304,22 @@ impl<S: StateMachine> DurableState for Sessions<S> {
     }
 }
 
+/// Not generic, so that the filter is compiled in this crate, together with the table.
+fn apply_filtered(
+    machine: &mut dyn StateMachine,
+    table: &mut Table,
+    batch: &mut Batch<'_>,
+) -> io::Result<()> {
+    match batch.records() {
+        Some(records) => SessionFilter::new(records, table).apply(machine),
+        None => SessionFilter::new(batch, table).apply(machine),
+    }
+}
+
 /// The batch that the wrapped machine sees: passes on the commands to apply, and stores their
 /// answers.
-struct SessionFilter<'a, 'b> {
-    outer: &'a mut Batch<'b>,
+struct SessionFilter<'a, L> {
+    outer: &'a mut L,
     table: &'a mut Table,
     /// The command that the wrapped machine is applying: its offset in the entry, and where to
     /// store its answer.
@@ -336,12 +329,38 @@ struct SessionFilter<'a, 'b> {
     is_held: bool,
 }
 
-impl SessionFilter<'_, '_> {
+impl<'a, L: Lend> SessionFilter<'a, L> {
+    fn new(outer: &'a mut L, table: &'a mut Table) -> Self {
+        Self {
+            outer,
+            table,
+            current: None,
+            is_held: false,
+        }
+    }
+
+    fn apply(&mut self, machine: &mut dyn StateMachine) -> io::Result<()> {
+        loop {
+            machine.apply(&mut Batch::lent(self))?;
+            if self.is_held {
+                return Err(io::Error::other(
+                    "apply returned before the batch was empty",
+                ));
+            }
+            if self.table.ended.is_empty() {
+                self.finish_current();
+                return Ok(());
+            }
+            self.end_sessions(machine);
+            self.is_held = self.current.is_some();
+        }
+    }
+
     /// Stores and completes the answer that the wrapped machine has written.
-    #[inline]
+    #[inline(always)]
     fn finish_current(&mut self) {
-        if let Some((_, slot)) = self.current.take() {
-            let reply = self.outer.reply();
+        if let Some((_, slot)) = &self.current {
+            let (_, reply) = self.outer.current();
             if let Some(slot) = slot {
                 self.table.store_answer(slot, reply);
             }
@@ -351,7 +370,7 @@ impl SessionFilter<'_, '_> {
 
     /// Tells the wrapped machine and the subscribers of the sessions that have ended at the current
     /// entry.
-    fn end_sessions(&mut self, machine: &mut impl StateMachine) {
+    fn end_sessions(&mut self, machine: &mut dyn StateMachine) {
         let (
             Entry {
                 index,
@@ -379,7 +398,7 @@ impl SessionFilter<'_, '_> {
     }
 }
 
-impl Lend for SessionFilter<'_, '_> {
+impl<L: Lend> Lend for SessionFilter<'_, L> {
     fn advance(&mut self) -> bool {
         if !self.table.ended.is_empty() {
             return false; // The wrapped machine has to be told first.
@@ -389,6 +408,11 @@ impl Lend for SessionFilter<'_, '_> {
         }
         self.finish_current();
         while self.outer.advance() {
+            if let Some((_, Some(slot))) = &mut self.current
+                && self.table.admit_successor(slot, &self.outer.current().0)
+            {
+                return true;
+            }
             let (entry, reply) = self.outer.current();
             let timer = || entry.timer.map(|_| entry.command);
             let plain = Request::plain_command(entry.command).filter(|_| !entry.is_claim);
@@ -413,6 +437,7 @@ impl Lend for SessionFilter<'_, '_> {
                 return true;
             }
         }
+        self.current = None;
         false
     }
 

@@ -168,6 +168,7 @@ impl Table {
 
     /// Decides about an entry that is not `Plain`. Writes the reply itself unless the command is to
     /// be applied.
+    #[inline(never)]
     pub(super) fn admit(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Admission {
         if entry.is_claim {
             let (Ok(answer) | Err(answer)) = self.claim(entry);
@@ -234,6 +235,43 @@ impl Table {
         answer.encode(reply);
         self.publish();
         Admission::Answered
+    }
+
+    /// The fast path of [`admit`](Self::admit) for a run of commands. `slot` is that of the entry
+    /// before, whose answer is stored. If `entry` is the next command of that session, and is to be
+    /// applied, `slot` moves on to it. Otherwise nothing changes, and the result is false.
+    ///
+    /// The entry before has made the session the newest, has expired the sessions that are idle at
+    /// its log time, and leaves no gap.
+    #[inline(always)]
+    pub(super) fn admit_successor(&mut self, slot: &mut AnswerSlot, entry: &Entry<'_>) -> bool {
+        let Some((
+            Request::Numbered {
+                session: marked_id,
+                sequence,
+                acked_below: Some(acked_below),
+            },
+            _,
+        )) = Request::decode(entry.command)
+        else {
+            return false;
+        };
+        let session = &mut self.sessions[slot.session_index as usize];
+        let mark = if session.key == 0 { 0 } else { FROM_OWNER };
+        let is_successor = !entry.is_claim
+            && entry.timer.is_none()
+            && entry.time_us == session.used_us
+            && marked_id == session.id | mark
+            && slot.sequence.checked_add(1) == Some(sequence)
+            && acked_below <= session.low
+            && sequence - session.low < u64::from(self.limits.window)
+            && !session.is_applied(sequence);
+        if is_successor {
+            session.used_at = entry.index;
+            slot.sequence = sequence;
+            slot.index = entry.index;
+        }
+        is_successor
     }
 
     #[cold]
@@ -321,28 +359,12 @@ impl Table {
     }
 
     /// Stores the first answer to a command that [`admit`](Self::admit) let through.
-    pub(super) fn store_answer(&mut self, slot: AnswerSlot, answer: &[u8]) {
-        let AnswerSlot {
-            session_index,
-            sequence,
-            index,
-            ..
-        } = slot;
-        let stored = self.sessions[session_index as usize].slot(sequence);
+    #[inline(always)]
+    pub(super) fn store_answer(&mut self, slot: &AnswerSlot, answer: &[u8]) {
         if answer.len() > SHORT_BYTES {
-            *stored = Stored::Long(index);
-            let bytes = answer.into();
-            self.add_long(
-                index,
-                LongAnswer {
-                    session_index,
-                    sequence,
-                    bytes,
-                },
-            );
-            self.evict_long_answers();
-            return self.publish();
+            return self.store_long_answer(slot, answer);
         }
+        let stored = self.sessions[slot.session_index as usize].slot(slot.sequence);
         // Filled in place: moving bytes that were just written stalls the processor.
         *stored = Stored::Short {
             len: answer.len() as u8,
@@ -351,6 +373,19 @@ impl Table {
         if let Stored::Short { bytes, .. } = stored {
             bytes[..answer.len()].copy_from_slice(answer);
         }
+    }
+
+    #[inline(never)]
+    fn store_long_answer(&mut self, slot: &AnswerSlot, answer: &[u8]) {
+        self.sessions[slot.session_index as usize].put(slot.sequence, Stored::Long(slot.index));
+        let long = LongAnswer {
+            session_index: slot.session_index,
+            sequence: slot.sequence,
+            bytes: answer.into(),
+        };
+        self.add_long(slot.index, long);
+        self.evict_long_answers();
+        self.publish();
     }
 
     /// Looks up a session that an entry names, and marks it as the most recently used, if the entry
@@ -489,7 +524,16 @@ impl Table {
         }
         session.low = acked_below;
         let len = session.slots.len() as u64;
-        for sequence in before..acked_below.min(before.saturating_add(len)) {
+        let dropped = before..acked_below.min(before.saturating_add(len));
+        if self.long.is_empty() {
+            // No answer has to be read, so the loop waits for no cache miss.
+            for sequence in dropped {
+                let at = session.at(sequence);
+                session.slots[at] = Stored::NotApplied;
+            }
+            return;
+        }
+        for sequence in dropped {
             let session = &mut self.sessions[session_index as usize];
             let at = session.at(sequence);
             let answer = std::mem::replace(&mut session.slots[at], Stored::NotApplied);

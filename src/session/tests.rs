@@ -880,6 +880,61 @@ fn sessions_match_the_reference_model_under_any_requests_and_restores() {
     );
 }
 
+/// The first entry of a batch never takes the fast path, `Table::admit_successor`.
+#[test]
+fn a_run_has_the_same_effect_in_one_batch_as_one_command_at_a_time() {
+    let mut applied = 0;
+    for seed in 0..300 {
+        let mut dice = Dice(seed);
+        let limits = dice.limits().with_sessions(3);
+        let mut single = Group::new(limits);
+        let owned = single.claim(0, 7).expect("opened") | FROM_OWNER;
+        let sessions = [single.open(), single.open(), owned];
+        let mut batched = restored(&snapshot(&mut single.machine));
+        let start = if dice.one_in(4) { u64::MAX - 20 } else { 1 };
+        for round in 0..20_u64 {
+            let session = sessions[dice.below(3) as usize];
+            let low = start + round;
+            let mut sequence = low.saturating_add(dice.below(3));
+            let (mut entries, mut expected) = (Vec::new(), Vec::new());
+            for _ in 0..1 + dice.below(10) {
+                let (mut session, mut acked_below) = (session, Some(low));
+                let mut bytes = Vec::new();
+                match dice.below(30) {
+                    0 => session ^= FROM_OWNER,
+                    1 => session = sessions[dice.below(3) as usize],
+                    2 => sequence = sequence.wrapping_add(1),
+                    3 => sequence = sequence.wrapping_sub(1),
+                    4 => acked_below = None,
+                    5 => acked_below = Some(sequence),
+                    6 => single.time_us += dice.below(100),
+                    7 => bytes.extend_from_slice(CLAIM),
+                    8 => Request::Plain.encode(&mut bytes),
+                    _ => {}
+                }
+                let acked_below = acked_below.map(|below| below.min(sequence));
+                Request::Numbered {
+                    session,
+                    sequence,
+                    acked_below,
+                }
+                .encode(&mut bytes);
+                bytes.push(dice.below(20) as u8); // Some answers are long.
+                sequence = sequence.wrapping_add(1);
+                single.index += 1;
+                let entry = (single.index, single.time_us, bytes);
+                expected.extend(apply(&mut single.machine, vec![entry.clone()]));
+                entries.push(entry);
+            }
+            assert_eq!(apply(&mut batched, entries), expected, "seed {seed}");
+            let state = snapshot(&mut single.machine);
+            assert_eq!(snapshot(&mut batched), state, "seed {seed}");
+        }
+        applied += single.applied();
+    }
+    assert!(applied > 3000, "{applied} commands were applied");
+}
+
 /// A node that has diverged may have applied entries of two logs. It still has to start.
 #[test]
 fn a_snapshot_is_read_although_the_log_time_has_gone_back() {

@@ -373,6 +373,22 @@ impl<'a> Batch<'a> {
         self.current().0
     }
 
+    /// The commands, if they come straight from the log. Code that is compiled for this source
+    /// reads only the fields of an [`Entry`] that it uses.
+    pub(crate) fn records(&mut self) -> Option<&mut (impl Lend + use<'a>)> {
+        match &mut self.source {
+            Source::Log(log) => Some(log),
+            Source::Lent(_) => None,
+        }
+    }
+
+    fn lender(&mut self) -> &mut dyn Lend {
+        match &mut self.source {
+            Source::Log(log) => log,
+            Source::Lent(lender) => *lender,
+        }
+    }
+
     /// The index of the last command taken; 0 before the first.
     pub(crate) fn taken(&self) -> Index {
         match &self.source {
@@ -412,35 +428,57 @@ impl Lend for Batch<'_> {
     }
 
     fn snapshot_here(&mut self) {
-        match &mut self.source {
-            Source::Log(log) => (log.snapshot, log.is_at_command) = (log.last().is_some(), false),
-            Source::Lent(lender) => lender.snapshot_here(),
-        }
+        self.lender().snapshot_here();
     }
 
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
-        match &mut self.source {
-            Source::Log(log) => {
-                let time_us = log.last()?.time_us;
-                Some((&mut log.effects.timers, time_us))
-            }
-            Source::Lent(lender) => lender.timers(),
-        }
+        self.lender().timers()
     }
 
     fn first_timer_set(&mut self) {
-        match &mut self.source {
-            Source::Log(log) => (log.on_first_timer)(),
-            Source::Lent(lender) => lender.first_timer_set(),
-        }
+        self.lender().first_timer_set();
     }
 
     fn note(&mut self, note: Note<'_>) {
-        let index = self.taken();
-        match &mut self.source {
-            Source::Log(log) => log.effects.feed.note(index, note),
-            Source::Lent(lender) => lender.note(note),
-        }
+        self.lender().note(note);
+    }
+}
+
+impl Lend for Records<'_> {
+    #[inline(always)]
+    fn advance(&mut self) -> bool {
+        self.answer();
+        self.is_at_command && self.entries.advance_in_run() || self.advance_to_record()
+    }
+
+    #[inline(always)]
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
+        let header = self.last().expect("advance found a command");
+        let entry = Entry {
+            local: self.owes_answer,
+            due_us: (header.kind == KIND_TIMER).then_some(self.due_us),
+            ..Entry::of(header, self.entries.payload())
+        };
+        (entry, self.reply)
+    }
+
+    fn snapshot_here(&mut self) {
+        self.snapshot = self.last().is_some();
+        self.is_at_command = false;
+    }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        let time_us = self.last()?.time_us;
+        Some((&mut self.effects.timers, time_us))
+    }
+
+    fn first_timer_set(&mut self) {
+        (self.on_first_timer)();
+    }
+
+    fn note(&mut self, note: Note<'_>) {
+        let index = self.last().map_or(0, |last| last.index);
+        self.effects.feed.note(index, note);
     }
 }
 
@@ -459,12 +497,6 @@ impl Records<'_> {
                 .reply(Token(header.token), header.index, self.reply);
         }
         self.reply.clear();
-    }
-
-    #[inline(always)]
-    fn advance(&mut self) -> bool {
-        self.answer();
-        self.is_at_command && self.entries.advance_in_run() || self.advance_to_record()
     }
 
     /// Moves to the next entry, which may be of another kind or origin.
@@ -493,16 +525,5 @@ impl Records<'_> {
             effects.feed.note(header.index, Note::Skipped);
         }
         self.advance_to_record()
-    }
-
-    #[inline(always)]
-    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        let header = self.last().expect("advance found a command");
-        let entry = Entry {
-            local: self.owes_answer,
-            due_us: (header.kind == KIND_TIMER).then_some(self.due_us),
-            ..Entry::of(header, self.entries.payload())
-        };
-        (entry, self.reply)
     }
 }
