@@ -34,6 +34,8 @@ use crate::types::Index;
 
 /// The most commands of a run.
 pub(crate) const MAX_RUN: usize = BITS;
+/// So many commands take about as long as a cache miss.
+const PREFETCH_DISTANCE: usize = 3;
 
 /// A bit for each command of a run, by its position.
 #[derive(Default)]
@@ -205,6 +207,8 @@ impl Table {
         if unanswered & bit == 0 {
             return slot.state.store(first.state(OPEN), Ordering::Release);
         }
+        // SAFETY: this call moved the run to FILLING, and these commands have no answer.
+        unsafe { prefetch_ahead(span, position, unanswered) };
         run.unanswered.store(unanswered ^ bit, Ordering::Relaxed);
         let (is_last, new) = (
             unanswered == bit,
@@ -269,7 +273,10 @@ impl Table {
         let span = found.span(count);
         let seen = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..limit.min(before.count_ones() as usize) {
-                let slot = &span[unread.positions.trailing_zeros() as usize];
+                let position = unread.positions.trailing_zeros() as usize;
+                let slot = &span[position];
+                // SAFETY: this thread has taken these bits from `unread`.
+                unsafe { prefetch_ahead(span, position, unread.positions) };
                 unread.positions &= unread.positions - 1;
                 // SAFETY: this thread has taken the command's bit from `unread`, and frees its slot
                 // only below.
@@ -303,6 +310,37 @@ impl Table {
         if let Err(panic) = seen {
             resume_unwind(panic);
         }
+    }
+}
+
+/// Prefetches the buffer of a command after `position`, and the slot of a later one. With many
+/// requests in flight neither is in the cache, and each answer would wait for two misses in turn.
+///
+/// # Safety
+/// The answers at the positions in `owned` belong to this thread.
+#[inline(always)]
+unsafe fn prefetch_ahead(span: &[CachePadded<Slot>], position: usize, owned: u64) {
+    let ahead = |distance: usize| {
+        let is_owned = (owned >> position) & (1 << distance) != 0;
+        is_owned.then(|| span[position + distance].answer.get())
+    };
+    if let Some(answer) = ahead(2 * PREFETCH_DISTANCE) {
+        prefetch_for_write(answer.cast());
+    }
+    if let Some(answer) = ahead(PREFETCH_DISTANCE) {
+        // SAFETY: the caller promises that no other thread accesses this answer.
+        prefetch_for_write(unsafe { &*answer }.bytes.as_ptr());
+    }
+}
+
+/// Does nothing on other processors than x86-64. `_mm_prefetch` would fetch the line only for
+/// reading, unless the build enables a target feature.
+#[inline(always)]
+fn prefetch_for_write(_address: *const u8) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: the instruction is a hint, which changes no memory and faults at no address.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) _address, options(nostack, readonly, preserves_flags));
     }
 }
 
