@@ -11,7 +11,6 @@ use std::thread;
 use std::time::Duration;
 
 use ringraft::sim::{self, Report};
-use rustix::time::{ClockId, clock_gettime};
 
 /// No further seed begins while so many overdue ones take CPU time and memory.
 const MAX_OVERDUE: usize = 8;
@@ -117,6 +116,5 @@ impl<R: Iterator<Item = sim::Options>> Iterator for Search<R> {
 }
 
 fn process_cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    Duration::from_secs_f64(benches::process::cpu_seconds())
 }

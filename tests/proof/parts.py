@@ -13,7 +13,7 @@ from pathlib import Path
 ENVIRONMENT = {"CARGO_TERM_COLOR": "never"}
 
 # With an example among the targets, the dependencies have the features of `cargo test --workspace`.
-DEBUG = "cargo build --workspace --profile test --locked --bins --example counter --example mutants"
+DEBUG = "cargo build --workspace --locked --bins --example counter --example mutants"
 OPTIMISED = ".ci/step build\n.ci/step optimised"
 COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
 SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
@@ -71,11 +71,11 @@ def fuzz(target: str) -> Part:
 
 def every(root: Path, binaries: dict[str, Path]) -> list[Part]:
     chaos = f"""{OPTIMISED}
-cargo test --config .ci/optimised.toml --profile dev --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
+cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
     links = f"""{OPTIMISED}
 cargo build --config .ci/optimised.toml --workspace --locked --example links-host
 tests/links/run --counter {COUNTER} --host target/optimised/debug/examples/links-host"""
-    zookeeper = """cargo build --workspace --profile test --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
+    zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
 ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seconds "$DURATION\""""
