@@ -464,6 +464,10 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         self.outer.timers()
     }
+
+    fn first_timer_set(&mut self) {
+        self.outer.first_timer_set();
+    }
 }
 
 /// Reads this node's session counters from any thread. Clones read the same counters.

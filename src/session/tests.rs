@@ -61,6 +61,8 @@ impl Lend for Script {
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         None
     }
+
+    fn first_timer_set(&mut self) {}
 }
 
 fn apply(machine: &mut impl StateMachine, entries: Vec<(Index, u64, Vec<u8>)>) -> Vec<Vec<u8>> {
@@ -1063,6 +1065,8 @@ impl Lend for Endless {
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         None
     }
+
+    fn first_timer_set(&mut self) {}
 }
 
 /// `cargo test --release --lib -- --ignored --nocapture what_sessions_cost`

@@ -148,7 +148,7 @@ pub(crate) trait Lend {
     fn timers(&mut self) -> Option<(&mut Timers, u64)>;
 
     /// The state machine has set the first timer since the start or a restore.
-    fn first_timer_set(&mut self) {}
+    fn first_timer_set(&mut self);
 
     /// Records a fact about the current entry for the subscribers.
     fn note(&mut self, _note: Note<'_>) {}

@@ -196,6 +196,8 @@ impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         (!self.replies.is_empty()).then_some((&mut self.log.timers, self.log.time_us))
     }
+
+    fn first_timer_set(&mut self) {}
 }
 
 #[cfg(test)]

@@ -362,6 +362,15 @@ fn a_state_without_checkpoints_does_not_start_once_it_had_a_timer() {
 }
 
 #[test]
+fn a_timer_is_recorded_also_when_sessions_wrap_the_state() {
+    let places = Places::new();
+    let machine = ringraft::Sessions::new(Tally::default(), Default::default());
+    let node = start_single(&places, machine).expect("it starts");
+    commit(&node, b"\0timer 1 3600000");
+    assert!(places.data_dir(0).join("group-0/timers").exists());
+}
+
+#[test]
 fn a_state_that_does_not_fit_its_log_is_refused_and_nothing_changes() {
     let (places, disk) = (Places::new(), Arc::<Disk>::default());
     let node = start_single(&places, Tally::on(&disk)).expect("it starts");
