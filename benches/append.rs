@@ -5,6 +5,7 @@
 
 use std::hint::black_box;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use storage::medium::probe::{Method, Probe};
@@ -155,6 +156,44 @@ fn many_logs(c: &mut Criterion) {
     group.finish();
 }
 
+/// Makes one command durable, with up to so many flushes in flight. Rounds begin at least 200 us
+/// apart, so this gains only on a slower disk.
+fn overlapping_rounds(c: &mut Criterion) {
+    let mut group = c.benchmark_group("overlapping_rounds");
+    group.sample_size(20).throughput(Throughput::Elements(1));
+    let dir = directory();
+    let env = Env::start(dir.path(), FlushBackend::Auto).expect("started");
+    let mut appender = Appender::open_on(env.disk(dir.path().join("log")), Options::default());
+    let mut deadline = None;
+    env.submit();
+    for depth in [1, 2, 8] {
+        group.bench_function(BenchmarkId::from_parameter(depth), |b| {
+            let deadline = *deadline.get_or_insert(Instant::now() + Duration::from_secs(30));
+            while appender.log.direct_flushes() == 0 && Instant::now() < deadline {
+                appender.append(1);
+                appender.flush();
+            }
+            b.iter(|| {
+                appender.append(1);
+                let log = &mut appender.log;
+                while log.is_dirty() || log.last() - log.durable() >= depth {
+                    log.start_overlapping_flush().expect("begun");
+                    env.submit();
+                    std::thread::yield_now();
+                    env.reap();
+                    log.poll_flush().expect("flushed");
+                }
+                log.purge_before(log.durable()).expect("purged");
+            });
+            while appender.log.wait_flush().expect("flushed") == FlushState::Done {}
+        });
+    }
+    group.finish();
+    if deadline.is_some() && appender.log.direct_flushes() == 0 {
+        eprintln!("no round has overlapped: direct writes are not available here");
+    }
+}
+
 /// Reads recent entries: maps a slice of 64 KiB, and computes where it would end.
 fn read(c: &mut Criterion) {
     let dir = directory();
@@ -179,5 +218,5 @@ fn read(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, methods, log, many_logs, read);
+criterion_group!(benches, methods, log, many_logs, overlapping_rounds, read);
 criterion_main!(benches);

@@ -30,7 +30,8 @@ pub enum Unfit {
     Commits,
     /// The node is behind its leader by the limit, or has been catching up for so long.
     Behind,
-    /// The node's consensus stage has not run within the limit.
+    /// The node's consensus stage has not run within the limit, or its thread has been stuck for
+    /// one election timeout outside the state machine, as in a write to a frozen volume.
     Unresponsive,
 }
 
@@ -110,8 +111,8 @@ impl fmt::Display for Unfit {
                  Keep the other members running, and check the link if it does not catch up"
             }
             Self::Unresponsive => {
-                "consensus stalled: its thread has not run for ten election timeouts. Check the \
-                 volume, and the code that shares this thread"
+                "consensus stalled: its thread has not run for an election timeout or more. Check \
+                 the volume, and the code that shares this thread"
             }
         })
     }

@@ -14,7 +14,7 @@ use storage::journal::{Journal, JournalOptions, Journaled, replay};
 use storage::medium::memory::{Fault, Loss};
 use storage::medium::{Dir, File};
 use storage::record::{self, Header};
-use storage::{Log, Memory, Options, StorageError, Vote};
+use storage::{FlushState, Log, Memory, Options, StorageError, Vote};
 
 use super::input::Input;
 use super::runs::{in_runs, record_border};
@@ -41,7 +41,7 @@ impl Model {
     fn step(&mut self, log: &mut SharedLog, input: &mut Input<'_>) -> Result<(), StorageError> {
         match input.below(8) {
             0 => self.append(log, input)?,
-            1 => _ = log.start_flush()?,
+            1 => _ = log.start_overlapping_flush()?,
             2 => _ = log.wait_flush()?,
             3 => self.truncate(log, input.below(6) as u64)?,
             4 => self.vote(log)?,
@@ -112,7 +112,7 @@ impl Model {
 }
 
 fn flush(log: &mut SharedLog) -> Result<(), StorageError> {
-    log.wait_flush()?;
+    while log.wait_flush()? == FlushState::Done {}
     log.start_flush()?;
     log.wait_flush().map(drop)
 }
@@ -178,7 +178,8 @@ impl Host {
         self.logs[group] = outcome.ok();
     }
 
-    /// Adds a round that no model needs, since damage to the last one passes for a torn write.
+    /// Adds a round that no model needs, since damage passes for a torn write until a later round
+    /// vouches.
     fn add_round(&self) -> Result<(), StorageError> {
         let (mut log, mut model) = (self.open(GROUPS)?, Model::default());
         for _ in 0..2 {
@@ -254,5 +255,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
             seeds.push([&scenario[..], &[0, 0, 1, 0, damage, 8, 0x20]].concat());
         }
     }
+    // Flushes are held, so that rounds overlap when the power fails.
+    let commits = (0..6).flat_map(|group| [group, 0, 7, 0, 2]);
+    let rounds = (0..6).flat_map(|at| [at / 3, 2, 1, 0, 0, 2, at / 3, 0, 1]);
+    let scenario: Vec<u8> = [0, 18].into_iter().chain(commits).chain(rounds).collect();
+    seeds.extend((0..4).map(|loss| [&scenario[..], &[loss, 2, 0]].concat()));
     seeds
 }

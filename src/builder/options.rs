@@ -192,7 +192,8 @@ impl<T: HasGroup> Builder<T> {
     /// millisecond more for the last commands of a load. `Duration::ZERO` turns pacing off.
     ///
     /// Default: the microseconds in the environment variable `RINGRAFT_MAX_BATCH_INTERVAL_US`.
-    /// Without it, a batch begins when the one before it is committed, or after 2 ms at most.
+    /// Without it, a batch begins when the one before it is committed, or sooner: on a disk that
+    /// gains by it, the flushes of several batches overlap.
     pub fn max_batch_interval(mut self, interval: Duration) -> Self {
         self.options = self.options.max_batch_interval(interval);
         self

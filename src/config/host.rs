@@ -18,8 +18,8 @@ const MAX_NAME: usize = 64;
 const CONNECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(60)..=Duration::from_secs(3600);
 
-/// The threads that run the stages of all groups. Timeouts, snapshots and transfers have three more
-/// threads, which sleep most of the time.
+/// The threads that run the stages of all groups. Timeouts, snapshots, transfers and the log's
+/// waits for the disk have up to four more threads, which sleep most of the time.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Threads {

@@ -2,8 +2,8 @@
 //!
 //! A turn writes everything that waits in the ring and then starts one flush for all of it. Entries
 //! that arrive while a flush runs are written at once, so that the network stage can send them from
-//! the mapped log, and join the next flush: group commit. A failed write or flush is final: the
-//! node stops.
+//! the mapped log, and join the next flush: group commit. Where the log allows it, that flush
+//! begins beside the running ones. A failed write or flush is final: the node stops.
 //!
 //! The stage also stores the commit index, by a write without a flush: at intervals, and before the
 //! log settles or closes.
@@ -11,6 +11,7 @@
 //! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up
 //! to `n`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
@@ -37,6 +38,11 @@ const SAVE_COMMIT_US: u64 = 250_000;
 /// After so many bytes the stage looks whether the next segment has found room.
 const CHECK_SPACE_BYTES: usize = 64 << 10;
 
+/// A quick flush takes less than this fraction of an election timeout.
+const QUICK_FRACTION: u64 = 50;
+/// How long a quick flush speaks for the disk. Later the log's pages may have left the cache.
+const QUICK_FOR_US: u64 = 5_000_000;
+
 pub(crate) struct Append<D: Dir> {
     log: Log<D>,
     writes: Receiver<LogWrite>,
@@ -45,17 +51,27 @@ pub(crate) struct Append<D: Dir> {
     wakers: AppendWakers,
     /// Number of the last write that the log has taken.
     written: u64,
-    /// Number of the last write that the running flush covers; `None` while no flush runs.
-    covered: Option<u64>,
+    /// Oldest first.
+    running: VecDeque<RunningFlush>,
+    /// See [`Append::is_disk_quick`].
+    quick_flush_us: u64,
+    quick_until_us: u64,
     last_work_us: u64,
     /// When the commit index is stored next.
     save_commit_at_us: u64,
     settled: bool,
-    /// The running flush settles the log.
+    /// The only running flush settles the log.
     settling: bool,
     /// Bytes appended since the last look at the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
     is_disk_full: bool,
+}
+
+#[derive(Clone, Copy)]
+struct RunningFlush {
+    /// Number of the last write that it covers.
+    covers: u64,
+    began_us: u64,
 }
 
 /// The stages that wait for writes or flushes.
@@ -72,7 +88,12 @@ impl<D: Dir> Append<D> {
         writes: Receiver<LogWrite>,
         mut watermarks: AppendWatermarks,
     ) -> Self {
-        let Context { log, wakers, .. } = context;
+        let Context {
+            log,
+            wakers,
+            config,
+            ..
+        } = context;
         watermarks.set_durable(log.durable());
         watermarks.set_first(log.first());
         Self {
@@ -86,7 +107,9 @@ impl<D: Dir> Append<D> {
                 apply: wakers.apply,
             },
             written: 0,
-            covered: None,
+            running: VecDeque::new(),
+            quick_flush_us: micros(config.group.election_timeout) / QUICK_FRACTION,
+            quick_until_us: 0,
             last_work_us: 0,
             save_commit_at_us: 0,
             settled: true,
@@ -96,24 +119,54 @@ impl<D: Dir> Append<D> {
         }
     }
 
-    /// Completes the running flush if it has ended. An error, here and below, stops the node.
+    /// Completes the flushes that have ended. An error, here and below, stops the node.
     pub(crate) fn finish(&mut self, now_us: u64) -> Result<usize, Fault> {
         let settling = self.settling;
-        let work = self.finish_flush().map_err(fault)?;
+        let work = self.finish_flushes(Log::poll_flush).map_err(fault)?;
         if !settling {
             self.note(work, now_us);
         }
         Ok(work)
     }
 
-    /// Writes the batches that wait in the ring.
+    /// Writes the batches that wait in the ring. Those before a wait for the disk get their flush
+    /// first.
     pub(crate) fn write(&mut self, now_us: u64) -> Result<usize, Fault> {
-        let work = self.write_entries().map_err(fault)?;
+        self.log.set_prefault(!self.is_disk_quick(now_us));
+        let last = self.log.last();
+        let written = self.write_entries(|log, write| log.last() == last || !may_wait(log, write));
+        let work = written.map_err(fault)?;
         self.note(work, now_us);
         Ok(work)
     }
 
-    /// Starts a flush of everything written, unless one runs.
+    /// Like [`Append::write`], up to the first write that may wait for the disk. Also returns
+    /// whether such work is left, for `write` and `flush` on another thread.
+    pub(crate) fn write_without_waiting(&mut self, now_us: u64) -> Result<(usize, bool), Fault> {
+        if !self.is_disk_quick(now_us) {
+            let is_flush_due =
+                !self.flushing() && self.log.is_dirty() || now_us >= self.deadline_us();
+            return Ok((0, is_flush_due || !self.writes.is_empty()));
+        }
+        self.log.set_prefault(false);
+        let mut is_in_place = true;
+        let written = self.write_entries(|log, write| {
+            is_in_place = !may_wait(log, write);
+            is_in_place
+        });
+        let work = written.map_err(fault)?;
+        self.note(work, now_us);
+        Ok((work, !is_in_place))
+    }
+
+    /// Whether the disk is known to be quick. Even a write to the page cache can wait for one of
+    /// its requests: for the rest of a page, or for the file system's journal.
+    pub(crate) fn is_disk_quick(&self, now_us: u64) -> bool {
+        let is_young = |flush: &RunningFlush| now_us < flush.began_us + self.quick_flush_us;
+        now_us < self.quick_until_us && self.running.front().is_none_or(is_young)
+    }
+
+    /// Starts a flush of everything written, unless it has to wait for those that run.
     pub(crate) fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
         let work = self.begin_flush(now_us).map_err(fault)?;
         self.note(work, now_us);
@@ -128,27 +181,31 @@ impl<D: Dir> Append<D> {
     }
 
     fn begin_flush(&mut self, now_us: u64) -> Result<usize, StorageError> {
-        if self.covered.is_some() {
-            return Ok(0);
-        }
-        if now_us >= self.save_commit_at_us {
+        if now_us >= self.save_commit_at_us && (!self.flushing() || self.log.flushes_overlap()) {
             self.save_commit_at_us = now_us + SAVE_COMMIT_US;
             self.save_commit()?;
         }
-        if self.log.start_flush()? {
-            self.covered = Some(self.written);
+        if self.log.start_overlapping_flush()? {
+            self.add_flush(now_us);
+            self.settling = false;
             // A backend that does not wait for a device has finished by now.
-            return Ok(1 + self.finish_flush()?);
+            return Ok(1 + self.finish_flushes(Log::poll_flush)?);
         }
-        if !self.settled && now_us >= self.settle_at() {
+        if !self.flushing() && !self.settled && now_us >= self.settle_at() {
             self.save_commit()?;
             self.settled = true;
             if self.log.start_settle()? {
-                self.covered = Some(self.written);
+                self.add_flush(now_us);
                 self.settling = true;
             }
         }
         Ok(0)
+    }
+
+    fn add_flush(&mut self, began_us: u64) {
+        let covers = self.written;
+        self.running.push_back(RunningFlush { covers, began_us });
+        self.watermarks.set_overlap(self.log.flushes_overlap());
     }
 
     /// Stores the commit index if it has risen. The log then has to settle again.
@@ -164,13 +221,19 @@ impl<D: Dir> Append<D> {
         Ok(())
     }
 
-    fn write_entries(&mut self) -> Result<usize, StorageError> {
+    fn write_entries(
+        &mut self,
+        mut admits: impl FnMut(&Log<D>, &LogWrite) -> bool,
+    ) -> Result<usize, StorageError> {
         let log = &mut self.log;
         let before = log.last();
         let written = &mut self.written;
         let unchecked_bytes = &mut self.unchecked_bytes;
         let mut failed = None;
         let taken = self.writes.drain_while(64, |write| {
+            if !admits(log, write) {
+                return Take::Stop;
+            }
             let done = match write.operation {
                 LogOperation::Append { first, last } => {
                     *unchecked_bytes += write.bytes.len();
@@ -232,15 +295,26 @@ impl<D: Dir> Append<D> {
         self.is_disk_full = is_full;
     }
 
-    fn finish_flush(&mut self) -> Result<usize, StorageError> {
-        let Some(covered) = self.covered else {
-            return Ok(0);
-        };
-        if self.log.poll_flush()? == FlushState::Running {
-            return Ok(0);
+    /// Publishes the flushes that have ended, and returns their number.
+    fn finish_flushes(
+        &mut self,
+        poll: fn(&mut Log<D>) -> Result<FlushState, StorageError>,
+    ) -> Result<usize, StorageError> {
+        let before = self.running.len();
+        while let Some(&flush) = self.running.front()
+            && poll(&mut self.log)? != FlushState::Running
+        {
+            self.running.pop_front();
+            self.publish(flush);
         }
-        self.covered = None;
+        Ok(before - self.running.len())
+    }
+
+    fn publish(&mut self, RunningFlush { covers, began_us }: RunningFlush) {
         self.settling = false;
+        let took_us = self.log.take_flush_time().map(micros);
+        let is_quick = took_us.is_some_and(|took_us| took_us < self.quick_flush_us);
+        self.quick_until_us = if is_quick { began_us + QUICK_FOR_US } else { 0 };
         let watermarks = &mut self.watermarks;
         let known = &self.shared.watermarks;
         let (before, written) = (known.durable.get(), known.durable_write.get());
@@ -248,13 +322,12 @@ impl<D: Dir> Append<D> {
         watermarks.set_durable(durable);
         self.shared.hops.pass(Stamp::Flushed, durable);
         let entries = durable.saturating_sub(before);
-        watermarks.count_flush(entries, self.log.take_flush_time().map(micros));
+        watermarks.count_flush(entries, took_us);
         watermarks.set_direct_flushes(self.log.direct_flushes());
-        if covered > written {
-            watermarks.set_durable_write(covered);
+        if covers > written {
+            watermarks.set_durable_write(covers);
             self.wakers.consensus.wake();
         }
-        Ok(1)
     }
 
     /// When to settle the log if no other write arrives.
@@ -264,7 +337,7 @@ impl<D: Dir> Append<D> {
 
     /// When this stage next has work without any input.
     pub(crate) fn deadline_us(&self) -> u64 {
-        if self.covered.is_some() {
+        if self.flushing() {
             u64::MAX
         } else if !self.settled {
             self.settle_at()
@@ -277,6 +350,7 @@ impl<D: Dir> Append<D> {
 
     /// Gives back the memory of log pages that were read.
     pub(crate) fn release_memory(&mut self) {
+        self.running.shrink_to_fit();
         self.log.unload();
     }
 
@@ -297,13 +371,13 @@ impl<D: Dir> Append<D> {
     }
 
     pub(crate) fn flushing(&self) -> bool {
-        self.covered.is_some()
+        !self.running.is_empty()
     }
 
     pub(crate) fn has_work(&mut self) -> bool {
         // A flush may have ended since the last poll, when its wake-up found this thread awake. The
         // log keeps an error and returns it again at the next turn.
-        !self.writes.is_empty() || !matches!(self.finish_flush(), Ok(0))
+        !self.writes.is_empty() || !matches!(self.finish_flushes(Log::poll_flush), Ok(0))
     }
 
     /// Writes and flushes everything that is left, and settles the log.
@@ -322,18 +396,24 @@ impl<D: Dir> Append<D> {
 
     fn drain_all(&mut self) -> Result<(), StorageError> {
         loop {
-            if self.covered.is_some() {
-                self.log.wait_flush()?;
-                self.finish_flush()?;
-            }
-            let taken = self.write_entries()?;
+            self.finish_flushes(Log::wait_flush)?;
+            let taken = self.write_entries(|_, _| true)?;
             if self.log.start_flush()? {
-                self.covered = Some(self.written);
+                self.add_flush(self.last_work_us);
             } else if taken == 0 {
                 self.save_commit()?;
                 return self.log.settle();
             }
         }
+    }
+}
+
+/// Whether a write may wait even for a quick disk.
+fn may_wait<D: Dir>(log: &Log<D>, write: &LogWrite) -> bool {
+    match write.operation {
+        LogOperation::Append { .. } => !log.appends_in_place(write.bytes.len()),
+        LogOperation::Nothing => false,
+        _ => true,
     }
 }
 

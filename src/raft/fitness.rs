@@ -66,6 +66,8 @@ pub(crate) struct Sample {
     /// The number of those that the apply stage has taken.
     pub(crate) reads_taken: u64,
     pub(crate) awaits_snapshot: bool,
+    /// The disk has finished one of several steps of a write.
+    pub(crate) has_disk_progress: bool,
 }
 
 /// Measures the time in a queue, by following one item at a time.
@@ -224,6 +226,9 @@ impl Core {
     /// Takes a sample, and returns why this node cannot serve.
     pub(crate) fn check_fitness(&mut self, now_us: u64, sample: Sample) -> Option<Unfit> {
         self.now_us = now_us;
+        if sample.has_disk_progress {
+            self.writes.note_progress(now_us);
+        }
         let has_leader = self.has_working_leader();
         let is_uncommitted = has_leader && self.commit < self.log.last();
         let mut waits = self.fitness.waits.as_deref().copied().unwrap_or_default();

@@ -61,7 +61,7 @@ pub(crate) struct Writes {
     deferred: VecDeque<Deferred>,
     /// `(write, term, last index)` of entries that this node appended as a leader.
     own: VecDeque<(u64, u64, u64)>,
-    /// When the disk last finished a write, or got one while idle.
+    /// When the disk last finished a write or a step of one, or got one while idle.
     progress_us: u64,
     last_took_us: u64,
 }
@@ -189,6 +189,13 @@ impl Writes {
             }
         }
         None
+    }
+
+    /// The disk has finished a step of an outstanding write.
+    pub(crate) fn note_progress(&mut self, now_us: u64) {
+        if !self.are_durable() {
+            self.progress_us = now_us;
+        }
     }
 
     /// How long the disk took for the writes that it has finished last.

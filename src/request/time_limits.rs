@@ -27,6 +27,7 @@ pub(crate) struct Limits {
     changes: Arc<Changes>,
     /// How many more commands the propose ring takes.
     ring_room: Box<dyn Fn() -> usize + Send>,
+    pub(crate) election_timeout_us: u64,
     search_every_us: u64,
     /// The next search comes no earlier.
     not_before_us: u64,
@@ -45,6 +46,7 @@ impl Limits {
             table,
             changes,
             ring_room: Box::new(ring_room),
+            election_timeout_us: micros(config.group.election_timeout),
             search_every_us: SEARCH_EVERY_US.min(micros(config.group.proposal_timeout) / 8),
             not_before_us: 0,
             next_us: u64::MAX,

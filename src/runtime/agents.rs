@@ -11,36 +11,28 @@ use crate::flow::background::worker::BackgroundWorker;
 use crate::flow::consensus::Consensus;
 use crate::flow::network::Network;
 use crate::flow::reply::ReplyStage;
-use crate::flow::shared::{Shared, Stop};
+use crate::flow::shared::Shared;
 use crate::flow::transfer::Transfer;
 use crate::request::time_limits::Limits;
 use crate::runtime::connections::{Connections, ConsensusPulse, HasNetwork};
 use crate::runtime::flushes::Flushes;
-use crate::runtime::group::stages::Stages;
+use crate::runtime::loan::Lender;
 use crate::runtime::scheduler::Agent;
+use crate::runtime::watchdog::{TurnStart, Watchdog};
 
 /// All stages on one thread, which sleeps in the network's poll.
 pub(crate) struct SharedAgent {
+    pub(super) core: CoreAgent,
+    pub(super) apply: Apply,
+    pub(super) reply: ReplyStage,
     pub(super) shared: Arc<Shared>,
-    pub(super) stages: Stages,
-    /// The stage that is running.
-    pub(super) at: &'static str,
-}
-
-impl SharedAgent {
-    pub(crate) fn new(shared: Arc<Shared>, stages: Stages) -> Self {
-        Self {
-            shared,
-            stages,
-            at: "network",
-        }
-    }
+    /// User code may take long, so the watchdog does not count its time.
+    pub(super) turn_start: TurnStart,
 }
 
 impl HasNetwork for SharedAgent {
     fn network(&mut self) -> &mut Network {
-        self.at = "network";
-        &mut self.stages.network
+        self.core.network()
     }
 }
 
@@ -51,71 +43,68 @@ impl Agent for SharedAgent {
     /// Polls in the order in which an entry passes the stages, so that one turn carries it as far
     /// as possible. Messages leave before this node's own flush begins.
     fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
-        let Stages {
-            consensus,
-            append,
-            network,
-            apply,
-            reply,
-        } = &mut self.stages;
-        let at = &mut self.at;
-        *at = "append";
-        let mut work = append.finish(now_us)?;
-        *at = "consensus";
-        work += consensus.poll(now_us);
-        *at = "append";
-        work += append.write(now_us)?;
-        *at = "apply";
-        work += apply.poll(now_us)?;
-        *at = "reply";
-        work += reply.poll();
-        *at = "network";
-        work += network.send(connections);
-        work += network.finish()?;
-        Ok(work)
+        let mut work = self.core.decide_and_write(now_us)?;
+        self.turn_start.clear();
+        self.core.at = "apply";
+        work += self.apply.poll(now_us)?;
+        self.core.at = "reply";
+        work += self.reply.poll();
+        self.turn_start.set(self.shared.clock.now_us());
+        Ok(work + self.network().turn(connections, now_us)?)
     }
 
     fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
-        self.at = "append";
-        self.stages.append.flush(now_us)
+        self.core.flush(now_us)
     }
 
     fn has_work(&mut self) -> bool {
-        self.stages.has_work()
+        self.core.has_work() || self.apply.has_work() || self.reply.has_work()
     }
 
     fn deadline_us(&self) -> u64 {
-        self.stages.deadline_us()
+        self.core.deadline_us().min(self.apply.deadline_us())
     }
 
     fn drained(&mut self) -> bool {
-        self.stages.drained()
+        self.core.drained() && self.apply.drained() && self.reply.drained()
     }
 
     fn release_memory(&mut self) {
-        self.stages.release_memory();
+        self.core.release_memory();
+        self.apply.release_memory();
+        self.reply.release_memory();
     }
 
     fn close(&mut self) {
-        let settle = self.shared.stop() == Stop::Drain;
-        self.at = "closing";
-        if let Err(fault) = self.stages.close(settle) {
-            self.shared.fail(fault);
-        }
+        self.core.close();
+        self.turn_start.clear();
+        self.apply.close();
+        self.reply.close();
     }
 
     fn stage(&self) -> &'static str {
-        self.at
+        self.core.at
     }
 }
 
 /// The stages that run no user code, on one thread, which sleeps in the network's poll.
 pub(super) struct CoreAgent {
     pub(super) consensus: Consensus,
-    pub(super) append: Append<SharedDisk>,
+    pub(super) append: Lender,
     pub(super) network: Network,
     /// The stage that is running.
     pub(super) at: &'static str,
+}
+
+impl CoreAgent {
+    fn decide_and_write(&mut self, now_us: u64) -> Result<usize, Fault> {
+        self.at = "append";
+        let mut work = self.append.finish(now_us)?;
+        self.at = "consensus";
+        work += self.consensus.poll(now_us);
+        self.at = "append";
+        Ok(work + self.append.write(now_us)?)
+    }
 }
 
 impl HasNetwork for CoreAgent {
@@ -131,22 +120,8 @@ impl Agent for CoreAgent {
 
     /// Polls in the same order as [`SharedAgent`].
     fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
-        let Self {
-            consensus,
-            append,
-            network,
-            at,
-        } = self;
-        *at = "append";
-        let mut work = append.finish(now_us)?;
-        *at = "consensus";
-        work += consensus.poll(now_us);
-        *at = "append";
-        work += append.write(now_us)?;
-        *at = "network";
-        work += network.send(connections);
-        work += network.finish()?;
-        Ok(work)
+        let work = self.decide_and_write(now_us)?;
+        Ok(work + self.network().turn(connections, now_us)?)
     }
 
     fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
@@ -163,7 +138,7 @@ impl Agent for CoreAgent {
     }
 
     fn drained(&mut self) -> bool {
-        !self.has_work() && !self.append.flushing() && !self.consensus.is_leaving()
+        !self.has_work() && !self.append.waits_for_disk() && !self.consensus.is_leaving()
     }
 
     fn release_memory(&mut self) {
@@ -175,7 +150,6 @@ impl Agent for CoreAgent {
     fn close(&mut self) {
         self.at = "closing";
         self.consensus.close();
-        self.append.close_or_fail();
     }
 
     fn stage(&self) -> &'static str {
@@ -326,9 +300,9 @@ impl Agent for ReplyStage {
 }
 
 impl Agent for Limits {
-    type Common = ();
+    type Common = Watchdog;
 
-    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+    fn turn(&mut self, _: &mut Watchdog, now_us: u64) -> Result<usize, Fault> {
         Ok(self.poll(now_us))
     }
     fn has_work(&mut self) -> bool {

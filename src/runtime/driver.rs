@@ -2,6 +2,7 @@
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::error::ShutdownError;
@@ -52,6 +53,7 @@ pub(crate) const NAME: &str = "driver";
 pub struct Driver {
     /// `None` once it has ended.
     worker: Option<Worker<SharedAgent>>,
+    disk: Option<JoinHandle<()>>,
     descriptor: OwnedFd,
     driving: Arc<Driving>,
     driven: Box<dyn Driven>,
@@ -60,6 +62,8 @@ pub struct Driver {
 /// The thread that a driver stands for.
 pub(crate) struct DrivenThread {
     pub(super) worker: Worker<SharedAgent>,
+    /// The thread that closes the logs (`loan.rs`). The driver ends only after that.
+    pub(super) disk: JoinHandle<()>,
     /// The descriptor of the poll of the connections.
     pub(super) descriptor: OwnedFd,
     pub(super) driving: Arc<Driving>,
@@ -104,6 +108,7 @@ impl Driver {
     pub(crate) fn new(thread: DrivenThread, driven: impl Driven + 'static) -> Self {
         Self {
             worker: Some(thread.worker),
+            disk: Some(thread.disk),
             descriptor: thread.descriptor,
             driving: thread.driving,
             driven: Box::new(driven),
@@ -178,6 +183,10 @@ impl Driver {
 
     fn leave(&mut self) {
         self.worker = None;
+        if let Some(disk) = self.disk.take() {
+            disk.thread().unpark(); // After a fault of the host, nothing else tells it to end.
+            let _ = disk.join(); // A worker catches every panic.
+        }
         self.driving.end();
         self.driven.driver_left();
     }

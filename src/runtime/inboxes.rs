@@ -20,15 +20,20 @@ use crate::runtime::group::Group;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
 use crate::runtime::lifetime::Lifetime;
+use crate::runtime::loan::{self, Borrower};
 use crate::runtime::scheduler::{Agent, Label, Part};
 use crate::runtime::worker::Inbox;
 use crate::util::clock::micros;
 
 /// The ways to the threads that run the stages on the path of an entry.
 pub(super) enum StageInboxes {
-    Shared(Inbox<SharedAgent>),
+    Shared {
+        node: Inbox<SharedAgent>,
+        disk: Inbox<Borrower>,
+    },
     SeparateApply {
         core: Inbox<CoreAgent>,
+        disk: Inbox<Borrower>,
         apply: Inbox<Apply>,
         reply: Inbox<ReplyStage>,
     },
@@ -89,11 +94,13 @@ impl GroupThreads<'_> {
             inboxes.transfer.waker(number),
         );
         let (consensus, append, network, apply, reply) = match &inboxes.stages {
-            StageInboxes::Shared(node) => {
+            StageInboxes::Shared { node, .. } => {
                 let node = node.waker(number);
                 (node.clone(), node.clone(), node.clone(), node.clone(), node)
             }
-            StageInboxes::SeparateApply { core, apply, reply } => {
+            StageInboxes::SeparateApply {
+                core, apply, reply, ..
+            } => {
                 let core = core.waker(number);
                 let (apply, reply) = (apply.waker(number), reply.waker(number));
                 (core.clone(), core.clone(), core, apply, reply)
@@ -155,29 +162,34 @@ impl GroupThreads<'_> {
         let limits = parts.register(&("limits", true), limits);
         let worker = parts.register(&("background", true), worker);
         let transfer = parts.register(&("transfer", true), transfer);
+        let core_agent = |consensus, append, network, disk: &Inbox<Borrower>| {
+            let (append, borrower) = loan::split(append, self.wakers().append, disk.waker(number));
+            disk.add(number, parts.register(&("disk", false), borrower));
+            CoreAgent {
+                consensus,
+                append,
+                network,
+                at: "network",
+            }
+        };
         match &inboxes.stages {
-            StageInboxes::Shared(node) => {
-                let stages = Stages {
-                    consensus,
-                    append,
-                    network,
+            StageInboxes::Shared { node, disk } => {
+                let agent = SharedAgent {
+                    core: core_agent(consensus, append, network, disk),
                     apply,
                     reply,
+                    shared: handles.shared,
+                    turn_start: node.turn_start.clone(),
                 };
-                let agent = SharedAgent::new(handles.shared, stages);
                 node.add(number, parts.register(&("node", false), agent));
             }
             StageInboxes::SeparateApply {
                 core,
+                disk,
                 apply: to_apply,
                 reply: to_reply,
             } => {
-                let agent = CoreAgent {
-                    consensus,
-                    append,
-                    network,
-                    at: "network",
-                };
+                let agent = core_agent(consensus, append, network, disk);
                 let agent = parts.register(&("node", false), agent);
                 let apply = parts.register(&("apply", false), apply);
                 to_reply.add(number, parts.register(&("reply", false), reply));

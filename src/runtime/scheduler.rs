@@ -35,6 +35,8 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const KNOWS_ITS_WORK: bool = false;
     /// Whether it has work that may take long ([`Agent::long_turn`]).
     const HAS_LONG_TURNS: bool = false;
+    /// Whether [`Agent::drained`] alone decides when it ends, and not the stop of its group.
+    const ENDS_WHEN_DRAINED: bool = false;
     /// The longest sleep of its thread.
     const LONGEST_SLEEP: Duration = Duration::from_secs(10);
     /// The state that all groups of the thread share.
@@ -215,6 +217,10 @@ impl<A: Agent> Groups<A> {
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = usize> {
         self.numbers.values().map(|&number| number as usize)
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part<A>> {
+        self.entries.iter().flatten().map(|entry| &entry.part)
     }
 
     /// Runs something on what the thread has of a group, outside of its turn. `None`: the group is
@@ -431,6 +437,7 @@ impl<A: Agent> Entry<A> {
     fn continues(&mut self, now_us: u64, has_worked: bool) -> bool {
         let part = &mut self.part;
         match part.shared.stop() {
+            _ if A::ENDS_WHEN_DRAINED => !part.agent.drained(),
             Stop::No => true,
             Stop::Now => false,
             Stop::Drain => {

@@ -25,6 +25,7 @@ use crate::runtime::inboxes::{GroupThreads, Inboxes, OwnThread, StageInboxes};
 use crate::runtime::layout::{Layout, cores};
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common};
+use crate::runtime::watchdog::Watchdog;
 use crate::runtime::worker::{Inbox, Worker};
 use crate::util::clock::Clock;
 use crate::util::panic;
@@ -206,7 +207,7 @@ impl HostThreads {
         number: usize,
         config: &Config,
     ) -> Result<GroupThreads<'_>, StartError> {
-        let is_shared = matches!(self.inboxes.stages, StageInboxes::Shared(_));
+        let is_shared = matches!(self.inboxes.stages, StageInboxes::Shared { .. });
         let own_apply = if config.group.own_apply_thread && !is_shared {
             Some(self.start_apply_thread(config)?)
         } else {
@@ -313,11 +314,13 @@ impl<'a> Starter<'a> {
         let flushes = (layout != Layout::PerStage).then(|| self.env.clone());
         let connections = Connections::new(self.config.id.0, net, on_client, flushes);
         let stages = match layout {
-            Layout::Shared => {
-                StageInboxes::Shared(self.start_stage("node", 0, connections, sleeper)?)
-            }
+            Layout::Shared => StageInboxes::Shared {
+                node: self.start_stage("node", 0, connections, sleeper)?,
+                disk: self.start_sleepy("disk", CpuShare::Full, ())?,
+            },
             Layout::SeparateApply => StageInboxes::SeparateApply {
                 core: self.start_stage("node", 0, connections, sleeper)?,
+                disk: self.start_sleepy("disk", CpuShare::Full, ())?,
                 apply: self.start_stage("apply", 3, (), Sleeper::parking())?,
                 reply: self.start_stage("reply", 4, (), Sleeper::parking())?,
             },
@@ -356,9 +359,12 @@ impl<'a> Starter<'a> {
         let (worker, inbox) = self.worker(connections, sleeper, idle);
         self.running.wakers.push(inbox.thread());
         let driving = Arc::new(Driving::new(inbox.thread()));
-        let inboxes = self.start_background(StageInboxes::Shared(inbox))?;
+        let disk = self.start_sleepy("disk", CpuShare::Full, ())?;
+        let at = self.running.threads.len() - 1;
+        let inboxes = self.start_background(StageInboxes::Shared { node: inbox, disk })?;
         let thread = DrivenThread {
             worker,
+            disk: self.running.threads.remove(at),
             descriptor,
             driving,
         };
@@ -368,23 +374,29 @@ impl<'a> Starter<'a> {
     /// Each background stage has a thread of its own: worker and transfer wait for disks, and
     /// `limits` must wait for nothing. They are not pinned, and sleep whenever they have no work.
     fn start_background(&mut self, stages: StageInboxes) -> Result<Inboxes, StartError> {
+        let watchdog = Watchdog::new(match &stages {
+            StageInboxes::SeparateApply { core, .. } => Some(core.turn_start.clone()),
+            StageInboxes::Shared { node, .. } => Some(node.turn_start.clone()),
+            StageInboxes::PerStage { .. } => None,
+        });
         Ok(Inboxes {
             stages,
-            limits: self.start_sleepy("limits", CpuShare::Full)?,
-            background: self.start_sleepy("background", CpuShare::Low)?,
-            transfer: self.start_sleepy("transfer", CpuShare::Low)?,
+            limits: self.start_sleepy("limits", CpuShare::Full, watchdog)?,
+            background: self.start_sleepy("background", CpuShare::Low, ())?,
+            transfer: self.start_sleepy("transfer", CpuShare::Low, ())?,
         })
     }
 
-    fn start_sleepy<A: Agent<Common = ()>>(
+    fn start_sleepy<A: Agent>(
         &mut self,
         name: &'static str,
         share: CpuShare,
+        common: A::Common,
     ) -> Result<Inbox<A>, StartError> {
         let idle = Idle::Park {
             grace: Duration::ZERO,
         };
-        let (worker, inbox) = self.worker((), Sleeper::parking(), idle);
+        let (worker, inbox) = self.worker(common, Sleeper::parking(), idle);
         self.spawn(name, share, worker)?;
         self.running.wakers.push(inbox.thread());
         Ok(inbox)

@@ -16,6 +16,7 @@ use crate::error::Fault;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::long_turns::LongTurns;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
+use crate::runtime::watchdog::TurnStart;
 use crate::util::clock::Clock;
 use crate::util::panic;
 
@@ -33,6 +34,7 @@ type Arriving<A> = Option<Vec<(usize, Part<A>)>>;
 pub(crate) struct Inbox<A> {
     groups: Arc<Mutex<Arriving<A>>>,
     thread: Waker,
+    pub(super) turn_start: TurnStart,
 }
 
 impl<A: Agent> Inbox<A> {
@@ -71,6 +73,7 @@ pub(crate) struct Worker<A: Agent> {
     backoff: Backoff,
     clock: Clock,
     lifetime: Arc<Lifetime>,
+    turn_start: TurnStart,
     /// Groups have arrived, or the host is ending.
     has_arrivals: bool,
     /// The last turn has done something. Only a turn that does nothing shows that the thread may
@@ -94,6 +97,7 @@ impl<A: Agent> Worker<A> {
         let inbox = Inbox {
             groups: arriving.clone(),
             thread: ready.waker(THREAD, &sleeper),
+            turn_start: TurnStart::default(),
         };
         let worker = Self {
             common,
@@ -105,6 +109,7 @@ impl<A: Agent> Worker<A> {
             backoff,
             clock,
             lifetime,
+            turn_start: inbox.turn_start.clone(),
             has_arrivals: false,
             is_busy: true,
             has_waited: false,
@@ -175,6 +180,7 @@ impl<A: Agent> Worker<A> {
     }
 
     fn turn(&mut self) -> usize {
+        self.turn_start.set(self.clock.now_us());
         self.common.reap();
         self.take_marks();
         if std::mem::take(&mut self.has_arrivals) {
@@ -198,6 +204,7 @@ impl<A: Agent> Worker<A> {
             self.take_marks();
         }
         self.groups.end_turn(now_us);
+        self.turn_start.clear();
         received + work + flushed + self.note_ended()
     }
 
@@ -271,8 +278,11 @@ impl<A: Agent> Worker<A> {
             if self.backoff.idle() == IdleAction::Sleep {
                 return self.sleep(timeout);
             }
-            let begin_us = *begin_us.get_or_insert_with(|| self.clock.now_us());
+            let now_us = self.clock.now_us();
+            let begin_us = *begin_us.get_or_insert(now_us);
+            self.turn_start.set(now_us);
             self.common.reap();
+            self.turn_start.clear();
             if self.wait_for_input(Duration::ZERO) {
                 return;
             }

@@ -23,6 +23,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "journal: its disk error ended a group",
     "journal: power cut during a direct write",
     "journal: power cut during a write-back",
+    "journal: round ended before an earlier one",
     "journal: round of several groups",
     "journal: settled when idle",
     "journal: thread waited for the disk",

@@ -1,7 +1,7 @@
 //! The journal of a simulated host: the product's, with steps at the times that the seed draws.
 //!
 //! Four things advance beside the stages: the submission of a round, the journal's thread, the
-//! write-back, and the direct write in flight.
+//! write-back, and the direct writes in flight, which end in any order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,21 +18,22 @@ use crate::sim::node::disk::{DiskSpeed, SimDisk};
 use crate::sim::rng::Rng;
 use crate::util::clock::micros;
 
-/// Something that takes steps.
+/// Something that takes steps, beside the direct writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Actor {
     Submitter,
     Thread,
     WriteBack,
-    DirectWrite,
 }
 
-const ACTORS: [Actor; 4] = [
-    Actor::Submitter,
-    Actor::Thread,
-    Actor::WriteBack,
-    Actor::DirectWrite,
-];
+const ACTORS: [Actor; 3] = [Actor::Submitter, Actor::Thread, Actor::WriteBack];
+
+/// A direct write in flight.
+struct DirectWrite {
+    slot: usize,
+    /// `u64::MAX` once it has ended, and waits to be reaped.
+    end_us: u64,
+}
 
 pub(crate) struct SimJournal {
     stepped: SteppedJournal<Memory>,
@@ -48,7 +49,8 @@ pub(crate) struct SimJournal {
     thread_waits: Option<ThreadWaits>,
     /// The thread of a driven host reaps. Then a direct write that has ended waits for it.
     is_driven: bool,
-    has_unreaped: bool,
+    /// Oldest first.
+    writes: Vec<DirectWrite>,
     /// A flush was started since the last call of `submit`. On a driven host, the submission waits
     /// for the host's thread.
     has_unsubmitted: bool,
@@ -82,7 +84,7 @@ impl SimJournal {
             due_us: [u64::MAX; ACTORS.len()],
             thread_waits: None,
             is_driven,
-            has_unreaped: false,
+            writes: Vec::new(),
             has_unsubmitted: false,
             flushed: Arc::default(),
             failed_before: disk.failed_flushes(),
@@ -113,7 +115,8 @@ impl SimJournal {
 
     /// When [`SimJournal::advance`] has something to do.
     pub(crate) fn next_us(&self) -> u64 {
-        self.due_us.into_iter().min().unwrap_or(u64::MAX)
+        let ends = self.writes.iter().map(|write| write.end_us);
+        ends.chain(self.due_us).fold(u64::MAX, u64::min)
     }
 
     /// A log has started a flush. Others may join its round before that is submitted.
@@ -133,12 +136,12 @@ impl SimJournal {
 
     /// Whether a direct write has ended that [`SimJournal::reap`] has to report.
     pub(crate) fn has_unreaped(&self) -> bool {
-        self.has_unreaped
+        self.writes.iter().any(|write| write.end_us == u64::MAX)
     }
 
     pub(crate) fn reap(&mut self) {
-        if std::mem::take(&mut self.has_unreaped) {
-            self.stepped.end_direct_write();
+        for write in self.writes.extract_if(.., |it| it.end_us == u64::MAX) {
+            self.stepped.end_direct_write(write.slot);
         }
     }
 
@@ -154,11 +157,14 @@ impl SimJournal {
             self.check_error_is_final()?;
             self.draw_times(now_us, speed);
             let is_due = |actor: &Actor| self.due_us[*actor as usize] <= now_us;
-            let Some(actor) = ACTORS.into_iter().find(is_due) else {
+            if let Some(actor) = ACTORS.into_iter().find(is_due) {
+                self.due_us[actor as usize] = u64::MAX;
+                self.step(actor, counts);
+            } else if let Some(at) = self.writes.iter().position(|it| it.end_us <= now_us) {
+                self.end_write(at, speed, counts);
+            } else {
                 break;
-            };
-            self.due_us[actor as usize] = u64::MAX;
-            self.step(actor, speed, counts);
+            }
         }
         let flushed = self.flushed.swap(0, Ordering::Relaxed);
         if flushed.count_ones() > 1 {
@@ -182,26 +188,23 @@ impl SimJournal {
                 ThreadWaits::WakeUp => u64::MAX,
             });
         }
-        self.has_unreaped = self.has_unreaped && stepped.is_writing_directly();
-        let is_in_flight = !self.has_unreaped && stepped.is_writing_directly();
-        for (actor, runs, flushes) in [
-            (
-                Actor::WriteBack,
-                stepped.is_writing_back(),
-                self.write_back_flushes,
-            ),
-            (Actor::DirectWrite, is_in_flight, 1),
-        ] {
-            let due_us = &mut self.due_us[actor as usize];
-            match (runs, *due_us) {
-                (true, u64::MAX) => *due_us = now_us + flushes * speed.draw(rng),
-                (true, _) => {}
-                (false, _) => *due_us = u64::MAX,
+        let due_us = &mut self.due_us[Actor::WriteBack as usize];
+        match (stepped.is_writing_back(), *due_us) {
+            (true, u64::MAX) => *due_us = now_us + self.write_back_flushes * speed.draw(rng),
+            (true, _) => {}
+            (false, _) => *due_us = u64::MAX,
+        }
+        let running = stepped.direct_writes();
+        self.writes.retain(|write| running >> write.slot & 1 == 1);
+        for slot in (0..u8::BITS as usize).filter(|slot| running >> slot & 1 == 1) {
+            if self.writes.iter().all(|write| write.slot != slot) {
+                let end_us = now_us + speed.draw(rng);
+                self.writes.push(DirectWrite { slot, end_us });
             }
         }
     }
 
-    fn step(&mut self, actor: Actor, speed: DiskSpeed, counts: &mut Counts) {
+    fn step(&mut self, actor: Actor, counts: &mut Counts) {
         match actor {
             Actor::Submitter => _ = self.submit(),
             Actor::Thread => {
@@ -222,20 +225,24 @@ impl SimJournal {
                 }
                 self.stepped.step_write_back();
             }
-            Actor::DirectWrite => {
-                if speed.has_faults && self.rng.chance(self.short_ppm) {
-                    let (outcome, name) = match self.rng.below(8) {
-                        0 => (WriteOutcome::Unsupported, "fault: direct write refused"),
-                        _ => (WriteOutcome::Incomplete, "fault: short direct write"),
-                    };
-                    self.disk.shorten_next_direct_write(outcome);
-                    counts.add(name);
-                }
-                self.has_unreaped = true;
-                if !self.is_driven {
-                    self.reap();
-                }
-            }
+        }
+    }
+
+    fn end_write(&mut self, at: usize, speed: DiskSpeed, counts: &mut Counts) {
+        if speed.has_faults && self.rng.chance(self.short_ppm) {
+            let (outcome, name) = match self.rng.below(8) {
+                0 => (WriteOutcome::Unsupported, "fault: direct write refused"),
+                _ => (WriteOutcome::Incomplete, "fault: short direct write"),
+            };
+            self.disk.shorten_next_direct_write(outcome);
+            counts.add(name);
+        }
+        if at > 0 {
+            counts.add("journal: round ended before an earlier one");
+        }
+        self.writes[at].end_us = u64::MAX;
+        if !self.is_driven {
+            self.reap();
         }
     }
 

@@ -509,7 +509,7 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         stages.append.write(now_us).expect("the disk is sound");
         stages.append.flush(now_us).expect("the disk is sound");
         journal.submit();
-        journal.end_direct_write();
+        journal.end_direct_write(0);
         journal.step_thread();
         stages.append.finish(now_us).expect("the disk is sound");
         stages.apply.poll(now_us).expect("the machine is sound");

@@ -119,6 +119,8 @@ pub use files::start_list::StartList;
 pub use files::timers::TimersFile;
 pub use log::origin::OriginFiles;
 pub use log::reader::{Extent, Reader, Slice};
+#[doc(hidden)]
+pub use log::wait::SegmentWait;
 pub use log::{FlushState, Log};
 pub use medium::descriptor::{
     address_space_limit, descriptor_limit, max_descriptors, min_descriptors,

@@ -77,7 +77,7 @@ pub(crate) const FAMILIES: &[Family] = &[
     // Health.
     family("ringraft_fit", Gauge, "1 if the node can serve",
         |status, out| out.value(status.unfit.is_none())),
-    family("ringraft_stalled", Gauge, "1 while work has waited for ten election timeouts, by the reason",
+    family("ringraft_stalled", Gauge, "1 while work has waited too long, by the reason",
         |status, out| Unfit::ALL.iter().filter(|reason| reason.is_stall()).try_for_each(|reason|
             out.labelled(&[("reason", Name(reason.name()))], (status.unfit == Some(*reason)).into()))),
     family("ringraft_failed", Gauge, "1 if a fault has stopped the group on the node",

@@ -328,6 +328,7 @@ impl Duty for DurableWrites {
             return 0;
         }
         engine.durable_write = durable;
+        engine.pacer.overlaps = engine.shared.watermarks.overlap.get() != 0;
         engine.pacer.on_durable(now_us, durable);
         engine.core.persisted(now_us, durable, &engine.sizes);
         engine.act(now_us, None);

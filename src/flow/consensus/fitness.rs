@@ -3,6 +3,10 @@
 //!
 //! Samples of a fit node are taken in turns that heartbeats cause anyway.
 
+use std::sync::Arc;
+
+use storage::SegmentWait;
+
 use crate::flow::consensus::Engine;
 use crate::flow::rings::BulkMessage;
 use crate::raft::Sample;
@@ -16,6 +20,7 @@ const APPLY_RING: usize = 7;
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
+    segment_wait: Arc<SegmentWait>,
     due_us: u64,
     verdict: Option<Unfit>,
     /// The stall that the log has named last.
@@ -26,6 +31,13 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
+    pub(super) fn new(segment_wait: Arc<SegmentWait>) -> Self {
+        Self {
+            segment_wait,
+            ..Self::default()
+        }
+    }
+
     /// Asks for a sample at the end of this turn.
     pub(super) fn expedite(&mut self) {
         self.due_us = 0;
@@ -58,6 +70,7 @@ impl Engine {
             reads_sent: ring.sent(),
             reads_taken: ring.sent().saturating_sub(ring.depth() as u64),
             awaits_snapshot: self.shared.awaits_snapshot(),
+            has_disk_progress: self.sampler.segment_wait.take_progress(),
         };
         let was_quiescent = self.core.is_quiescent();
         let verdict = self.core.check_fitness(now_us, sample);

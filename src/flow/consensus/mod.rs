@@ -293,7 +293,7 @@ impl Consensus {
                 .then(|| reads::StateAhead::new(state.replays_to)),
             received_snapshot: None,
             leadership: LeadershipTransfer::default(),
-            sampler: Sampler::default(),
+            sampler: Sampler::new(context.log.segment_wait()),
             limits,
         };
         engine.publish_last();

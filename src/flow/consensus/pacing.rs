@@ -11,9 +11,11 @@
 //! - Load is a series of batches that follow each other closely, none of them a lone command: one
 //!   that came with nothing in flight.
 //! - The interval is a few times the duration of a flush, which is measured here. It keeps several
-//!   batches in flight to distant peers.
+//!   batches in flight to distant peers. While flushes overlap it is a part of a flush, and keeps
+//!   several in flight to the disk.
 //! - The leader *lingers* for callers that wait for their replies. Otherwise they would split into
-//!   two halves that take turns, and each command would wait for two commits.
+//!   two halves that take turns, and each command would wait for two commits. For that it awaits
+//!   the commit, however slow the disk is.
 //! - It also lingers for a short *pause* while a CPU quota throttles it: fewer batches then cost
 //!   less time than the stalls would.
 //!
@@ -29,6 +31,12 @@ use crate::util::clock::micros;
 
 /// The interval, in flushes.
 const INTERVAL_FLUSHES: u32 = 3;
+/// The batches in the time of one flush, if flushes overlap.
+const OVERLAPPING_BATCHES: u32 = 6;
+/// Batches that are closer cost more CPU time than their overlap gains.
+const MIN_OVERLAP_US: u32 = 350;
+/// With quicker flushes, a commit comes about as soon as the next overlapping batch would.
+const SLOW_FLUSH_US: u32 = 500;
 /// A shorter interval would save less than it costs.
 const MIN_INTERVAL_US: u32 = 50;
 /// The number of batches in a row that counts as load.
@@ -41,6 +49,9 @@ pub(super) const FULL_BYTES: usize = 64 << 10;
 const MAX_BACKOFF_BATCHES: u16 = 1023;
 /// A thread that is this late for its timer was stalled. The timer accounts for a millisecond.
 const STALL_US: u64 = 2_000;
+/// The same for overlapping batches, whose timers are so short that another thread's time slice
+/// would count.
+const OVERLAP_STALL_US: u64 = 5_000;
 /// A quota stalls a thread in each of its periods, which usually have 100 ms. Rarer stalls have
 /// other causes, and a pause would not prevent them.
 const MAX_STALL_GAP_US: u64 = 150_000;
@@ -53,7 +64,11 @@ const MIN_PAUSED_COMMANDS: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
+    /// The bound of the interval and of the lingering, and that of the wait for a commit.
     max_interval_us: u32,
+    max_commit_us: u32,
+    /// The flushes of this node overlap.
+    pub(super) overlaps: bool,
     /// [`FULL_COMMANDS`], or fewer, so that waiting makes no caller `Busy`.
     full: u32,
     /// An estimate of the median time of a flush; 0 before the first.
@@ -81,6 +96,8 @@ pub(super) struct Pacer {
 struct Linger {
     /// The embedder has asked for few flushes, so no attempt fails.
     is_forced: bool,
+    /// The leader is to linger after the commit of the last batch.
+    is_planned: bool,
     /// The leader has lingered after the last commit.
     has_lingered: bool,
     /// The batches until the next attempt, and after the next failed one.
@@ -89,6 +106,15 @@ struct Linger {
 }
 
 impl Linger {
+    /// Decides whether the leader lingers after the batch that begins.
+    fn begin_batch(&mut self) {
+        if self.is_planned {
+            self.back_off(); // The last batch was not committed in time.
+        }
+        self.is_planned = self.is_forced || self.skipped_batches == 0;
+        self.skipped_batches = self.skipped_batches.saturating_sub(1);
+    }
+
     /// Returns whether to linger after the commit of `answered` commands, during whose flight
     /// `arrived` others have come.
     fn decide(&mut self, answered: u32, arrived: u32) -> bool {
@@ -97,12 +123,17 @@ impl Linger {
         if self.has_lingered && has_gathered {
             self.backoff_batches /= 4;
         } else if self.has_lingered {
-            self.skipped_batches = self.backoff_batches;
-            self.backoff_batches = MAX_BACKOFF_BATCHES.min(2 * self.backoff_batches + 1);
+            self.back_off();
         }
-        self.has_lingered = self.is_forced || self.skipped_batches == 0;
-        self.skipped_batches = self.skipped_batches.saturating_sub(1);
+        let is_planned = std::mem::take(&mut self.is_planned);
+        self.has_lingered = self.is_forced || is_planned && self.skipped_batches == 0;
         self.has_lingered
+    }
+
+    fn back_off(&mut self) {
+        self.has_lingered = false;
+        self.skipped_batches = self.backoff_batches;
+        self.backoff_batches = MAX_BACKOFF_BATCHES.min(2 * self.backoff_batches + 1);
     }
 }
 
@@ -116,9 +147,9 @@ struct Pause {
 }
 
 impl Pause {
-    /// A wait that was to end at `until_us` has ended.
-    fn adapt(&mut self, now_us: u64, until_us: u64) {
-        if until_us + STALL_US < now_us {
+    /// A wait has ended.
+    fn adapt(&mut self, now_us: u64, was_stalled: bool) {
+        if was_stalled {
             let before_us = std::mem::replace(&mut self.stalled_us, now_us);
             if now_us <= before_us + MAX_STALL_GAP_US {
                 self.steps = (self.steps + 1).min((INTERVAL_FLUSHES - 1) * STEPS_PER_FLUSH);
@@ -131,8 +162,8 @@ impl Pause {
         }
     }
 
-    fn time_us(&self, flush_us: u32) -> u64 {
-        u64::from(flush_us / STEPS_PER_FLUSH) * u64::from(self.steps)
+    fn time_us(&self, flush_us: u32) -> u32 {
+        (flush_us / STEPS_PER_FLUSH).saturating_mul(self.steps)
     }
 }
 
@@ -147,11 +178,16 @@ pub(super) struct Appended {
 impl Pacer {
     /// `max_interval`: the option `max_batch_interval`, if it is set.
     pub(super) fn new(config: &GroupConfig, max_interval: Option<Duration>) -> Self {
-        let bound = max_interval.unwrap_or(StartOptions::MAX_BATCH_INTERVAL);
-        let max_interval_us = micros(bound.min(config.heartbeat_interval()));
+        let bound_us = |default| {
+            let bound = max_interval
+                .unwrap_or(default)
+                .min(config.heartbeat_interval());
+            micros(bound).try_into().unwrap_or(u32::MAX)
+        };
         let room = config.max_pending.min(config.propose_ring);
         Self {
-            max_interval_us: max_interval_us.try_into().unwrap_or(u32::MAX),
+            max_interval_us: bound_us(StartOptions::MAX_BATCH_INTERVAL),
+            max_commit_us: bound_us(Duration::MAX),
             full: FULL_COMMANDS.min(room / 2) as u32,
             linger: Linger {
                 is_forced: max_interval.is_some(),
@@ -170,16 +206,32 @@ impl Pacer {
         self.until_us.unwrap_or(u64::MAX)
     }
 
-    fn interval_us(&self) -> u32 {
+    /// The time within which a batch is expected to be committed.
+    fn commit_us(&self) -> u32 {
         self.flush_us
             .saturating_mul(INTERVAL_FLUSHES)
-            .min(self.max_interval_us)
+            .min(self.max_commit_us)
+    }
+
+    fn overlaps_batches(&self) -> bool {
+        self.overlaps && self.flush_us >= SLOW_FLUSH_US
+    }
+
+    fn interval_us(&self) -> u32 {
+        if self.linger.is_planned {
+            self.commit_us()
+        } else if self.overlaps_batches() {
+            let part_us = MIN_OVERLAP_US.max(self.flush_us / OVERLAPPING_BATCHES);
+            (part_us + self.pause.time_us(part_us)).min(self.max_interval_us)
+        } else {
+            self.commit_us().min(self.max_interval_us)
+        }
     }
 
     /// A turn has appended commands up to entry `last`.
     pub(super) fn on_batch(&mut self, now_us: u64, batch: Appended, last: u64, intake: &Intake) {
-        let interval_us = self.interval_us();
-        let is_close = now_us <= self.begun_us + 2 * u64::from(interval_us);
+        let commit_us = self.commit_us();
+        let is_close = now_us <= self.begun_us + 2 * u64::from(commit_us);
         let is_load = self.uncommitted > 0 || batch.commands > 1 && is_close;
         // Between long batches the disk is busy with bytes, and a wait would only leave it idle.
         self.streak = if is_load && !batch.is_long {
@@ -190,8 +242,9 @@ impl Pacer {
         (self.begun_us, self.last, self.uncommitted) = (now_us, last, batch.commands);
         self.was_alone = false;
         let is_full = batch.commands >= self.full;
-        if self.streak == LOAD_BATCHES && !is_full && interval_us >= MIN_INTERVAL_US {
-            self.until_us = Some(now_us + u64::from(interval_us));
+        if self.streak == LOAD_BATCHES && !is_full && commit_us >= MIN_INTERVAL_US {
+            self.linger.begin_batch();
+            self.until_us = Some(now_us + u64::from(self.interval_us()));
             intake.close(self.full, self.deadline_us());
         }
     }
@@ -207,14 +260,15 @@ impl Pacer {
         };
         let arrived = self.full - intake.await_at_most(answered).max(0) as u32;
         self.was_alone = arrived == 0;
-        if self.linger.decide(answered, arrived) {
-            return;
-        }
         let pause_us = self.pause.time_us(self.flush_us);
-        if pause_us == 0 || answered < MIN_PAUSED_COMMANDS {
+        let wait_us = if self.linger.decide(answered, arrived) {
+            self.max_interval_us
+        } else if pause_us > 0 && answered >= MIN_PAUSED_COMMANDS {
+            pause_us.min(self.max_interval_us)
+        } else {
             return intake.open();
-        }
-        *until_us = (now_us + pause_us).min(*until_us);
+        };
+        *until_us = (now_us + u64::from(wait_us)).min(*until_us);
         intake.end_at(*until_us);
     }
 
@@ -228,7 +282,13 @@ impl Pacer {
         if is_late && self.was_alone {
             self.streak = 0; // The callers were all answered, and have not come back.
         }
-        self.pause.adapt(now_us, self.deadline_us());
+        let stall_us = if self.overlaps_batches() {
+            OVERLAP_STALL_US
+        } else {
+            STALL_US
+        };
+        self.pause
+            .adapt(now_us, self.deadline_us() + stall_us < now_us);
         self.until_us = None;
         intake.open();
         true
@@ -249,7 +309,7 @@ impl Pacer {
         let (_, begun_us) = std::mem::take(&mut self.timed);
         let took_us = now_us
             .saturating_sub(begun_us)
-            .min(self.max_interval_us.into()) as u32;
+            .min(self.max_commit_us.into()) as u32;
         // Small steps towards each sample, so that a stall hardly counts.
         let step = self.flush_us / 16 + 1;
         self.flush_us = match self.flush_us {
@@ -271,6 +331,7 @@ mod tests {
         intake: Intake,
         now_us: u64,
         last: u64,
+        flush_us: u64,
     }
 
     impl Leader {
@@ -280,6 +341,7 @@ mod tests {
                 intake: Intake::default(),
                 now_us: 0,
                 last: 0,
+                flush_us: FLUSH_US,
             }
         }
 
@@ -296,25 +358,34 @@ mod tests {
             leader
         }
 
+        /// After twenty batches of 64 callers on a disk that takes 3 ms.
+        fn on_slow_disk() -> Self {
+            let mut leader = Self::new(None);
+            leader.flush_us = 3000;
+            (0..20).for_each(|_| leader.commit(64));
+            leader
+        }
+
+        fn begin(&mut self, commands: u32) {
+            self.last += u64::from(commands);
+            self.pacer.on_write(self.now_us, self.last);
+            let batch = Appended {
+                commands,
+                is_long: false,
+            };
+            self.pacer
+                .on_batch(self.now_us, batch, self.last, &self.intake);
+        }
+
         fn commit(&mut self, commands: u32) {
             self.commit_beside(commands, 0);
         }
 
         /// Commits a batch, during whose flight further commands arrive.
         fn commit_beside(&mut self, commands: u32, arriving: u32) {
-            self.last += u64::from(commands);
-            self.pacer.on_write(self.now_us, self.last);
-            self.pacer.on_batch(
-                self.now_us,
-                Appended {
-                    commands,
-                    is_long: false,
-                },
-                self.last,
-                &self.intake,
-            );
+            self.begin(commands);
             self.intake.arrive(arriving as usize, || self.now_us);
-            self.now_us += FLUSH_US;
+            self.now_us += self.flush_us;
             self.pacer.on_durable(self.now_us, self.last);
             self.pacer.on_commit(self.now_us, self.last, &self.intake);
         }
@@ -380,6 +451,30 @@ mod tests {
         for _ in 0..100 {
             leader.commit(64);
             assert!(leader.waits_after(63) && !leader.waits_after(1));
+        }
+    }
+
+    #[test]
+    fn on_a_slow_disk_the_leader_lingers_for_2_ms_after_the_commit() {
+        let mut leader = Leader::on_slow_disk();
+        assert_eq!(leader.pacer.deadline_us(), leader.now_us + 2000);
+        assert!(leader.waits_after(63) && !leader.waits_after(1));
+    }
+
+    #[test]
+    fn batches_follow_each_other_within_a_flush_only_if_flushes_overlap() {
+        for (overlaps, interval_us) in [(true, 500), (false, 2000)] {
+            let mut leader = Leader::on_slow_disk();
+            leader.pacer.overlaps = overlaps;
+            let others = (0..5000).filter(|_| {
+                leader.begin(5);
+                let begun_us = std::mem::replace(&mut leader.now_us, leader.pacer.deadline_us());
+                leader.now_us - begun_us != interval_us
+            });
+            assert!(
+                others.count() < 20,
+                "only the attempts to linger wait longer"
+            );
         }
     }
 

@@ -1,6 +1,6 @@
 //! The node's fitness, as the consensus stage has found it last (`raft/fitness.rs`).
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use crate::config::group::GroupConfig;
 use crate::raft::LIMIT_TIMEOUTS;
@@ -14,6 +14,8 @@ pub(crate) struct PublishedFitness {
     verdict: AtomicU8,
     /// A consensus stage that has not renewed the verdict by this time is blocked.
     expires_us: AtomicU64,
+    /// The verdict of `runtime/watchdog.rs`.
+    is_stuck: AtomicBool,
     patience_ms: u32,
 }
 
@@ -24,6 +26,7 @@ impl PublishedFitness {
         Self {
             verdict: AtomicU8::new(Unfit::NoLeader as u8),
             expires_us: AtomicU64::new(u64::MAX),
+            is_stuck: AtomicBool::new(false),
             patience_ms: patience.as_millis().try_into().unwrap_or(u32::MAX),
         }
     }
@@ -39,8 +42,14 @@ impl PublishedFitness {
         self.expires_us.store(expires_us, Ordering::Release);
     }
 
+    pub(crate) fn set_stuck(&self, is_stuck: bool) {
+        self.is_stuck.store(is_stuck, Ordering::Relaxed);
+    }
+
     pub(crate) fn get(&self, now_us: u64) -> Option<Unfit> {
-        if now_us >= self.expires_us.load(Ordering::Acquire) {
+        if now_us >= self.expires_us.load(Ordering::Acquire)
+            || self.is_stuck.load(Ordering::Relaxed)
+        {
             return Some(Unfit::Unresponsive);
         }
         Unfit::ALL

@@ -69,6 +69,8 @@ pub(crate) struct Numbers {
     pub(crate) first: Watermark,
     /// append → status: the number of flushes that were one direct write.
     pub(crate) direct_flushes: Watermark,
+    /// append → consensus: 1 while flushes overlap, otherwise 0.
+    pub(crate) overlap: Watermark,
 }
 
 const _: () = {
@@ -112,6 +114,10 @@ impl AppendWatermarks {
 
     pub(crate) fn set_direct_flushes(&mut self, count: u64) {
         self.numbers.direct_flushes.set(count);
+    }
+
+    pub(crate) fn set_overlap(&mut self, overlaps: bool) {
+        self.numbers.overlap.set(overlaps.into());
     }
 
     /// Counts a flush that made so many entries durable. It has no duration if it had nothing to

@@ -14,6 +14,8 @@ const HUNG: u64 = u64::MAX / 2;
 #[derive(Default)]
 struct Machine {
     flush_us: u64,
+    /// The flush consists of steps, as a wait for a segment does.
+    has_steps: bool,
     apply_us: u64,
     /// The time of a message from or to this node.
     link_us: u64,
@@ -160,6 +162,7 @@ impl Machine {
         let sample = Sample {
             committed,
             applied: self.applied,
+            has_disk_progress: self.has_steps,
             ..Sample::default()
         };
         cluster.call(id, |core, now_us, _| {
@@ -215,6 +218,17 @@ fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
         group.set(&[1], |it| set_time(it, 0));
         group.run(15);
         assert_eq!(group.leadership(), Some((1, 3)), "{verdict:?}");
+    }
+}
+
+#[test]
+fn a_leader_stays_while_its_disk_finishes_the_steps_of_a_long_write() {
+    let mut group = Group::new(&[]);
+    group.set(&[1], |it| it.flush_us = HUNG);
+    for (has_steps, term) in [(true, 1), (false, 2)] {
+        group.set(&[1], |it| it.has_steps = has_steps);
+        group.run(8);
+        assert_eq!(group.leadership().map(|it| it.1), Some(term));
     }
 }
 

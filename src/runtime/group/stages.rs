@@ -1,7 +1,8 @@
-//! The stages of one group, and how they are run together on one thread.
+//! The stages of one group.
 
 use storage::{Dir, SharedDisk};
 
+#[cfg(feature = "sim")]
 use crate::error::Fault;
 use crate::flow::append::Append;
 use crate::flow::apply::Apply;
@@ -29,6 +30,8 @@ pub(crate) struct BackgroundStages<D: Dir = SharedDisk> {
     pub(crate) transfer: Transfer<D>,
 }
 
+/// The simulator runs them as `SharedAgent` does.
+#[cfg(feature = "sim")]
 impl<D: Dir> Stages<D> {
     /// Whether any stage has work. Checked before the thread sleeps.
     pub(crate) fn has_work(&mut self) -> bool {

@@ -195,7 +195,9 @@ impl ScheduledNode {
             }
             Task::Flush => {
                 let work = process.poll(task, link);
-                if process.stages.append.flushing() && process.flush_done_us.is_none() {
+                // A flush of records may begin beside one that settles the log. Both end then.
+                let is_new = process.flush_done_us.is_none() || matches!(work, Ok(1..));
+                if process.stages.append.flushing() && is_new {
                     process.flush_done_us = Some(disk.flush(unflushed_bytes(process), now_us));
                 }
                 work

@@ -305,6 +305,7 @@ impl<'a> World<'a> {
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
         let before = (process.stages.append.flushing(), process.shared.term());
+        let flushes = process.stages.append.log().flushes();
         let steps = task.waits_for_no_disk().then(|| node.disk.steps());
         let stages = (&mut process.stages, &mut process.background);
         // A group that is draining is polled all the time.
@@ -313,7 +314,7 @@ impl<'a> World<'a> {
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         let polled = process.poll(task, &mut host.connections);
         let has_started_flush =
-            task == Task::Flush && !before.0 && process.stages.append.flushing();
+            task == Task::Flush && process.stages.append.log().flushes() > flushes;
         if let Some(journal) = host.journal.as_mut().filter(|_| has_started_flush) {
             journal.submit_soon(self.now_us);
         }

@@ -3,21 +3,14 @@
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::journal::flags::Flag;
-use crate::journal::gathered::Phase;
-use crate::journal::pace::Pace;
-use crate::journal::{Journal, LONGEST_PIECE, locked, replay_set_aside};
+use crate::journal::{Journal, JournaledFlusher, LONGEST_PIECE, replay_set_aside};
 use crate::medium::budget::Budget;
-use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
-use crate::medium::{
-    Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, OnComplete,
-};
+use crate::medium::{Dir, File, FileId, FlushOptions, LockError, Map};
 
 /// The unit that a disk writes as a whole or not at all, in bytes.
 pub(super) const SECTOR: u64 = 512;
@@ -177,17 +170,8 @@ impl<D: Dir> Dir for Journaled<D> {
     }
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher> {
-        Ok(JournaledFlusher {
-            own: self.dir.flusher(options)?,
-            journal: self.journal.clone(),
-            on_complete: options.on_complete.clone(),
-            ticket: None,
-            sync: options.sync,
-            incarnation: options.incarnation,
-            pace: Pace::default(),
-            meta: None,
-            running: None,
-        })
+        let own = self.dir.flusher(options)?;
+        Ok(JournaledFlusher::new(own, self.journal.clone(), options))
     }
 
     fn in_background(&self, work: &Work) {
@@ -208,7 +192,7 @@ impl<D: Dir> Dir for Journaled<D> {
 /// A file of a [`Journaled`] directory. A flush of a log covers what was written through this
 /// handle and its clones.
 pub struct JournaledFile<D: Dir> {
-    inner: D::File,
+    pub(super) inner: D::File,
     tracked: Option<Arc<Tracked<D>>>,
 }
 
@@ -357,147 +341,5 @@ impl<D: Dir> File for JournaledFile<D> {
 
     fn map(&self) -> io::Result<Map> {
         self.inner.map()
-    }
-}
-
-/// Flushes the files of one log: by themselves, or through the journal.
-pub struct JournaledFlusher<D: Dir> {
-    own: D::Flusher,
-    journal: Option<Arc<Journal<D>>>,
-    on_complete: Option<OnComplete>,
-    /// Made when it is first needed.
-    ticket: Option<Arc<Ticket>>,
-    sync: bool,
-    incarnation: u64,
-    pace: Pace,
-    /// The file with the log's flag "needs the journal".
-    meta: Option<D::File>,
-    running: Option<Way>,
-}
-
-/// How a running flush is made.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    Files,
-    Journal,
-}
-
-impl<D: Dir> JournaledFlusher<D> {
-    fn begin(&mut self, files: &[JournaledFile<D>]) -> Way {
-        let Some(journal) = self.journal.as_ref().filter(|_| self.sync) else {
-            return Way::Files;
-        };
-        let journal = &journal.0;
-        journal.flushing.fetch_add(1, Ordering::Relaxed);
-        let new = || Ticket::new(self.on_complete.clone());
-        let ticket = self.ticket.get_or_insert_with(new);
-        if !journal.gather((self.incarnation, &mut self.pace), files, ticket) {
-            return Way::Files;
-        }
-        if journal.is_run_by_logs() {
-            journal.turn(false);
-        }
-        Way::Journal
-    }
-
-    fn end(&mut self) {
-        if self.running.take().is_some()
-            && self.sync
-            && let Some(journal) = &self.journal
-        {
-            journal.0.flushing.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
-
-impl<D: Dir> Flusher for JournaledFlusher<D> {
-    type File = JournaledFile<D>;
-
-    fn start(&mut self, files: &mut Vec<JournaledFile<D>>) -> io::Result<()> {
-        assert!(self.running.is_none(), "a flush was started while one runs");
-        let way = self.begin(files);
-        self.running = Some(way);
-        if way == Way::Journal {
-            files.clear();
-            return Ok(());
-        }
-        let inner = files.drain(..).map(|file| {
-            file.take_written();
-            file.inner
-        });
-        match &self.journal {
-            Some(journal) => {
-                let flagged = self.meta.as_ref().filter(|_| self.pace.flag.is_due);
-                if let Some(meta) = flagged {
-                    journal.0.set_flag(&mut self.pace.flag, meta)?;
-                }
-                let mut files = locked(&journal.0.files);
-                files.extend(inner);
-                if let Some(meta) = flagged
-                    && files.iter().all(|file| file.path() != meta.path())
-                {
-                    files.push(meta.clone());
-                }
-                self.own.start(&mut files)
-            }
-            None => self.own.start(&mut inner.collect()),
-        }
-    }
-
-    fn set_meta(&mut self, meta: &JournaledFile<D>) {
-        (self.meta, self.pace.flag) = (Some(meta.inner.clone()), Flag::new(false));
-    }
-
-    fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
-        let outcome = match self.running? {
-            Way::Files => self.own.poll(wait)?,
-            Way::Journal => {
-                let (journal, ticket) = (&self.journal.as_ref()?.0, self.ticket.as_ref()?);
-                if wait {
-                    journal.wait(ticket, true);
-                } else if journal.is_run_by_logs() {
-                    journal.turn(false);
-                }
-                if !ticket.is_complete() {
-                    return None;
-                }
-                ticket.outcome()
-            }
-        };
-        self.end();
-        Some(outcome)
-    }
-
-    fn completion_fd(&self) -> Option<RawFd> {
-        self.own.completion_fd()
-    }
-
-    fn has_journal(&self) -> bool {
-        self.journal.as_ref().is_some_and(|journal| {
-            matches!(journal.0.gathered().phase, Phase::Creating | Phase::InUse)
-        })
-    }
-
-    fn direct_flushes(&self) -> u64 {
-        let count = |ticket: &Arc<Ticket>| ticket.direct_flushes.load(Ordering::Relaxed);
-        self.ticket.as_ref().map_or(0, count)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.own.backend()
-    }
-}
-
-impl<D: Dir> fmt::Debug for JournaledFlusher<D> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JournaledFlusher")
-            .field("running", &self.running)
-            .finish_non_exhaustive()
-    }
-}
-
-impl<D: Dir> Drop for JournaledFlusher<D> {
-    fn drop(&mut self) {
-        self.end();
     }
 }

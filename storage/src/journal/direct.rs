@@ -10,14 +10,17 @@
 //!
 //! Invariants:
 //! - Nothing here waits for the disk, or for a lock that is held during a system call.
-//! - No round without entries follows a direct one. So the entries that it declares void stay until
-//!   the next round is durable.
+//! - Only direct rounds overlap (`flights.rs`), and only within one file. Any other round waits for
+//!   all of them.
+//! - After a failed write, every round that is not reported yet fails.
 
-use std::io;
 use std::sync::{Arc, MutexGuard};
+use std::time::Instant;
 
+use crate::journal::flights::FlightState;
 use crate::journal::format::NAMES;
-use crate::journal::gathered::{Gathered, Phase, Round, Writing};
+use crate::journal::gathered::{Gathered, Phase, Writing};
+use crate::journal::pace::Pace;
 use crate::journal::writer::{self, Writer};
 use crate::journal::{Core, locked};
 use crate::medium::Dir;
@@ -51,14 +54,18 @@ impl<D: Dir> Core<D> {
         })
     }
 
-    /// Begins the gathered round as a direct write. Returns the lock if that is not possible. No
-    /// round is being written.
+    /// Begins the gathered round as a direct write. Returns the lock if that is not possible now.
     pub(super) fn start_direct<'a>(
         &self,
         mut gathered: GatheredLock<'a, D>,
     ) -> Option<GatheredLock<'a, D>> {
         let is_possible = gathered.takes_direct && gathered.is_in_use() && !gathered.stop;
-        let Some(direct) = self.direct.as_ref().filter(|_| is_possible) else {
+        if !is_possible || gathered.is_thread_writing {
+            return Some(gathered);
+        }
+        let now = D::BACKGROUND.then(Instant::now);
+        let slot = gathered.flights.free_slot(now);
+        let Some(slot) = slot.filter(|slot| *slot < self.direct.len()) else {
             return Some(gathered);
         };
         let Ok(mut held) = self.writer.try_lock() else {
@@ -73,15 +80,15 @@ impl<D: Dir> Core<D> {
         }
         self.note_room(writer);
         let in_other = writer.end_of_other();
-        let mut round = locked(&self.direct_round);
+        let mut round = gathered.flights.spare.pop().unwrap_or_default();
         gathered.take(&mut round);
         round.live_from = gathered.written_back;
-        gathered.writing = Writing::Direct;
+        let (file, pages) = writer.prepare(&mut round, slot);
+        let offset = round.offset;
+        gathered.flights.begin(round, slot, now);
         let wakes = std::mem::take(&mut gathered.is_asleep) || gathered.waiting > 0;
-        drop(gathered);
-        let (file, offset, pages) = writer.prepare(&mut round);
-        drop((round, held));
-        direct.start(file, offset, pages);
+        drop((held, gathered));
+        self.direct[slot].start(file, offset, pages);
         if wakes {
             self.wake_all();
         }
@@ -98,58 +105,80 @@ impl<D: Dir> Core<D> {
         let has_place = if writer.has_room(len) {
             in_other <= gathered.written_back || writer.has_room(len + self.most_bytes())
         } else {
-            in_other <= gathered.void_below
+            in_other <= gathered.void_below && gathered.writing() == Writing::Nothing
         };
         gathered.round.has_only_writes() && len <= writer.most_direct_bytes() && has_place
     }
 
-    /// Called by the thread that learns the end of the direct write.
-    pub(super) fn on_written(&self, outcome: WriteOutcome) {
-        match outcome {
-            WriteOutcome::Durable => self.finish_direct(Ok(()), true),
-            WriteOutcome::Failed(error) => self.finish_direct(Err(error), false),
-            WriteOutcome::Incomplete | WriteOutcome::Unsupported => {
-                let mut gathered = self.gathered();
-                gathered.takes_direct &= matches!(outcome, WriteOutcome::Incomplete);
-                gathered.writing = Writing::ToRepeat;
-                drop(gathered);
-                self.wake_all();
+    /// Whether the last flush of a log is a direct write in flight, and another may join it.
+    pub(super) fn may_overlap(&self, pace: &Pace) -> bool {
+        let gathered = self.gathered();
+        pace.last_round < gathered.rounds_taken && gathered.flights.has_room()
+    }
+
+    /// Called by the thread that learns the end of a direct write.
+    pub(super) fn on_written(&self, slot: usize, outcome: WriteOutcome) {
+        let mut gathered = self.gathered();
+        gathered.takes_direct &= !matches!(outcome, WriteOutcome::Unsupported);
+        let state = match outcome {
+            WriteOutcome::Durable => FlightState::Ended { is_direct: true },
+            WriteOutcome::Incomplete | WriteOutcome::Unsupported => FlightState::Incomplete,
+            WriteOutcome::Failed(error) => {
+                gathered.phase = Phase::Failed(Arc::new(error));
+                FlightState::Ended { is_direct: false }
             }
-        }
+        };
+        gathered.flights.end(slot, state);
+        self.report_ended(gathered);
     }
 
     /// Writes the bytes of an incomplete direct write again, through the page cache, and waits for
     /// the disk.
     pub(super) fn repeat_direct(&self) {
+        let Some((slot, offset)) = self.gathered().flights.to_repeat() else {
+            return;
+        };
         let repeated = match locked(&self.writer).as_ref() {
-            Some(writer) => writer.repeat(),
+            _ if self.gathered().error().is_some() => Ok(()), // The round gets that error.
+            Some(writer) => writer.repeat(slot, offset),
             None => Err(writer::closed()),
         };
-        self.finish_direct(repeated, false);
+        let mut gathered = self.gathered();
+        if let Err(error) = repeated {
+            gathered.phase = Phase::Failed(Arc::new(error));
+        }
+        let state = FlightState::Ended { is_direct: false };
+        gathered.flights.end(slot, state);
+        self.report_ended(gathered);
     }
 
-    /// Reports the end of the round to its logs, and begins the next one.
-    fn finish_direct(&self, outcome: io::Result<()>, is_direct: bool) {
-        let error = outcome.err().map(Arc::new);
-        // Taken out, because the callbacks of the logs make system calls.
-        let mut round = std::mem::replace(&mut *locked(&self.direct_round), Round::placeholder());
-        match &error {
-            None => self.gathered().is_durable_unconfirmed(&round),
-            Some(error) => self.gathered().phase = Phase::Failed(error.clone()),
+    /// Reports the ends of the oldest rounds to their logs, and begins the next round.
+    fn report_ended<'a>(&'a self, mut gathered: GatheredLock<'a, D>) {
+        while let Some((mut round, is_direct)) = gathered.flights.take_ended() {
+            let error = gathered.error();
+            if error.is_none() {
+                gathered.is_durable_unconfirmed(&round);
+            }
+            drop(gathered); // The callbacks of the logs make system calls.
+            round.report(&self.root, error.as_ref(), is_direct);
+            gathered = self.gathered();
+            gathered.flights.spare.push(round);
         }
-        round.report(&self.root, error.as_ref(), is_direct);
-        *locked(&self.direct_round) = round;
-        let mut gathered = self.gathered();
-        gathered.writing = Writing::Nothing;
-        let wakes = gathered.waiting > 0 || !gathered.to_close.is_empty();
+        let has_job = !gathered.to_close.is_empty() || gathered.writing() == Writing::ToRepeat;
+        let wakes = has_job || gathered.waiting > 0;
         self.begin_due(gathered, wakes);
     }
 
-    /// Reports the end of the running direct write if it is over. With `wait`, waits for that.
+    /// Reports the ends of the direct writes that are over. With `wait`, waits for the oldest.
     pub(super) fn poll_direct(&self, wait: bool) {
-        let direct = self.direct.as_ref().expect("a direct write runs");
-        direct.poll(wait);
-        if D::BACKGROUND && wait && self.gathered().writing == Writing::Direct {
+        if !wait {
+            return self.direct.iter().rev().for_each(|it| it.poll(false));
+        }
+        let oldest = self.gathered().flights.running().next();
+        if let Some(slot) = oldest {
+            self.direct[slot].poll(true);
+        }
+        if D::BACKGROUND && self.gathered().writing() == Writing::Direct {
             // Another thread may be about to start the write, or to finish the round.
             std::thread::yield_now();
         }

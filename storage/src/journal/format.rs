@@ -5,15 +5,16 @@
 //!             ├ header ┼ round ┼ round ┼ … old bytes ┤
 //!  header:    0       8        12        14      16     24          32      40       44
 //!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┼ directory ┼ epoch ┼ crc32c ┤     version 1 ends at 24
-//!  round:     0       8        12    16      24          32      36  40
-//!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ 0 ┼ entry ┼ entry ┼ …
+//!  round:     0       8        12    16      24          32      36           40
+//!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ unreported ┼ entry ┼ entry ┼ …
 //!  entry:     0     4          6      8                  16            24
 //!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ incarnation ┼ name ┼ bytes ┤
 //! ```
 //!
 //! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries
 //! are numbered in the order in which they are written; `first` is the number of the first one.
-//! Those below `live_from` are not needed any more.
+//! Those below `live_from` are not needed any more. The `unreported` entries before `first` were
+//! still in flight when the round was written. Before version 3 there were none.
 //!
 //! The salt is a random number that never leaves the journal. Entries hold the commands of clients,
 //! and without it a command could pass for a round.
@@ -31,14 +32,16 @@ pub(super) const NAMES: [&str; 2] = ["journal-0", "journal-1"];
 /// Offset of the first round, and the multiple at which each one begins.
 pub(super) const STEP: u64 = 4096;
 
-/// Length of a header of version 1. Version 2 begins with the same fields, so that a build that
-/// lacks it names the version.
+/// Length of a header of version 1. Later ones begin with the same fields, so that a build that
+/// lacks them names the version.
 pub(super) const HEADER_LEN: usize = 24;
 /// Length of a header with its epoch.
 pub(super) const LONG_HEADER_LEN: usize = 44;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr jrnl\n");
 const WITHOUT_EPOCH: u16 = 1;
 const WITH_EPOCH: u16 = 2;
+/// A build without this version would take a hole among the last rounds for damage.
+const WITH_OVERLAP: u16 = 3;
 
 pub(super) const ROUND_LEN: usize = 40;
 
@@ -64,7 +67,11 @@ pub(super) fn header(state: State) -> Vec<u8> {
     };
     out[14] = state;
     out[16..].copy_from_slice(&salt.to_le_bytes());
-    small_file::write_header(&mut out, MAGIC, epoch.map_or(WITHOUT_EPOCH, |_| WITH_EPOCH));
+    small_file::write_header(
+        &mut out,
+        MAGIC,
+        epoch.map_or(WITHOUT_EPOCH, |_| WITH_OVERLAP),
+    );
     if let Some(epoch) = epoch {
         out.extend(epoch.directory.to_le_bytes());
         out.extend(epoch.number.to_le_bytes());
@@ -82,7 +89,9 @@ pub(super) fn state(bytes: &[u8], path: &Path) -> Result<State, StorageError> {
     }
     let mut epoch = None;
     if small_file::version(header) != WITHOUT_EPOCH {
-        small_file::check_version(header, WITH_EPOCH, path)?;
+        if small_file::version(header) != WITH_EPOCH {
+            small_file::check_version(header, WITH_OVERLAP, path)?;
+        }
         let is_intact = |long: &&[u8]| crc32c::crc32c(&long[16..40]) == u32_at(long, 40);
         let long = bytes.get(..LONG_HEADER_LEN).filter(is_intact);
         let long = long.ok_or_else(damaged)?;
@@ -102,7 +111,7 @@ pub(super) enum Kind {
     Write = 1,
     /// The file is durable without the entries that it has below this number.
     Forget = 2,
-    /// A `Forget` that did not come true.
+    /// A `Forget` that did not come true, or the only entry of an idle journal's round.
     Nothing = 3,
 }
 
@@ -148,7 +157,13 @@ pub(super) struct Round<'a> {
     pub(super) first: u64,
     pub(super) count: u32,
     pub(super) live_from: u64,
+    unreported: u32,
     entries: &'a [u8],
+}
+
+/// Sets that field of a round, before its [`seal`].
+pub(super) fn set_unreported(bytes: &mut [u8], count: u32) {
+    bytes[36..40].copy_from_slice(&count.to_le_bytes());
 }
 
 /// Completes a round: `bytes` has room for the header, and then `count` entries.
@@ -175,6 +190,7 @@ impl<'a> Round<'a> {
             first: u64_at(bytes, 16),
             live_from: u64_at(bytes, 24),
             count: u32_at(bytes, 32),
+            unreported: u32_at(bytes, 36),
             entries: &bytes[ROUND_LEN..],
         })
     }
@@ -187,6 +203,15 @@ impl<'a> Round<'a> {
     /// Grows with each round that adds entries or makes any void.
     pub(super) fn progress(&self) -> (u64, u64) {
         (self.end(), self.live_from)
+    }
+
+    /// Whether the round after the one with this progress was durable when this one was written.
+    /// It is another round than this.
+    pub(super) fn vouches_beyond(&self, progress: (u64, u64)) -> bool {
+        match self.unreported {
+            0 => self.progress() > progress,
+            count => self.first.saturating_sub(count.into()) > progress.0,
+        }
     }
 
     /// Returns the round's length in the file, with its padding.

@@ -3,19 +3,16 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use crate::buffer;
-use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
+use crate::journal::flights::Flights;
+use crate::journal::format::Kind;
 use crate::journal::health::Health;
 use crate::journal::names::NameFilter;
 use crate::journal::pace::Demand;
-use crate::medium::ticket::Ticket;
-use crate::medium::{Dir, File, FlushError, Map};
-use crate::warnings::{OrWarn, Survived};
+use crate::journal::round::{Forgotten, Round, Written};
+use crate::medium::File;
 
 /// Flushes without a journal after its files could not be created, until that is tried again.
 const PAUSE: u32 = 100_000;
@@ -23,14 +20,14 @@ const PAUSE: u32 = 100_000;
 /// The journal counts as shared for so many flushes after many logs have flushed at the same time.
 const SHARED_FOR: u32 = 1024;
 
-/// The state of the write of the current round.
+/// How rounds are being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writing {
     Nothing,
     Thread,
-    /// A direct write runs.
+    /// Direct writes are in flight.
     Direct,
-    /// The direct write was incomplete, and the thread has to repeat it.
+    /// A direct write was incomplete, and the thread has to repeat it.
     ToRepeat,
 }
 
@@ -48,29 +45,6 @@ pub(super) enum Phase {
     Leaving,
     /// The journal could not be written. Logs with entries in it cannot flush any more.
     Failed(Arc<io::Error>),
-}
-
-/// The sectors of a file that were written since its last flush.
-pub(super) struct Written<'a, F> {
-    pub(super) incarnation: u64,
-    pub(super) file: &'a F,
-    pub(super) map: Option<&'a Map>,
-    pub(super) range: Range<u64>,
-}
-
-impl<F: File> Written<'_, F> {
-    fn append_to(&self, out: &mut Vec<u8>) -> io::Result<()> {
-        let range = self.range.start as usize..self.range.end as usize;
-        if let Some(map) = self.map.filter(|map| range.end <= map.len()) {
-            // SAFETY: the owner of the log has written the range, and is here to flush it, with the
-            // directory locked. So it neither appends nor truncates meanwhile.
-            out.extend_from_slice(unsafe { map.in_place(range) });
-            return Ok(());
-        }
-        let at = out.len();
-        buffer::resize(out, at + range.len());
-        self.file.read_at(self.range.start, &mut out[at..])
-    }
 }
 
 /// A file of which the journal has entries.
@@ -110,7 +84,7 @@ pub(super) struct Gathered<F> {
     pub(super) written_back: u64,
     /// A durable round says so for this number: a replay leaves out entries below it.
     pub(super) void_below: u64,
-    /// The last durable round says so for this number. That counts when another one follows.
+    /// The last reported round says so for this number. That counts once another vouches for it.
     declared_void: u64,
     /// Bytes that were gathered since the last write-back for short flushes.
     pub(super) unwritten_bytes: u64,
@@ -119,7 +93,10 @@ pub(super) struct Gathered<F> {
     pub(super) to_close: Vec<F>,
     /// A round was submitted.
     pub(super) is_due: bool,
-    pub(super) writing: Writing,
+    /// The number of rounds that have begun.
+    pub(super) rounds_taken: u64,
+    pub(super) is_thread_writing: bool,
+    pub(super) flights: Flights<F>,
     /// Direct writes are possible, as far as is known.
     pub(super) takes_direct: bool,
     /// The owner of the logs submits rounds. One with few logs need not, and they do without the
@@ -152,7 +129,9 @@ impl<F> Default for Gathered<F> {
             declared_void: 0,
             unwritten_bytes: 0,
             to_close: Vec::new(),
-            writing: Writing::Nothing,
+            rounds_taken: 0,
+            is_thread_writing: false,
+            flights: Flights::new(),
             takes_direct: false,
             has_submitter: false,
             is_asleep: false,
@@ -168,6 +147,23 @@ impl<F> Default for Gathered<F> {
 impl<F: File> Gathered<F> {
     pub(super) fn is_in_use(&self) -> bool {
         matches!(self.phase, Phase::InUse)
+    }
+
+    pub(super) fn writing(&self) -> Writing {
+        match self.flights.oldest() {
+            None if self.is_thread_writing => Writing::Thread,
+            None => Writing::Nothing,
+            Some(_) if self.flights.to_repeat().is_some() => Writing::ToRepeat,
+            Some(_) => Writing::Direct,
+        }
+    }
+
+    /// The error with which the journal has failed.
+    pub(super) fn error(&self) -> Option<Arc<io::Error>> {
+        match &self.phase {
+            Phase::Failed(error) => Some(error.clone()),
+            _ => None,
+        }
     }
 
     /// Counts a flush, which is one of many at the same time or not.
@@ -265,24 +261,27 @@ impl<F: File> Gathered<F> {
             }
             return Ok(());
         }
-        let forgotten = self.health(name)?.cloned().map(|health| {
+        let health = self.health(name)?.cloned();
+        if health.is_some() {
             self.forget(name, self.next);
-            (self.round.forgotten.len() - 1, health)
-        });
-        self.round.separate_flushes.push(SeparateFlush {
-            file: file.clone(),
-            ticket: self.round.tickets.len(),
-            forgotten,
-        });
+        }
+        self.round.add_separate_flush(file.clone(), health);
         Ok(())
     }
 
-    /// Adds the entry that makes a replay leave out those that this file has below this number.
+    /// See [`Round::forget`].
     pub(super) fn forget(&mut self, name: &[u8], below: u64) {
         self.next += 1;
-        let at = self.round.put(Kind::Forget, (0, name), below, 0);
-        let name = name.into();
-        self.round.forgotten.push(Forgotten { name, below, at });
+        self.round.forget(name, below);
+    }
+
+    /// Makes a round due for which no log waits. Like any other, it says which entries are void.
+    pub(super) fn add_mark(&mut self) {
+        if self.is_in_use() && !self.stop {
+            self.next += 1;
+            self.round.put(Kind::Nothing, (0, &[]), 0, 0);
+            self.is_due = true;
+        }
     }
 
     /// Takes the round, and begins to gather the next one in the memory of `last`.
@@ -290,6 +289,10 @@ impl<F: File> Gathered<F> {
         last.clear();
         last.first = self.next;
         std::mem::swap(&mut self.round, last);
+        let reported_below = self.flights.oldest().unwrap_or(last).first;
+        last.unreported = (last.first - reported_below) as u32;
+        last.vouched_void = self.declared_void;
+        self.rounds_taken += 1;
         self.is_due = false;
     }
 
@@ -302,7 +305,8 @@ impl<F: File> Gathered<F> {
     pub(super) fn is_durable(&mut self, round: &mut Round<F>) {
         for Forgotten { name, below, .. } in round.forgotten.drain(..) {
             if self.live.get(&name).is_some_and(|live| live.last < below) {
-                self.live.remove(&name);
+                let live = self.live.remove(&name);
+                self.to_close.extend(live.map(|live| live.file));
                 self.names.remove(&name);
             }
         }
@@ -311,13 +315,12 @@ impl<F: File> Gathered<F> {
         }
     }
 
-    /// The round is durable, and no empty one follows it. It confirms the one before.
+    /// The direct round is durable, and so are all before it. No round vouches for it yet.
     pub(super) fn is_durable_unconfirmed(&mut self, round: &Round<F>) {
-        let below = std::mem::replace(&mut self.declared_void, round.live_from);
-        if below > self.void_below {
-            let voided = self.live.values().filter(|live| live.last < below);
-            self.to_close.extend(voided.map(|live| live.file.clone()));
-            self.void(below);
+        self.declared_void = round.live_from;
+        self.void(round.vouched_void);
+        if round.is_empty() && self.void_below < self.declared_void {
+            self.add_mark(); // The journal is idle, so no other round would vouch for this one.
         }
     }
 
@@ -328,6 +331,7 @@ impl<F: File> Gathered<F> {
             self.live.retain(|name, live| {
                 if live.last < below {
                     self.names.remove(name);
+                    self.to_close.push(live.file.clone());
                 }
                 live.last >= below
             });
@@ -365,149 +369,5 @@ impl<F: File> Gathered<F> {
     /// Whether a replay would find nothing to do.
     pub(super) fn is_settled(&self) -> bool {
         self.live.is_empty()
-    }
-}
-
-/// A file that is flushed beside the round.
-struct SeparateFlush<F> {
-    file: F,
-    /// The log that asked for it, as an index.
-    ticket: usize,
-    /// The entry which says that the journal is not needed for it any more, as an index, and the
-    /// health of the file.
-    forgotten: Option<(usize, Arc<Health>)>,
-}
-
-/// The entries that a file has below this number are void.
-struct Forgotten {
-    name: Box<[u8]>,
-    below: u64,
-    /// Offset in the round.
-    at: usize,
-}
-
-/// Entries that are written and flushed together, and the logs that wait for that.
-pub(super) struct Round<F> {
-    /// Room for the header, then the entries.
-    pub(super) bytes: Vec<u8>,
-    pub(super) first: u64,
-    pub(super) count: u32,
-    pub(super) live_from: u64,
-    /// The file that it was written to, as an index.
-    pub(super) file: usize,
-    tickets: Vec<(Arc<Ticket>, Option<FlushError>)>,
-    separate_flushes: Vec<SeparateFlush<F>>,
-    forgotten: Vec<Forgotten>,
-}
-
-impl<F> Default for Round<F> {
-    fn default() -> Self {
-        let mut round = Self::placeholder();
-        round.clear();
-        round
-    }
-}
-
-impl<F> Round<F> {
-    /// A round without memory, which has to be cleared before its use.
-    pub(super) fn placeholder() -> Self {
-        Self {
-            bytes: Vec::new(),
-            first: 0,
-            count: 0,
-            live_from: 0,
-            file: 0,
-            tickets: Vec::new(),
-            separate_flushes: Vec::new(),
-            forgotten: Vec::new(),
-        }
-    }
-
-    /// Whether it has entries, and needs nothing but its own write.
-    pub(super) fn has_only_writes(&self) -> bool {
-        self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.tickets.is_empty()
-    }
-
-    fn clear(&mut self) {
-        self.bytes.resize(ROUND_LEN, 0);
-        self.count = 0;
-        self.tickets.clear();
-        self.separate_flushes.clear();
-        self.forgotten.clear();
-    }
-
-    fn put(&mut self, kind: Kind, file: (u64, &[u8]), value: u64, len: usize) -> usize {
-        self.count += 1;
-        format::put_entry(&mut self.bytes, kind, file, value, len)
-    }
-
-    /// This ticket is complete when the round is. What failed already does not wait for it.
-    pub(super) fn ends_with(&mut self, ticket: Arc<Ticket>, failed: Option<FlushError>) {
-        self.tickets.push((ticket, failed));
-    }
-}
-
-impl<F: File> Round<F> {
-    /// Copies a range of a file. `false`: there is no room, or it cannot be read.
-    fn copy(&mut self, name: &[u8], written: &Written<'_, F>, most_bytes: usize) -> bool {
-        let range = &written.range;
-        let (before, len) = (self.bytes.len(), (range.end - range.start) as usize);
-        if before + len > most_bytes {
-            return false;
-        }
-        self.put(Kind::Write, (written.incarnation, name), range.start, len);
-        let read = written.append_to(&mut self.bytes);
-        let is_read = read
-            .or_warn(Survived::JournalCopy, written.file.path())
-            .is_some();
-        if !is_read {
-            self.bytes.truncate(before);
-            self.count -= 1;
-        }
-        is_read
-    }
-
-    /// Flushes the files that are not part of the round.
-    pub(super) fn flush_separately(&mut self) {
-        for flush in self.separate_flushes.drain(..) {
-            let flushed = match &flush.forgotten {
-                Some((at, health)) => health.sync(&flush.file, self.forgotten[*at].below),
-                None => flush.file.sync(),
-            };
-            let Err(source) = flushed else {
-                continue;
-            };
-            if let Some((at, _)) = flush.forgotten {
-                self.forgotten[at].below = 0;
-                format::cancel(&mut self.bytes, self.forgotten[at].at);
-            }
-            let path = flush.file.path().to_owned();
-            self.tickets[flush.ticket].1 = Some(FlushError { path, source });
-        }
-    }
-
-    /// Tells the logs how the round ended. `root` is the directory of the journal, for an error.
-    pub(super) fn report(
-        &mut self,
-        root: &impl Dir,
-        error: Option<&Arc<io::Error>>,
-        is_direct: bool,
-    ) {
-        for (ticket, failed) in self.tickets.drain(..) {
-            let of_round = || {
-                error.map(|error| FlushError {
-                    path: root.path(NAMES[self.file]),
-                    source: io::Error::new(error.kind(), error.clone()),
-                })
-            };
-            ticket
-                .direct_flushes
-                .fetch_add(is_direct.into(), Ordering::Relaxed);
-            ticket.finish(failed.or_else(of_round));
-        }
     }
 }

@@ -20,12 +20,12 @@
 //! - An entry has whole sectors of a file, as they were when its log started the flush. So a replay
 //!   leaves what a power failure could have left without a journal: each sector as flushed, or
 //!   newer.
-//! - There is one round at a time. The next one is written when it is durable. So an invalid round
-//!   before a valid one is damage, and not the torn end of the journal.
+//! - Rounds are reported in order. A round *vouches* for those that were reported when it began. So
+//!   a missing round is damage if a later one vouches for it, and otherwise the torn end.
 //! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal
 //!   has entries also makes it forget them, before it reports success.
-//! - A round that makes entries void counts when another durable one follows it, because damage to
-//!   the last round goes unnoticed.
+//! - A round that makes entries void counts when a durable one vouches for it. Until then its
+//!   damage would go unnoticed.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a
 //!   durable round says so.
 //! - A journal of another epoch or directory is not replayed (`epoch.rs`), and no replay overwrites
@@ -41,14 +41,18 @@ mod dir;
 mod direct;
 mod epoch;
 mod flags;
+mod flights;
+mod flusher;
 mod format;
 mod gathered;
 mod health;
 mod names;
 mod newer;
+mod overlap;
 mod overlay;
 mod pace;
 mod replay;
+mod round;
 mod rounds;
 mod stepped;
 #[cfg(test)]
@@ -67,22 +71,24 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 use std::{fmt, io};
 
-pub use dir::{Journaled, JournaledFile, JournaledFlusher};
+pub use dir::{Journaled, JournaledFile};
 use direct::GatheredLock;
 use flags::Flags;
-use gathered::{Gathered, Phase, Round, Writing, Written};
+pub use flusher::JournaledFlusher;
+use gathered::{Gathered, Phase, Writing};
 use names::NameFilter;
 pub use overlay::{NoFlusher, Overlay, OverlayFile};
 use pace::Pace;
 pub(crate) use replay::Pending;
 pub use replay::{replay, replay_set_aside};
+use round::Written;
 use stepped::StandIn;
 #[doc(hidden)]
 pub use stepped::{SteppedJournal, ThreadWaits};
 use write_back::WriteBack;
 use writer::Writer;
 
-use crate::medium::direct::{DirectWriter, OnWritten};
+use crate::medium::direct::DirectWriter;
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, FlushError};
@@ -158,12 +164,9 @@ struct Core<D: Dir> {
     changed: Condvar,
     /// Held while a round is written. `None` while there are no files.
     writer: Mutex<Option<Writer<D>>>,
-    /// `None` if the medium has no direct writes. It holds no state that a panic could leave half
-    /// changed, nor does the work below.
-    direct: AssertUnwindSafe<Option<Box<dyn DirectWriter<D::File>>>>,
-    /// The round of the running direct write, or the memory for the next one. Locked after
-    /// `gathered`, for moments.
-    direct_round: Mutex<Round<D::File>>,
+    /// A writer for each slot of `flights.rs`; none if the medium has no direct writes. They hold no
+    /// state that a panic could leave half changed, nor does the work below.
+    direct: AssertUnwindSafe<Vec<Box<dyn DirectWriter<D::File>>>>,
     names: Arc<NameFilter>,
     write_back: WriteBack<D::File>,
     write_back_work: AssertUnwindSafe<Work>,
@@ -199,8 +202,7 @@ impl<D: Dir> Journal<D> {
         let prefix = root.path("f").as_os_str().len() - 1;
         let gathered = Gathered::default();
         let core = Arc::new_cyclic(|core| Core {
-            direct: AssertUnwindSafe(root.direct_writer(Core::on_written_of(core.clone()))),
-            direct_round: Mutex::new(Round::placeholder()),
+            direct: AssertUnwindSafe(Core::direct_writers(&root, core)),
             names: gathered.names.clone(),
             write_back: WriteBack::new(),
             write_back_work: AssertUnwindSafe(Core::write_back_of(core.clone())),
@@ -218,7 +220,7 @@ impl<D: Dir> Journal<D> {
             files: Mutex::default(),
             flags: Flags::default(),
         });
-        core.gathered().takes_direct = core.direct.is_some();
+        core.gathered().takes_direct = !core.direct.is_empty();
         if D::BACKGROUND {
             // Here, because a thread inherits the priority of the one that starts it.
             let thread = std::thread::Builder::new().name("ringraft-journal".into());
@@ -242,7 +244,7 @@ impl<D: Dir> Journal<D> {
         self.0.close()
     }
 
-    /// Begins a round with what the logs have asked for, unless one runs: then it is the next one.
+    /// Begins a round with what the logs have asked for, at once or when those in flight let it.
     /// Never waits.
     pub(crate) fn submit(&self) {
         self.0.submit();
@@ -251,7 +253,7 @@ impl<D: Dir> Journal<D> {
     /// Whether a direct write runs, or may begin without another call.
     pub(crate) fn is_writing_directly(&self) -> bool {
         let gathered = self.0.gathered();
-        gathered.writing == Writing::Direct || gathered.takes_direct && gathered.is_due
+        gathered.writing() == Writing::Direct || gathered.takes_direct && gathered.is_due
     }
 }
 
@@ -262,12 +264,16 @@ impl<D: Dir> Drop for Journal<D> {
 }
 
 impl<D: Dir> Core<D> {
-    fn on_written_of(core: Weak<Self>) -> OnWritten {
-        Arc::new(move |outcome| {
-            if let Some(core) = core.upgrade() {
-                core.on_written(outcome);
-            }
-        })
+    fn direct_writers(root: &D, core: &Weak<Self>) -> Vec<Box<dyn DirectWriter<D::File>>> {
+        let writer = |slot| {
+            let core = core.clone();
+            root.direct_writer(Arc::new(move |outcome| {
+                if let Some(core) = core.upgrade() {
+                    core.on_written(slot, outcome);
+                }
+            }))
+        };
+        (0..overlap::MAX_ROUNDS).map_while(writer).collect()
     }
 
     fn write_back_of(core: Weak<Self>) -> Work {
@@ -328,6 +334,7 @@ impl<D: Dir> Core<D> {
         }
         let is_wanted = (is_many || is_short) && may_stay && gathered.is_in_use();
         let is_wanted = is_wanted && pace.flag.admits();
+        pace.overlaps = is_wanted && gathered.takes_direct && gathered.flights.overlap.gains();
         let has_entries = |file: &JournaledFile<D>| gathered.has(self.name_of(file.path()));
         if !is_wanted && (gathered.is_settled() || !files.iter().any(has_entries)) {
             let is_missing = matches!(gathered.phase, Phase::Missing);
@@ -342,7 +349,8 @@ impl<D: Dir> Core<D> {
             }
             return false;
         }
-        ticket.begin(1);
+        ticket.add_round();
+        pace.last_round = gathered.rounds_taken;
         let mut failed = None;
         for file in files {
             let name = self.name_of(file.path());
@@ -412,15 +420,16 @@ impl<D: Dir> Core<D> {
         gathered.is_due = true;
         // The thread sees to the end of the direct write before its own round, in case no other
         // thread reaps.
-        let wakes = gathered.writing == Writing::Direct && !gathered.round.has_only_writes();
+        let wakes = gathered.writing() == Writing::Direct && !gathered.round.has_only_writes();
         self.begin_due(gathered, wakes);
     }
 
-    /// Begins the round that is due, or has the thread do that, unless one is being written. With
-    /// `wakes`, wakes all threads anyway.
+    /// Begins the round that is due, or has the thread do that, unless it has to wait for others.
+    /// With `wakes`, wakes all threads anyway.
     fn begin_due(&self, gathered: GatheredLock<'_, D>, mut wakes: bool) {
-        if gathered.is_due && gathered.writing == Writing::Nothing {
-            wakes |= self.start_direct(gathered).is_some();
+        if gathered.is_due {
+            let left = self.start_direct(gathered);
+            wakes |= left.is_some_and(|gathered| gathered.writing() == Writing::Nothing);
         } else {
             drop(gathered);
         }
@@ -429,19 +438,19 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// Waits until the ticket is complete. Only a caller that `reaps` waits for a direct write
+    /// Waits until a flush `has_ended`. Only a caller that `reaps` waits for a direct write
     /// itself: other flushes end through it meanwhile, which a thread of low priority would delay.
-    fn wait(self: &Arc<Self>, ticket: &Ticket, reaps: bool) {
+    fn wait(self: &Arc<Self>, has_ended: impl Fn() -> bool, reaps: bool) {
         if self.is_run_by_logs() {
-            while !ticket.is_complete() {
+            while !has_ended() {
                 self.turn(true);
             }
             return;
         }
         self.submit();
         let mut gathered = self.gathered();
-        while !ticket.is_complete() {
-            if reaps && gathered.writing == Writing::Direct {
+        while !has_ended() {
+            if reaps && gathered.writing() == Writing::Direct {
                 drop(gathered);
                 self.poll_direct(true);
                 gathered = self.gathered();
@@ -478,12 +487,12 @@ impl<D: Dir> Core<D> {
     /// Makes the journal forget the entries that a file has below this number.
     fn forget(self: &Arc<Self>, name: &[u8], below: u64) -> io::Result<()> {
         let ticket = Ticket::new(None);
-        ticket.begin(1);
+        ticket.add_round();
         let mut gathered = self.gathered();
         gathered.forget(name, below);
         gathered.round.ends_with(ticket.clone(), None);
         drop(gathered);
-        self.wait(&ticket, false);
+        self.wait(|| ticket.is_complete(), false);
         ticket.outcome().map_err(|failed| failed.source)
     }
 

@@ -20,8 +20,9 @@ use std::time::{Duration, Instant};
 use crate::journal::JournalOptions;
 use crate::journal::flags::Flag;
 
-/// The most bytes in a short flush.
-const SHORT_BYTES: u64 = 16 << 10;
+/// The most bytes in a short flush. Writing them twice takes less time than the further requests
+/// for a flush of new blocks.
+const SHORT_BYTES: u64 = 128 << 10;
 const FULL_CREDIT: u64 = 128;
 
 /// The number of short flushes within [`DEMAND_TIME`] that justifies creating the files of a
@@ -43,13 +44,17 @@ pub(super) struct Pace {
     /// void.
     pub(super) sealed_below: u64,
     pub(super) flag: Flag,
+    /// The number of the round with the log's last flush.
+    pub(super) last_round: u64,
+    /// That flush went to a journal whose rounds overlap.
+    pub(super) overlaps: bool,
 }
 
 impl Pace {
     /// Counts a flush. Returns whether the log's flushes are short on the whole.
     pub(super) fn count(&mut self, bytes: u64, options: &JournalOptions) -> bool {
         let full = scaled(options, FULL_CREDIT);
-        self.credit = if bytes <= SHORT_BYTES.min(options.most_of_log() / 4) {
+        self.credit = if bytes <= (options.file_bytes / 256).clamp(4 << 10, SHORT_BYTES) {
             full.min(self.credit + 1)
         } else {
             self.credit.saturating_sub((full / 16).max(1))
@@ -101,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_log_with_mixed_flushes_keeps_its_way() {
-        let (short, long) = (512, 100 << 10);
+        let (short, long) = (100 << 10, 200 << 10);
         let mixed = |every| (1..5000).map(move |at| if at % every == 0 { long } else { short });
         let after_short = |every| [short; 200].into_iter().chain(mixed(every));
         assert_eq!(changes(mixed(2)), [0; 0]);

@@ -459,8 +459,8 @@ fn chain(bytes: &[u8], salt: u64) -> (Vec<Round<'_>>, usize) {
     (rounds, at)
 }
 
-/// All rounds that count, in order. The last one may be torn: nothing was acknowledged for it. If
-/// any other is missing, returns the number of the file, and the offset.
+/// All rounds that count, in order. They end at the first hole: nothing from there on was
+/// acknowledged. If a round says otherwise, returns the number of the file, and the offset.
 fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usize, u64)> {
     let [first, second] = [chain(&files[0], salt), chain(&files[1], salt)];
     let end = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.last().map(Round::end);
@@ -472,15 +472,13 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
         _ => [first, second],
     };
     let Some(last) = new.last().copied() else {
-        return if has_later_round(files, salt, (0, 0)) {
+        return if is_hole_damage(files, salt, (0, 0)) {
             Err((newest, STEP))
         } else {
             Ok(Vec::new())
         };
     };
-    // A valid round that is newer than the last of the chain: the one between them was durable,
-    // too.
-    if has_later_round(files, salt, last.progress()) {
+    if is_hole_damage(files, salt, last.progress()) {
         return Err((newest, new_ends_at as u64));
     }
     let begins = new[0].first;
@@ -495,13 +493,13 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
     Ok(rounds)
 }
 
-/// Whether a valid round is beyond this [`Round::progress`].
-fn has_later_round(files: &[Vec<u8>; 2], salt: u64, progress: (u64, u64)) -> bool {
+/// Whether a valid round vouches for the missing one after this [`Round::progress`].
+fn is_hole_damage(files: &[Vec<u8>; 2], salt: u64, progress: (u64, u64)) -> bool {
     files.iter().any(|bytes| {
         (STEP as usize..bytes.len())
             .step_by(STEP as usize)
             .filter_map(|at| Round::decode(&bytes[at..], salt))
-            .any(|round| round.progress() > progress)
+            .any(|round| round.vouches_beyond(progress))
     })
 }
 

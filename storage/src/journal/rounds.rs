@@ -5,13 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::journal::direct::GatheredLock;
 use crate::journal::format::{NAMES, STEP};
-use crate::journal::gathered::{Phase, Round, Writing};
+use crate::journal::gathered::{Phase, Writing};
+use crate::journal::round::Round;
 use crate::journal::writer::{self, Writer};
 use crate::journal::{Core, locked};
 use crate::medium::Dir;
-use crate::warnings::{OrWarn, Survived, warn};
+use crate::warnings::{OrWarn, Survived};
 
 impl<D: Dir> Core<D> {
     /// Creates the files. If that fails, the logs go on without a journal.
@@ -27,7 +27,7 @@ impl<D: Dir> Core<D> {
         *writer = created.or_warn(Survived::JournalCreation, &self.root.path(NAMES[0]));
         if let Some(writer) = writer.as_mut() {
             self.flags.epoch.get_or_init(|| writer.epoch);
-            let takes_direct = self.direct.is_some() && writer.allow_direct();
+            let takes_direct = !self.direct.is_empty() && writer.allow_direct();
             self.gathered().takes_direct = takes_direct;
         }
         self.gathered().created(writer.is_some());
@@ -91,14 +91,15 @@ impl<D: Dir> Core<D> {
         }
         round.report(&self.root, error.as_ref(), false);
         // A thread that found its flush incomplete is asleep once this gets the lock.
-        drop(self.gathered());
+        let voided = std::mem::take(&mut self.gathered().to_close);
         self.wake_all();
+        drop(voided);
     }
 
     /// For idle moments, called again and again: writes everything back, and then records that. The
     /// next start has nothing to do then, and no file stays open here.
     pub(super) fn settle(self: &Arc<Self>) {
-        let gathered = self.gathered();
+        let mut gathered = self.gathered();
         let next = gathered.next;
         if gathered.is_settled() || !gathered.is_in_use() {
             return;
@@ -107,20 +108,8 @@ impl<D: Dir> Core<D> {
             drop(gathered);
             return self.write_back_soon(next);
         }
-        drop(gathered);
-        let mut writer = locked(&self.writer);
-        // A direct write may have begun, or failed, meanwhile. None begins while the writer is
-        // locked.
-        let is_free = |gathered: GatheredLock<'_, D>| {
-            gathered.writing == Writing::Nothing && gathered.is_in_use()
-        };
-        if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(0))
-            && is_free(self.gathered())
-            && let Err(error) = self.mark(writer)
-        {
-            warn(Survived::JournalMark, &self.root.path(NAMES[0]), &error);
-            self.gathered().phase = Phase::Failed(Arc::new(error));
-        }
+        gathered.add_mark();
+        self.begin_due(gathered, false);
     }
 
     pub(super) fn close(self: &Arc<Self>) -> io::Result<()> {
@@ -128,10 +117,10 @@ impl<D: Dir> Core<D> {
         if !D::BACKGROUND {
             self.run_until_asleep();
         }
-        while self.gathered().writing == Writing::Direct {
+        while self.gathered().writing() == Writing::Direct {
             self.poll_direct(true);
         }
-        if self.gathered().writing == Writing::ToRepeat {
+        while self.gathered().writing() == Writing::ToRepeat {
             self.repeat_direct();
         }
         if locked(&self.writer).take().is_none() {

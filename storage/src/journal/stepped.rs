@@ -122,15 +122,18 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Whether a direct write is in flight.
     pub fn is_writing_directly(&self) -> bool {
-        self.core().gathered().writing == Writing::Direct
+        self.core().gathered().writing() == Writing::Direct
     }
 
-    /// Ends the direct write that is in flight, and reports that as [`Env::reap`](crate::Env::reap)
-    /// does.
-    pub fn end_direct_write(&self) {
-        if self.is_writing_directly() {
-            self.core().poll_direct(true);
-        }
+    /// A bit for each slot with a running direct write.
+    pub fn direct_writes(&self) -> u8 {
+        let gathered = self.core().gathered();
+        gathered.flights.running().map(|slot| 1 << slot).sum()
+    }
+
+    /// Ends the direct write in this slot, and reports that as [`Env::reap`](crate::Env::reap) does.
+    pub fn end_direct_write(&self, slot: usize) {
+        self.core().direct[slot].poll(true);
     }
 
     /// Returns the event that the thread waits for.
@@ -196,7 +199,7 @@ impl<D: Dir> Core<D> {
     /// For a log that takes the steps: ends the direct write if it is over, and begins the next
     /// round. With `wait`, waits for the former.
     pub(super) fn turn(self: &Arc<Self>, wait: bool) {
-        if self.gathered().writing == Writing::Direct {
+        if self.gathered().writing() == Writing::Direct {
             self.poll_direct(wait);
         }
         self.submit();

@@ -3,6 +3,7 @@
 
 mod copies;
 mod missing;
+mod overlap;
 mod short;
 
 use std::time::Duration;
@@ -45,6 +46,12 @@ pub(crate) fn on_memory(dir: &Journaled<Memory>) -> &Memory {
     dir.inner()
 }
 
+/// Takes the steps of an idle journal: a write-back, a round that says so, and one that vouches.
+fn settle(core: &Arc<Core<Memory>>) {
+    (0..2).for_each(|_| core.settle());
+    (0..2).for_each(|_| core.turn(true));
+}
+
 /// Three logs with one journal, and what they have acknowledged.
 struct Group {
     log: Log<Journaled<Memory>>,
@@ -84,6 +91,10 @@ fn open_all(memory: &Memory) -> Result<Vec<Group>, StorageError> {
 fn open_with(memory: &Memory, options: JournalOptions) -> Result<Vec<Group>, StorageError> {
     replay(memory)?;
     let journal = Journal::start(memory.clone(), options).expect("it needs no thread");
+    open_in(memory, &journal)
+}
+
+fn open_in(memory: &Memory, journal: &Arc<Journal<Memory>>) -> Result<Vec<Group>, StorageError> {
     let open = |name| {
         let dir = Journaled::new(memory.folder(name), Some(journal.clone()));
         let log = Log::open(dir, small(), CLUSTER, GROUP, NODE)?.0;
@@ -520,8 +531,9 @@ fn a_journal_with_a_truncated_file_is_refused() {
 fn a_damaged_round_without_entries_does_not_hide_the_next_one() {
     let (memory, mut groups) = journaled();
     let core = &groups[0].log.dir.journal().0;
-    core.settle(); // Writes back.
-    core.settle(); // Records that, in a round without entries.
+    // The thread confirms its round by a round without entries.
+    core.gathered().takes_direct = false;
+    settle(core);
     groups[0].commit(1, 8).expect("durable");
     let left = memory.power_cut(Loss::All);
     let damage_last_but_one = |bytes: &mut [u8]| {
@@ -590,8 +602,7 @@ fn an_idle_journal_settles_however_full_it_is() {
             groups[0].commit(1, 8).expect("durable");
         }
         let core = &groups[0].log.dir.journal().0;
-        core.settle(); // Writes back.
-        core.settle(); // Records that.
+        settle(core);
         assert!(core.gathered().is_settled(), "after {rounds} flushes");
         groups[0].commit(1, 8).expect("durable");
         judge(&groups, &memory.power_cut(Loss::All), "used again");
@@ -645,7 +656,7 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
 fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
     type Leave = fn(&Arc<Core<Memory>>, &mut [Group]);
     let ways: [(&str, Leave); 3] = [
-        ("when idle", |core, _| (0..2).for_each(|_| core.settle())),
+        ("when idle", |core, _| settle(core)),
         ("by its own flush", |_, groups| {
             groups[0].log.dir.leave_journal().expect("flushed");
         }),

@@ -10,7 +10,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::journal::direct::GatheredLock;
-use crate::journal::gathered::{Phase, Round, Writing};
+use crate::journal::gathered::{Phase, Writing};
+use crate::journal::round::Round;
 use crate::journal::{Core, locked};
 use crate::medium::{Dir, File};
 
@@ -37,7 +38,7 @@ enum Stage<F> {
 /// comes in between.
 pub(super) enum Next<'a, D: Dir> {
     Step,
-    /// Waits for the end of the direct write.
+    /// Waits for the end of the oldest direct write.
     Reap,
     /// Sleeps until it is woken.
     Sleep(GatheredLock<'a, D>),
@@ -104,15 +105,13 @@ impl<D: Dir> Core<D> {
     /// Takes a round that is no direct write, or does the most urgent of the other jobs.
     fn find_work(self: &Arc<Self>, progress: &mut Progress<D::File>) -> Next<'_, D> {
         let mut gathered = self.gathered();
-        if gathered.writing == Writing::Thread {
-            gathered.writing = Writing::Nothing;
-        }
-        if gathered.writing == Writing::ToRepeat {
+        gathered.is_thread_writing = false;
+        if gathered.writing() == Writing::ToRepeat {
             drop(gathered);
             self.repeat_direct();
-        } else if gathered.is_due && gathered.writing == Writing::Nothing {
+        } else if gathered.is_due && gathered.writing() == Writing::Nothing {
             if let Some(mut gathered) = self.start_direct(gathered) {
-                gathered.writing = Writing::Thread;
+                gathered.is_thread_writing = true;
                 gathered.take(&mut progress.round);
                 progress.stage = Stage::Taken;
             }
@@ -126,10 +125,10 @@ impl<D: Dir> Core<D> {
         } else if matches!(gathered.phase, Phase::Creating) {
             drop(gathered);
             self.create();
-        } else if gathered.is_settled() && gathered.writing == Writing::Nothing {
+        } else if gathered.is_settled() && gathered.writing() == Writing::Nothing {
             // Frees their memory.
             progress.round = Round::placeholder();
-            *locked(&self.direct_round) = Round::placeholder();
+            gathered.flights.spare.clear();
             gathered.is_asleep = true;
             return Next::Sleep(gathered);
         } else {
@@ -141,7 +140,8 @@ impl<D: Dir> Core<D> {
     /// The thread has slept for [`IDLE_TIMEOUT`]. `next` was the number of the next entry before
     /// that.
     pub(super) fn on_timeout(self: &Arc<Self>, gathered: GatheredLock<'_, D>, next: u64) {
-        let (is_idle, writing, is_due) = (gathered.next == next, gathered.writing, gathered.is_due);
+        let (is_idle, writing, is_due) =
+            (gathered.next == next, gathered.writing(), gathered.is_due);
         drop(gathered);
         if is_idle && writing == Writing::Direct {
             self.poll_direct(true); // Its logs are gone, or no longer polled.

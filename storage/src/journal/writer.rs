@@ -14,7 +14,8 @@ use crate::files::needs_journal::Epoch;
 use crate::files::patch::patch;
 use crate::journal::epoch::{self, LastEpoch};
 use crate::journal::format::{self, LONG_HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
-use crate::journal::gathered::Round;
+use crate::journal::overlap::MAX_ROUNDS;
+use crate::journal::round::Round;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::direct::Pages;
 use crate::medium::{Dir, File};
@@ -40,9 +41,9 @@ pub(super) struct Writer<D: Dir> {
     next: u64,
     /// The value of `next` at the end of each file.
     ends: [u64; 2],
-    /// The buffer of all writes, if the files take direct ones. They all bypass the page cache
+    /// A buffer for each slot, if the files take direct writes. All writes bypass the page cache
     /// then: the kernel hands a direct write to a worker thread if it meets a cached page.
-    pages: Option<Arc<Pages>>,
+    pages: Vec<Arc<Pages>>,
 }
 
 impl<D: Dir> Writer<D> {
@@ -87,7 +88,7 @@ impl<D: Dir> Writer<D> {
             position: STEP,
             next: 0,
             ends: [0; 2],
-            pages: None,
+            pages: Vec::new(),
         })
     }
 
@@ -96,13 +97,14 @@ impl<D: Dir> Writer<D> {
         if self.files.iter().all(File::takes_direct_writes) {
             self.files.iter().for_each(File::drop_cache);
             let capacity = MOST_DIRECT_BYTES.min(self.len / 8);
-            self.pages = Some(Arc::new(Pages::with_capacity(capacity as usize)));
+            let new = || Arc::new(Pages::with_capacity(capacity as usize));
+            self.pages.resize_with(MAX_ROUNDS, new);
         }
-        self.pages.is_some()
+        !self.pages.is_empty()
     }
 
     pub(super) fn most_direct_bytes(&self) -> usize {
-        self.pages.as_ref().map_or(0, |pages| pages.capacity())
+        self.pages.first().map_or(0, |pages| pages.capacity())
     }
 
     /// Whether so many bytes fit into the file in use, and a mark after them.
@@ -116,20 +118,23 @@ impl<D: Dir> Writer<D> {
         self.put(&round.bytes)
     }
 
-    /// Gives a round its place, and returns file, offset and pages for its direct write.
-    pub(super) fn prepare(&mut self, round: &mut Round<D::File>) -> (D::File, u64, Arc<Pages>) {
+    /// Gives a round its place, and returns file and pages for its direct write.
+    pub(super) fn prepare(
+        &mut self,
+        round: &mut Round<D::File>,
+        slot: usize,
+    ) -> (D::File, Arc<Pages>) {
         self.seal(round);
         let (file, offset) = self.advance(round.bytes.len());
-        let pages = self.pages.as_mut().expect("the round fits");
-        unshared(pages).fill(&round.bytes);
-        (file, offset, pages.clone())
+        round.offset = offset;
+        unshared(&mut self.pages[slot]).fill(&round.bytes);
+        (file, self.pages[slot].clone())
     }
 
-    /// Writes the pages of the last [`Writer::prepare`] through the page cache, durably.
-    pub(super) fn repeat(&self) -> io::Result<()> {
-        let bytes = self.pages.as_ref().expect("a round was prepared").bytes();
+    /// Writes the pages of a [`Writer::prepare`] through the page cache, durably.
+    pub(super) fn repeat(&self, slot: usize, offset: u64) -> io::Result<()> {
         let file = &self.files[self.at];
-        file.write_at(self.position - bytes.len() as u64, bytes)?;
+        file.write_at(offset, self.pages[slot].bytes())?;
         file.sync()?;
         file.drop_cache();
         Ok(())
@@ -144,6 +149,7 @@ impl<D: Dir> Writer<D> {
         );
         self.next += u64::from(round.count);
         round.file = self.at;
+        format::set_unreported(&mut round.bytes, round.unreported);
         format::seal(
             &mut round.bytes,
             self.salt,
@@ -164,7 +170,7 @@ impl<D: Dir> Writer<D> {
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<D::File> {
         let (file, mut offset) = self.advance(bytes.len());
-        let Some(pages) = self.pages.as_mut().map(unshared) else {
+        let Some(pages) = self.pages.first_mut().map(unshared) else {
             return file.write_at(offset, bytes).map(|()| file);
         };
         for piece in bytes.chunks(pages.capacity()) {
@@ -206,7 +212,7 @@ impl<D: Dir> Writer<D> {
     }
 }
 
-/// One round is written at a time, and the journal takes no more after one has failed.
+/// A slot has one round at a time, and the journal takes no more after one has failed.
 fn unshared(pages: &mut Arc<Pages>) -> &mut Pages {
     Arc::get_mut(pages).expect("the last direct write has ended")
 }

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! Invariants:
-//! - At most one flush runs.
-//! - It covers everything written before it started, and its completion is reported exactly once.
+//! - Flushes are reported in order, each exactly once. Everything written before a flush started
+//!   is durable then.
+//! - Only a flush of records starts beside others. Votes and truncations wait for all of them.
 //! - `durable` advances only when a flush has completed.
 
 use std::time::Instant;
@@ -27,24 +28,55 @@ impl<D: Dir> Log<D> {
     /// The flush could not be started, or the log failed earlier.
     pub fn start_flush(&mut self) -> Result<bool, StorageError> {
         self.check()?;
-        if self.group_flush.is_some() || self.completion_unreported || !self.is_dirty() {
+        if !self.running.is_empty() || self.unreported > 0 || !self.is_dirty() {
             // An unreported completion must not be mistaken for that of this flush, which covers
             // more.
             return Ok(false);
         }
         self.report_due = false;
         if self.meta.is_dirty() || self.is_tail_dirty() {
-            let result = self.submit_flush();
+            let result = self.submit_flush(false);
             self.poison_on_error(result)?;
         } else {
             // Everything to report is durable already.
-            self.completion_unreported = true;
+            self.unreported = 1;
         }
         Ok(true)
     }
 
-    fn submit_flush(&mut self) -> Result<(), StorageError> {
-        let meta = self.meta.is_dirty() || self.meta.needs_second_copy();
+    /// Whether [`Log::start_overlapping_flush`] would start one.
+    fn may_overlap(&mut self) -> bool {
+        // The meta file is written only while no flush runs.
+        let needs_meta =
+            self.meta.is_unwritten() || self.meta.needs_second_copy() && !self.meta.is_dirty();
+        let only_settles = self.running.iter().all(|flush| flush.only_settles);
+        self.is_tail_dirty() && !needs_meta && self.flusher.may_overlap(only_settles)
+    }
+
+    /// Like [`Log::start_flush`], but also beside running flushes, where that gains. Each is
+    /// reported once, in order.
+    #[doc(hidden)]
+    pub fn start_overlapping_flush(&mut self) -> Result<bool, StorageError> {
+        if self.running.is_empty() {
+            return self.start_flush();
+        }
+        self.check()?;
+        if !self.may_overlap() {
+            return Ok(false);
+        }
+        let result = self.submit_flush(false);
+        self.poison_on_error(result).map(|()| true)
+    }
+
+    /// Whether flushes of records overlap at present, so that a batch need not wait for the last.
+    #[doc(hidden)]
+    pub fn flushes_overlap(&self) -> bool {
+        self.flusher.overlaps()
+    }
+
+    fn submit_flush(&mut self, only_settles: bool) -> Result<(), StorageError> {
+        let meta =
+            self.running.is_empty() && (self.meta.is_dirty() || self.meta.needs_second_copy());
         if meta {
             self.meta.write()?;
             self.to_flush.push(self.meta.file.clone());
@@ -66,9 +98,10 @@ impl<D: Dir> Log<D> {
         if let Some(budget) = self.dir.budget().filter(|_| self.sync) {
             budget.note_flush(since);
         }
-        self.group_flush = Some(GroupFlush {
+        self.running.push_back(GroupFlush {
             covers: self.last,
             meta,
+            only_settles,
             since,
         });
         self.flusher
@@ -94,22 +127,31 @@ impl<D: Dir> Log<D> {
 
     fn check_flush(&mut self, wait: bool) -> Result<FlushState, StorageError> {
         self.check()?;
-        if std::mem::take(&mut self.completion_unreported) {
+        if self.unreported > 0 {
+            self.unreported -= 1;
             return Ok(FlushState::Done);
         }
         let result = self.finish_flush(wait);
         self.poison_on_error(result)
     }
 
-    /// Takes the result of the running flush, and advances `durable`.
-    pub(crate) fn finish_flush(&mut self, wait: bool) -> Result<FlushState, StorageError> {
-        let Some(flush) = self.group_flush else {
+    /// Waits for all running flushes. Later polls report them.
+    pub(crate) fn finish_flushes(&mut self) -> Result<(), StorageError> {
+        while self.finish_flush(true)? == FlushState::Done {
+            self.unreported += 1;
+        }
+        Ok(())
+    }
+
+    /// Takes the result of the oldest running flush, and advances `durable`.
+    fn finish_flush(&mut self, wait: bool) -> Result<FlushState, StorageError> {
+        let Some(&flush) = self.running.front() else {
             return Ok(FlushState::Idle);
         };
         match self.flusher.poll(wait) {
             None => Ok(FlushState::Running),
             Some(Ok(())) => {
-                self.group_flush = None;
+                self.running.pop_front();
                 self.flush_time = Some(flush.since.elapsed());
                 self.durable = self.durable.max(flush.covers);
                 if flush.meta {
@@ -124,11 +166,9 @@ impl<D: Dir> Log<D> {
 
     /// Makes everything written so far durable, and waits for it.
     pub(crate) fn flush_all(&mut self) -> Result<(), StorageError> {
-        if self.finish_flush(true)? == FlushState::Done {
-            self.completion_unreported = true;
-        }
+        self.finish_flushes()?;
         if self.meta.is_dirty() || self.is_tail_dirty() {
-            self.submit_flush()?;
+            self.submit_flush(false)?;
             self.finish_flush(true)?;
         }
         // The caller counts writes by the flushes that cover them, so the next flush has to report
@@ -146,7 +186,7 @@ impl<D: Dir> Log<D> {
     /// Whether a flush is due: something was appended, truncated or saved that no flush covers.
     pub fn is_dirty(&self) -> bool {
         // The meta file stays dirty until its flush completes.
-        let meta_in_flight = self.group_flush.is_some_and(|flush| flush.meta);
+        let meta_in_flight = self.running.front().is_some_and(|flush| flush.meta);
         let meta = self.meta.is_unwritten() || (self.meta.is_dirty() && !meta_in_flight);
         self.report_due || meta || self.is_tail_dirty()
     }
@@ -167,7 +207,7 @@ impl<D: Dir> Log<D> {
     /// A write or flush failed, or the log failed earlier.
     pub fn settle(&mut self) -> Result<(), StorageError> {
         self.check()?;
-        if self.group_flush.is_some() || self.is_dirty() {
+        if !self.running.is_empty() || self.is_dirty() {
             return Ok(());
         }
         if self.marker_flushed < self.flushed_for_marker() {
@@ -196,7 +236,7 @@ impl<D: Dir> Log<D> {
     /// A write failed, or the flush could not be started, or the log failed earlier.
     pub fn start_settle(&mut self) -> Result<bool, StorageError> {
         self.check()?;
-        if self.group_flush.is_some() || self.completion_unreported || self.is_dirty() {
+        if !self.running.is_empty() || self.unreported > 0 || self.is_dirty() {
             return Ok(false);
         }
         let is_marker_old = self.marker_flushed < self.flushed_for_marker();
@@ -214,7 +254,7 @@ impl<D: Dir> Log<D> {
         } else {
             Ok(())
         };
-        let started = written.and_then(|()| self.submit_flush());
+        let started = written.and_then(|()| self.submit_flush(true));
         self.poison_on_error(started)?;
         Ok(true)
     }
@@ -236,7 +276,7 @@ impl<D: Dir> Log<D> {
     /// # Errors
     /// A write or flush failed, now or earlier.
     pub fn close(mut self) -> Result<(), StorageError> {
-        self.wait_flush()?;
+        while self.wait_flush()? == FlushState::Done {}
         while self.start_flush()? {
             self.wait_flush()?;
         }

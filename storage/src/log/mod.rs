@@ -30,6 +30,7 @@ pub(crate) mod reader;
 pub(crate) mod segment;
 pub(crate) mod tail_marker;
 mod truncate;
+pub(crate) mod wait;
 
 use std::collections::VecDeque;
 use std::os::fd::RawFd;
@@ -49,6 +50,7 @@ use crate::log::segment::{
     MAX_ENTRIES, RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State, segment_name,
 };
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
+use crate::log::wait::SegmentWait;
 use crate::medium::{Dir, File, Flusher};
 use crate::record::{self, Encoded};
 use crate::snapshot::Snapshots;
@@ -72,6 +74,8 @@ pub struct Log<D: Dir> {
     pub(crate) dir: D,
     pub(crate) identity: Identity,
     pub(crate) sync: bool,
+    /// See [`Log::set_prefault`].
+    prefaults: bool,
     pub(crate) segments: VecDeque<Segment<D::File>>,
     /// Offset of the next record in the last segment.
     pub(crate) tail: u64,
@@ -87,9 +91,10 @@ pub struct Log<D: Dir> {
     pub(crate) known_peers: KnownPeers<D>,
     snapshots: Snapshots<D>,
     pub(crate) published: Arc<Published>,
-    pub(crate) group_flush: Option<GroupFlush>,
-    /// A flush is complete, and the next poll reports it.
-    pub(crate) completion_unreported: bool,
+    /// The running flushes, oldest first.
+    running: VecDeque<GroupFlush>,
+    /// So many flushes are complete, and the next polls report them.
+    unreported: u8,
     /// A truncation or reset made data durable outside of the flushes. The next flush reports it.
     pub(crate) report_due: bool,
     /// Reused by all flushes, to avoid an allocation each.
@@ -124,6 +129,8 @@ pub(crate) struct GroupFlush {
     covers: u64,
     /// Whether it includes the meta file.
     meta: bool,
+    /// It is the flush of [`Log::start_settle`].
+    only_settles: bool,
     since: Instant,
 }
 
@@ -151,6 +158,7 @@ impl<D: Dir> Log<D> {
             dir,
             identity,
             sync,
+            prefaults: false,
             segments: loaded.segments,
             tail: loaded.tail,
             last: loaded.last,
@@ -163,8 +171,8 @@ impl<D: Dir> Log<D> {
             known_peers,
             snapshots,
             published,
-            group_flush: None,
-            completion_unreported: false,
+            running: VecDeque::new(),
+            unreported: 0,
             report_due: false,
             to_flush: Vec::new(),
             flusher,
@@ -214,15 +222,40 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
+    /// Whether appending so many bytes takes only a write to the page cache. Otherwise it needs or
+    /// requests the next segment, and may wait for the disk.
+    #[doc(hidden)]
+    pub fn appends_in_place(&self, bytes: usize) -> bool {
+        bytes <= self.room() && !self.needs_spare_at(self.tail + bytes as u64)
+    }
+
+    /// Whether appends map their records before readers see them. A reader's own page fault waits
+    /// while a write or flush has the page locked, which on a slow disk takes long.
+    #[doc(hidden)]
+    pub fn set_prefault(&mut self, prefaults: bool) {
+        self.prefaults = prefaults;
+    }
+
+    /// The bytes of records that the last segment still takes.
+    fn room(&self) -> usize {
+        let (segment, base) = self.active();
+        // An entry takes at least one byte.
+        let entries_left = (MAX_ENTRIES - (self.last + 1 - base)) as usize;
+        entries_left.min(segment.view.map.len() - self.tail as usize - MARKER_LEN)
+    }
+
+    /// Whether the next segment has to be requested when the log ends at this offset.
+    fn needs_spare_at(&self, tail: u64) -> bool {
+        let len = self.active().0.view.map.len() as u64;
+        tail >= SPARE_AT.min(len / 2) && !self.preallocator.is_requested()
+    }
+
     fn append_all(&mut self, mut records: &[u8]) -> Result<(), StorageError> {
         let mut is_new = false;
         loop {
             let (segment, base) = self.active();
             let len = segment.view.map.len();
-            // An entry takes at least one byte.
-            let entries_left = (MAX_ENTRIES - (self.last + 1 - base)) as usize;
-            let room = entries_left.min(len - self.tail as usize - MARKER_LEN);
-            let (taken, index, term) = self.index_records(records, room);
+            let (taken, index, term) = self.index_records(records, self.room());
             segment
                 .view
                 .index
@@ -235,12 +268,15 @@ impl<D: Dir> Log<D> {
                     MarkerKind::Tail
                 };
                 self.write_tail(is_new, &records[..taken], index - 1, kind)?;
+                if self.prefaults {
+                    self.active().0.view.map.touch(self.tail as usize, taken);
+                }
                 (self.last, self.last_term) = (index - 1, term);
                 self.tail += taken as u64;
                 self.published.set_written(self.last);
             }
             if !full {
-                if self.tail >= SPARE_AT.min(len as u64 / 2) && !self.preallocator.is_requested() {
+                if self.needs_spare_at(self.tail) {
                     self.preallocator
                         .request(len as u64, 0, self.takes_short_flushes());
                     if self.needs_reserve() {
@@ -451,6 +487,7 @@ impl<D: Dir> Log<D> {
     /// kernel needs the memory.
     pub fn unload(&mut self) {
         self.to_flush.shrink_to_fit();
+        self.running.shrink_to_fit();
         for segment in &self.segments {
             segment.view.map.unload();
         }
@@ -491,6 +528,12 @@ impl<D: Dir> Log<D> {
     /// A handle that measures the log from any thread.
     pub fn extent(&self) -> Extent {
         Extent::new(self.published.clone())
+    }
+
+    /// A handle by which another thread follows the waits for a segment.
+    #[doc(hidden)]
+    pub fn segment_wait(&self) -> Arc<SegmentWait> {
+        self.preallocator.wait.clone()
     }
 
     /// The ids of the directory.
@@ -636,7 +679,7 @@ impl<D: Dir> std::fmt::Debug for Log<D> {
             .field("first", &self.first())
             .field("durable", &self.durable)
             .field("last", &self.last)
-            .field("group_flush", &self.group_flush)
+            .field("running", &self.running)
             .field("failed", &self.poison)
             .finish_non_exhaustive()
     }

@@ -28,6 +28,7 @@ use crate::log::segment::{
     RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, SparseIndex, State, View, segment_name,
 };
 use crate::log::tail_marker::{MarkerKind, TailMarker};
+use crate::log::wait::SegmentWait;
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, Map};
 use crate::snapshot::id::FOLDER;
@@ -102,6 +103,7 @@ pub(crate) struct SegmentFactory<D: Dir> {
     /// Purged segments that could not be reopened because no descriptor was free. They are retired
     /// first.
     pub(crate) retiring: VecDeque<Segment<D::File>>,
+    pub(crate) wait: Arc<SegmentWait>,
     /// A purge failed. No later one may happen, because it would leave a gap. The log gets the
     /// error with its next request for a segment.
     pub(crate) failed: Option<Box<StorageError>>,
@@ -138,6 +140,7 @@ impl<D: Dir> SegmentFactory<D> {
         }
         if self.sync {
             file.sync().doing("flush", path)?;
+            self.wait.note_step();
         }
         Ok(())
     }
@@ -148,6 +151,7 @@ impl<D: Dir> SegmentFactory<D> {
             self.dir
                 .sync_dir("log")
                 .doing("flush the directory", &self.dir.path("log"))?;
+            self.wait.note_step();
         }
         Ok(())
     }
@@ -229,6 +233,7 @@ impl<D: Dir> SegmentFactory<D> {
                 if_present(self.dir.remove(&temporary), Survived::Cleanup, &path);
                 StorageError::io("allocate segment", &path, e)
             })?;
+        self.wait.note_step();
         self.write_durably(&file, parts)?;
         let map = file.map().doing("map", &path)?;
         drop(file);
@@ -389,6 +394,7 @@ impl<D: Dir> Jobs<D> {
 pub(crate) struct Preallocator<D: Dir> {
     dir: D,
     jobs: Arc<Jobs<D>>,
+    pub(super) wait: Arc<SegmentWait>,
     /// Does the jobs on the background thread.
     work: Work,
     /// The next segment was requested, and is not taken yet.
@@ -399,7 +405,7 @@ pub(crate) struct Preallocator<D: Dir> {
 
 impl<D: Dir> Preallocator<D> {
     pub(crate) fn new(factory: SegmentFactory<D>) -> Preallocator<D> {
-        let dir = factory.dir.clone();
+        let (dir, wait) = (factory.dir.clone(), factory.wait.clone());
         let jobs = Arc::new(Jobs {
             executor: Mutex::new(Executor {
                 factory,
@@ -421,6 +427,7 @@ impl<D: Dir> Preallocator<D> {
         Preallocator {
             dir,
             jobs,
+            wait,
             work: Arc::new(work),
             is_requested: false,
             error: None,
@@ -451,7 +458,7 @@ impl<D: Dir> Preallocator<D> {
         // may take that long to find out that there is none.
         if self.dir.free_bytes().is_some_and(|free| free < before) {
             self.jobs.is_hurried.store(true, Ordering::Relaxed);
-            self.jobs.work();
+            self.wait.during(|| self.jobs.work());
         }
     }
 
@@ -491,7 +498,7 @@ impl<D: Dir> Preallocator<D> {
             self.jobs.is_hurried.store(true, Ordering::Relaxed);
             // The log waits, so the reserve has to.
             self.jobs.wants_reserve.store(false, Ordering::Relaxed);
-            self.jobs.work();
+            self.wait.during(|| self.jobs.work());
             spare = self.jobs.spare.take();
         }
         self.is_requested = false;
@@ -580,6 +587,7 @@ mod tests {
             wanted_bytes: 0,
             idle: VecDeque::new(),
             retiring: VecDeque::new(),
+            wait: Arc::default(),
             failed: None,
         };
         // The number after this one does not exist.

@@ -88,6 +88,7 @@ impl<D: Dir> SegmentFactory<D> {
     }
 
     fn remove_name(&self, segment: &Segment<D::File>) -> Result<(), StorageError> {
+        segment.view.unmap_in_background(&self.dir);
         let name = segment_name(segment.view.seq);
         self.dir
             .remove(&name)

@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::error::StorageError;
 use crate::files::small_file;
-use crate::medium::Map;
+use crate::medium::worker::Work;
+use crate::medium::{Dir, Map};
 use crate::record::{self, HEADER_LEN, u32_at, u64_at};
 
 /// Offset of the first record, in bytes.
@@ -148,7 +149,8 @@ pub(crate) struct View {
     /// The whole file.
     pub(crate) map: Map,
     pub(crate) index: SparseIndex,
-    /// Shared by all views of a segment. The file can be reused when only one view is left.
+    /// Shared by all views of a segment. The file can be reused when only one view is left. It is
+    /// dropped after the map.
     pub(crate) lease: Arc<Lease>,
 }
 
@@ -156,9 +158,25 @@ pub(crate) struct View {
 ///
 /// A segment that is purged gets the header of a spare. If the scrubber rewrote a damaged header at
 /// the same moment, the segment would be in use again, before a gap. The lock excludes that.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Lease {
     has_left: Mutex<bool>,
+    /// See [`View::unmap_in_background`].
+    on_drop: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Ok(Some(on_drop)) = self.on_drop.get_mut().map(Option::take) {
+            on_drop();
+        }
+    }
+}
+
+impl std::fmt::Debug for Lease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Lease").field(&self.has_left).finish()
+    }
 }
 
 impl Lease {
@@ -288,6 +306,18 @@ impl View {
     /// segment.
     pub(crate) fn is_read(self: &Arc<View>) -> bool {
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.lease) > 1
+    }
+
+    /// For a segment that is removed. Its last unmapping frees the space and waits for the disk, so
+    /// a reader that still holds it leaves that to the background thread.
+    pub(crate) fn unmap_in_background(self: &Arc<View>, dir: &impl Dir) {
+        if self.is_read()
+            && let Ok(mut on_drop) = self.lease.on_drop.lock()
+        {
+            let (map, dir) = (Mutex::new(Some(self.map.clone())), dir.clone());
+            let unmap: Work = Arc::new(move || drop(map.lock().map(|mut map| map.take())));
+            *on_drop = Some(Box::new(move || dir.in_background(&unmap)));
+        }
     }
 
     /// The last record border with `index <= index_limit` and `offset <= offset_limit`: record
@@ -499,6 +529,32 @@ mod tests {
         view.index.cut(offsets[7]);
         assert!(unread(7), "the next record will begin there");
         assert!(!unread(8) && !unread(9), "they were truncated");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_last_reader_of_a_removed_segment_does_not_unmap_it() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let dir = crate::Disk::new(root.path());
+        let map = dir
+            .create("f", 4096)
+            .and_then(|file| file.map())
+            .expect("mapped");
+        let is_mapped = || {
+            let maps = std::fs::read_to_string("/proc/self/maps").expect("read");
+            maps.contains(&*root.path().file_name().expect("a name").to_string_lossy())
+        };
+        let barrier = Arc::new(std::sync::Barrier::new(2));
+        let of_thread = barrier.clone();
+        let meet: Work = Arc::new(move || _ = of_thread.wait());
+        dir.in_background(&meet);
+        let of_reader = Arc::new(View { map, ..view(&[]).0 });
+        of_reader.clone().unmap_in_background(&dir);
+        drop(of_reader);
+        let was_mapped = is_mapped();
+        dir.in_background(&meet);
+        (0..2).for_each(|_| _ = barrier.wait());
+        assert!(was_mapped && !is_mapped());
     }
 
     #[test]

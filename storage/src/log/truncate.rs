@@ -6,7 +6,7 @@
 //! of the new 13.
 //!
 //! Hence these steps, each durable before the next:
-//! 1. Wait for the running flush, and lower `durable` to the new end. A flush of truncated bytes
+//! 1. Wait for the running flushes, and lower `durable` to the new end. A flush of truncated bytes
 //!    says nothing about the bytes that take their place.
 //! 2. Write the intent `truncate_after` to the meta file. From here on recovery finishes the
 //!    truncation.
@@ -19,7 +19,6 @@
 use crate::error::{Doing, StorageError};
 use crate::files::heal;
 use crate::files::meta::MetaState;
-use crate::log::FlushState;
 use crate::log::Log;
 use crate::log::segment::segment_name;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
@@ -58,9 +57,7 @@ impl<D: Dir> Log<D> {
     }
 
     fn truncate(&mut self, last_kept: u64) -> Result<(), StorageError> {
-        if self.finish_flush(true)? == FlushState::Done {
-            self.completion_unreported = true;
-        }
+        self.finish_flushes()?;
         // From here on no reader finds the truncated records, and none of them counts as durable.
         self.published.set_written(last_kept);
         self.durable = self.durable.min(last_kept);
@@ -87,6 +84,7 @@ impl<D: Dir> Log<D> {
                     .doing("flush the directory", &self.dir.path("log"))?;
             }
             old_tail = self.offset_of(segment.view.base);
+            segment.view.unmap_in_background(&self.dir);
         }
 
         let segment = self.segments.back_mut().expect("a log has a segment");

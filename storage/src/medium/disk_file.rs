@@ -285,6 +285,10 @@ impl File for DiskFile {
     }
 
     fn map(&self) -> io::Result<Map> {
+        // Updating the access time can wait for ext4's journal, while the maps of all threads are
+        // locked. Only the owner of the file may prevent that.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fcntl_setfl(&**self.file, OFlags::NOATIME);
         let map = memmap2::MmapOptions::new().map_raw_read_only(&**self.file)?;
         Ok(Map::file(map))
     }
@@ -308,6 +312,17 @@ mod tests {
         ];
         file.write_parts_at(4095, parts).expect("written");
         assert_eq!(map.slice(4094..4103), b"\0abcdefg\0");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn mapping_a_file_leaves_its_inode_alone() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = Disk::new(dir.path()).create("f", 8192).expect("created");
+        let times = fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH);
+        file.file.set_times(times).expect("set");
+        file.map().expect("mapped");
+        assert_eq!(file.file.metadata().expect("it is open").atime(), 0);
     }
 
     #[cfg(target_os = "linux")]

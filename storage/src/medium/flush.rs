@@ -187,6 +187,15 @@ impl Flusher for DiskFlusher {
         Ok(())
     }
 
+    fn sibling(&self) -> Option<Self> {
+        Some(DiskFlusher {
+            service: self.service.clone(),
+            ticket: Ticket::new(self.ticket.on_complete.clone()),
+            is_running: false,
+            is_alone: self.is_alone,
+        })
+    }
+
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
         if !self.is_running {
             return None;

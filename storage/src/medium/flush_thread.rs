@@ -1,4 +1,4 @@
-//! A thread that flushes files, one after the other.
+//! Flushes files by `fdatasync`, on a few threads.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,23 +9,30 @@ use std::{fmt, io};
 use crate::medium::File;
 use crate::medium::ticket::{Request, Ticket};
 
-/// A thread that flushes files. Its lock is never held during a flush.
+/// Settling a log flushes two files, and its next records must not wait for them.
+const THREADS: usize = 3;
+
+/// The threads that flush files. Their lock is never held during a flush.
 pub(crate) struct FlushThread {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// The thread waits for requests, others for the end of their flush.
-    changed: Condvar,
+    requested: Condvar,
+    ended: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     requests: VecDeque<Request>,
     stop: bool,
+}
+
+fn wait<'a>(event: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+    event.wait(state).unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {
@@ -35,12 +42,6 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        self.changed
-            .wait(state)
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self) {
         loop {
             let mut state = self.state();
@@ -48,7 +49,7 @@ impl Shared {
                 match state.requests.pop_front() {
                     Some(request) => break request,
                     None if state.stop => return,
-                    None => state = self.wait(state),
+                    None => state = wait(&self.requested, state),
                 }
             };
             drop(state);
@@ -59,7 +60,7 @@ impl Shared {
             if request.ticket.is_complete() {
                 // A thread that found the flush incomplete is asleep once this gets the lock.
                 drop(self.state());
-                self.changed.notify_all();
+                self.ended.notify_all();
             }
         }
     }
@@ -67,26 +68,29 @@ impl Shared {
 
 impl FlushThread {
     pub(crate) fn start() -> io::Result<FlushThread> {
-        let shared = Arc::<Shared>::default();
-        let of_thread = shared.clone();
-        let thread = std::thread::Builder::new()
-            .name("ringraft-flush".into())
-            .spawn(move || of_thread.run())?;
-        Ok(FlushThread {
-            shared,
-            thread: Some(thread),
-        })
+        let mut flusher = FlushThread {
+            shared: Arc::default(),
+            threads: Vec::new(),
+        };
+        for _ in 0..THREADS {
+            let shared = flusher.shared.clone();
+            let thread = std::thread::Builder::new().name("ringraft-flush".into());
+            flusher.threads.push(thread.spawn(move || shared.run())?);
+        }
+        Ok(flusher)
     }
 
     pub(crate) fn flush(&self, requests: impl Iterator<Item = Request>) {
-        self.shared.state().requests.extend(requests);
-        self.shared.changed.notify_all();
+        for request in requests {
+            self.shared.state().requests.push_back(request);
+            self.shared.requested.notify_one();
+        }
     }
 
     pub(crate) fn wait(&self, ticket: &Ticket) {
         let mut state = self.shared.state();
         while !ticket.is_complete() {
-            state = self.shared.wait(state);
+            state = wait(&self.shared.ended, state);
         }
     }
 }
@@ -102,8 +106,8 @@ impl fmt::Debug for FlushThread {
 impl Drop for FlushThread {
     fn drop(&mut self) {
         self.shared.state().stop = true;
-        self.shared.changed.notify_all();
-        if let Some(thread) = self.thread.take() {
+        self.shared.requested.notify_all();
+        for thread in self.threads.drain(..) {
             // The thread does not panic. If it did, the panic was reported there.
             let _ = thread.join();
         }

@@ -4,7 +4,7 @@
 //! cut leaves. Every 512-byte sector that was written and not flushed may survive a power cut or
 //! not, in any combination. Of the name changes that no `sync_dir` covered, a prefix survives, as
 //! in a journal. A file that grew and was not flushed has any length between the two, with zeros in
-//! place of lost sectors.
+//! place of lost sectors. Each direct write in flight is lost, whole or torn, whatever the others are.
 //!
 //! [`Memory::power_cut`] returns what may be left, and changes nothing, so one test can be cut at
 //! many points. [`Memory::fail_at`] makes the n-th operation fail.
@@ -141,6 +141,8 @@ struct Inode {
     /// Sectors of a running flush, as they were when it began, and the length at that time.
     in_flight: BTreeMap<usize, Vec<u8>>,
     in_flight_len: usize,
+    /// The bytes of the direct writes in flight, by their first sectors.
+    direct: BTreeMap<usize, Vec<u8>>,
     /// Pages that cannot be read until they are written.
     unreadable: BTreeSet<u64>,
     /// The next flush fails.
@@ -159,6 +161,7 @@ impl Inode {
             dirty: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             in_flight_len: 0,
+            direct: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             fails_flush: false,
         }
@@ -201,7 +204,17 @@ impl Inode {
         self.len = len;
     }
 
+    fn finish_direct(&mut self, first: usize) {
+        let bytes = self.direct.remove(&first).unwrap_or_default();
+        let len = self.durable.len().max(first * SECTOR + bytes.len());
+        buffer::resize(&mut self.durable, len);
+        put_sector(&mut self.durable, first, &bytes);
+    }
+
     fn begin_flush(&mut self) {
+        for (first, bytes) in std::mem::take(&mut self.direct) {
+            self.dirty.extend(first..first + bytes.len() / SECTOR);
+        }
         for sector in std::mem::take(&mut self.dirty) {
             let bytes = self.live_sector(sector).to_vec();
             self.in_flight.insert(sector, bytes);
@@ -233,6 +246,17 @@ impl Inode {
         for (&sector, bytes) in &self.in_flight {
             if loss == Loss::Nothing || (loss != Loss::All && coin(random)) {
                 put_sector(&mut image, sector, bytes);
+            }
+        }
+        for (&first, bytes) in &self.direct {
+            let loss = match loss {
+                Loss::Random(_) => [Loss::All, Loss::Nothing, loss][(next(random) % 3) as usize],
+                _ => loss,
+            };
+            for (sector, bytes) in (first..).zip(bytes.chunks(SECTOR)) {
+                if loss == Loss::Nothing || (loss != Loss::All && coin(random)) {
+                    put_sector(&mut image, sector, bytes);
+                }
             }
         }
         for &sector in &self.dirty {
@@ -306,6 +330,10 @@ impl World {
     /// [`Memory::fail_next_flush`].
     fn step_flush(&mut self, inode: &mut Inode) -> io::Result<()> {
         self.step()?;
+        self.check_flush(inode)
+    }
+
+    fn check_flush(&mut self, inode: &mut Inode) -> io::Result<()> {
         if std::mem::take(&mut inode.fails_flush) {
             self.failed_flushes += 1;
             return Err(io::Error::from_raw_os_error(5)); // EIO
@@ -885,7 +913,7 @@ impl Flusher for MemoryFlusher {
     type File = MemoryFile;
 
     fn start(&mut self, files: &mut Vec<MemoryFile>) -> io::Result<()> {
-        assert!(!self.running, "a flush was started while one tests");
+        assert!(!self.running, "a flush was started while one runs");
         self.running = true;
         std::mem::swap(&mut self.files, files);
         let mut world = locked(&self.world);
@@ -911,6 +939,16 @@ impl Flusher for MemoryFlusher {
             }
         }
         Ok(())
+    }
+
+    fn sibling(&self) -> Option<Self> {
+        Some(MemoryFlusher {
+            world: self.world.clone(),
+            files: Vec::new(),
+            sync: self.sync,
+            running: false,
+            failed: None,
+        })
     }
 
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
@@ -947,11 +985,11 @@ impl Drop for MemoryFlusher {
 }
 
 /// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and
-/// completes like that flush.
+/// completes like that flush. Those of several writers end in the order of their polls.
 struct MemoryWriter {
     world: Arc<Mutex<World>>,
-    /// The file, and how its write ends unless the power fails before.
-    running: Mutex<Option<(MemoryFile, WriteOutcome)>>,
+    /// File and first sector of the write, and how it ends unless the disk fails before.
+    running: Mutex<Option<(MemoryFile, usize, WriteOutcome)>>,
     on_written: OnWritten,
 }
 
@@ -961,21 +999,30 @@ impl MemoryWriter {
         if let Some(outcome) = short {
             return file.write_at(offset, &bytes[..SECTOR]).map(|()| outcome);
         }
-        if locked(&self.world).refuses_direct_writes {
-            return file.write_at(offset, bytes).map(|()| WriteOutcome::Durable);
-        }
-        let others = std::mem::take(&mut locked(&file.inode).dirty);
-        let begun = file.write_at(offset, bytes).and_then(|()| {
-            let mut world = locked(&self.world);
+        file.write_at(offset, bytes)?;
+        let mut world = locked(&self.world);
+        if !world.refuses_direct_writes {
             world.counts.flushes += 1;
-            let mut inode = locked(&file.inode);
-            world.step_flush(&mut inode)?;
-            inode.begin_flush();
-            Ok(WriteOutcome::Durable)
-        });
-        // A direct write makes only its own sectors durable.
-        locked(&file.inode).dirty.extend(others);
-        begun
+            world.step()?;
+            let (mut inode, first) = (locked(&file.inode), offset as usize / SECTOR);
+            let sectors = first..first + bytes.len() / SECTOR;
+            inode.dirty.retain(|sector| !sectors.contains(sector));
+            inode.direct.insert(first, bytes.to_vec());
+        }
+        Ok(WriteOutcome::Durable)
+    }
+
+    /// Makes the write at this sector durable, and no other.
+    fn end(&self, file: &MemoryFile, first: usize) -> io::Result<()> {
+        let (mut world, mut inode) = (locked(&self.world), locked(&file.inode));
+        if world.power_off {
+            return Err(io::Error::other("the power is off"));
+        }
+        if inode.direct.contains_key(&first) {
+            world.check_flush(&mut inode)?;
+            inode.finish_direct(first);
+        }
+        Ok(())
     }
 }
 
@@ -983,23 +1030,17 @@ impl DirectWriter<MemoryFile> for MemoryWriter {
     fn start(&self, file: MemoryFile, offset: u64, pages: Arc<Pages>) {
         let begun = self.begin(&file, offset, pages.bytes());
         let outcome = begun.unwrap_or_else(WriteOutcome::Failed);
-        let before = locked(&self.running).replace((file, outcome));
-        assert!(before.is_none(), "a write was started while one tests");
+        let before = locked(&self.running).replace((file, offset as usize / SECTOR, outcome));
+        assert!(before.is_none(), "a write was started while one runs");
     }
 
     fn poll(&self, wait: bool) {
-        let world = locked(&self.world);
-        let is_over = |_: &mut _| wait || !world.hold_flushes;
-        let Some((file, mut outcome)) = locked(&self.running).take_if(is_over) else {
+        let is_over = |_: &mut _| wait || !locked(&self.world).hold_flushes;
+        let Some((file, first, outcome)) = locked(&self.running).take_if(is_over) else {
             return;
         };
-        if world.power_off {
-            outcome = WriteOutcome::Failed(io::Error::other("the power is off"));
-        } else {
-            locked(&file.inode).finish_flush();
-        }
-        drop(world);
-        (self.on_written)(outcome);
+        let ended = self.end(&file, first);
+        (self.on_written)(ended.map_or_else(WriteOutcome::Failed, |()| outcome));
     }
 }
 

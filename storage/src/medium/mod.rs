@@ -169,7 +169,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher>;
 
     /// Creates a writer for direct writes, which reports their ends to `on_written`. `None` if the
-    /// medium has none.
+    /// medium has none, or no further one: a journal asks for several, whose writes overlap.
     fn direct_writer(&self, _on_written: OnWritten) -> Option<Box<dyn DirectWriter<Self::File>>> {
         None
     }
@@ -301,6 +301,28 @@ pub trait Flusher: Send {
     /// Gives it the log's file `meta`, in which it records whether the log needs a journal.
     #[doc(hidden)]
     fn set_meta(&mut self, _meta: &Self::File) {}
+
+    /// Whether [`Flusher::start`] may be called although flushes run. They are reported in order.
+    /// `only_settles`: one flush runs, and it covers no new record or vote.
+    #[doc(hidden)]
+    fn may_overlap(&mut self, _only_settles: bool) -> bool {
+        false
+    }
+
+    /// Whether its flushes of records overlap at present.
+    #[doc(hidden)]
+    fn overlaps(&self) -> bool {
+        false
+    }
+
+    /// Another flusher for the same log, which signals its completions in the same way.
+    #[doc(hidden)]
+    fn sibling(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
 
     /// The result of the flush, returned once. `None` while it is running, unless `wait` is set.
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>>;
@@ -437,6 +459,13 @@ impl Map {
         if let MapKind::File(map) = &self.kind {
             let len = len.min(map.len().saturating_sub(at));
             let _ = map.advise_range(memmap2::Advice::WillNeed, at, len); // Only a hint.
+        }
+    }
+
+    /// Takes the page faults for these bytes.
+    pub(crate) fn touch(&self, at: usize, len: usize) {
+        for page in (at - at % PAGE as usize..at + len).step_by(PAGE as usize) {
+            self.copy(page, &mut [0]);
         }
     }
 

@@ -14,10 +14,10 @@ use crate::medium::{FlushError, OnComplete};
 
 /// Belongs to one log, and is used again for each of its flushes.
 pub(crate) struct Ticket {
-    /// Files whose outcome is not known yet.
+    /// Files, or rounds of the journal, whose outcome is not known yet.
     left: AtomicUsize,
     failed: Mutex<Option<FlushError>>,
-    on_complete: Option<OnComplete>,
+    pub(super) on_complete: Option<OnComplete>,
     /// Flushes that were one direct write.
     pub(crate) direct_flushes: AtomicU64,
 }
@@ -45,34 +45,46 @@ impl Ticket {
         self: &'a Arc<Ticket>,
         files: &'a mut Vec<DiskFile>,
     ) -> impl Iterator<Item = Request> + 'a {
-        self.begin(files.len());
+        self.left.store(files.len(), Ordering::Relaxed);
         files.drain(..).map(|file| Request {
             file,
             ticket: self.clone(),
         })
     }
 
-    /// Begins a flush that ends with so many calls of [`Ticket::finish`].
-    pub(crate) fn begin(&self, parts: usize) {
-        self.left.store(parts, Ordering::Relaxed);
+    /// Begins a flush in a round of the journal, beside those that run.
+    pub(crate) fn add_round(&self) {
+        self.left.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Notes that a part has ended. No lock may be held that the log's callback could need.
-    pub(crate) fn finish(&self, failed: Option<FlushError>) {
+    /// Ends the oldest such flush. No lock may be held that the log's callback could need.
+    pub(crate) fn finish_round(&self, failed: Option<FlushError>) {
+        self.count_down(failed);
+        self.wake();
+    }
+
+    /// Returns how many files or rounds are left.
+    fn count_down(&self, failed: Option<FlushError>) -> usize {
         if failed.is_some() {
             *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = failed;
         }
-        if self.left.fetch_sub(1, Ordering::AcqRel) == 1
-            && let Some(wake) = &self.on_complete
-        {
+        self.left.fetch_sub(1, Ordering::AcqRel) - 1
+    }
+
+    fn wake(&self) {
+        if let Some(wake) = &self.on_complete {
             // The panic hook has reported a panic of the callback. The flushes of other logs must
             // go on.
             let _ = catch_unwind(AssertUnwindSafe(|| wake()));
         }
     }
 
+    pub(crate) fn left(&self) -> usize {
+        self.left.load(Ordering::Acquire)
+    }
+
     pub(crate) fn is_complete(&self) -> bool {
-        self.left.load(Ordering::Acquire) == 0
+        self.left() == 0
     }
 
     /// The outcome of a complete flush. Taken once.
@@ -90,7 +102,9 @@ impl Request {
             path: path(),
             source,
         });
-        self.ticket.finish(failed);
+        if self.ticket.count_down(failed) == 0 {
+            self.ticket.wake();
+        }
     }
 }
 

@@ -18,9 +18,9 @@
 //!   (too many unread completions). Then the kernel has accepted no request, or only some; the rest
 //!   is still in the ring. Completions are read, and the call is repeated. After
 //!   [`REFUSAL_TIMEOUT`] all flushes fail, with an error that says so.
-//! - A flush that completes with EINTR did not run to its end. It has not reported an error: the
-//!   kernel keeps one for the next flush of the file. So the file is flushed again, a bounded
-//!   number of times. The standard library does the same for the thread's `fdatasync`.
+//! - A flush that completes with EINTR, or with ECANCELED because its submitter has exited, did not
+//!   run to its end. It has not reported an error: the kernel keeps one for the next flush of the
+//!   file. So the file is flushed again, a bounded number of times.
 //! - A flush that completes with any other error is final for its log, even with EAGAIN. `fsync`
 //!   has no such result of its own, so it may be the file system's error for a write, and a second
 //!   flush would succeed although the pages are lost.
@@ -53,6 +53,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// How many interrupted flushes are repeated, in a row.
 const MAX_INTERRUPTIONS: usize = 1000;
+
+/// After a request of this duration, a thread of the kernel issues the next ones. On ext4, the
+/// issuer of a direct write can wait for the file system's journal, to update the file's times.
+const SLOW_REQUEST: Duration = Duration::from_millis(20);
 
 pub(crate) struct Uring {
     ring: IoUring,
@@ -128,6 +132,10 @@ impl Job {
 struct Requests {
     /// The requests in the ring, by the number that the kernel knows them by.
     slots: Vec<Option<Job>>,
+    /// When each slot has got its request.
+    submitted: Vec<Instant>,
+    /// See [`SLOW_REQUEST`].
+    is_disk_slow: bool,
     free: Vec<usize>,
     waiting: VecDeque<Job>,
     /// Number of flushes that signals have interrupted since the last one that ran to its end.
@@ -172,6 +180,8 @@ impl Uring {
             event: Arc::new(event),
             requests: Mutex::new(Requests {
                 slots: (0..SLOTS).map(|_| None).collect(),
+                submitted: vec![Instant::now(); SLOTS],
+                is_disk_slow: false,
                 free: (0..SLOTS).collect(),
                 waiting: VecDeque::new(),
                 interruptions: 0,
@@ -228,7 +238,11 @@ impl Uring {
             && let Some(slot) = requests.free.pop()
         {
             let request = requests.waiting.pop_front().expect("it is not empty");
-            let entry = request.entry().user_data(slot as u64);
+            let mut entry = request.entry().user_data(slot as u64);
+            if requests.is_disk_slow {
+                entry = entry.flags(squeue::Flags::ASYNC);
+            }
+            requests.submitted[slot] = Instant::now();
             // SAFETY: `requests` is locked, so this is the only view of the submission queue. The
             // entry's file descriptor stays open, and the pages of a write stay in place and
             // unchanged, because the slot shares both until the completion was read. If it never
@@ -358,7 +372,9 @@ impl Uring {
             requests.free.push(slot);
             is_due |= !requests.waiting.is_empty();
             let result = completion.result();
-            let is_interrupted = result == -rustix::io::Errno::INTR.raw_os_error();
+            requests.is_disk_slow = requests.submitted[slot].elapsed() >= SLOW_REQUEST;
+            let interruptions = [rustix::io::Errno::INTR, rustix::io::Errno::CANCELED];
+            let is_interrupted = interruptions.iter().any(|it| result == -it.raw_os_error());
             let is_flush = matches!(request, Job::Flush(_));
             if is_flush && is_interrupted && requests.interruptions < MAX_INTERRUPTIONS {
                 requests.interruptions += 1;

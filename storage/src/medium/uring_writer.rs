@@ -63,7 +63,10 @@ fn outcome_of(result: io::Result<()>) -> WriteOutcome {
         return WriteOutcome::Durable;
     };
     match Errno::from_io_error(&error) {
-        Some(Errno::AGAIN | Errno::INTR | Errno::CANCELED) => WriteOutcome::Incomplete,
+        // The last two end a write whose submitter has exited.
+        Some(Errno::AGAIN | Errno::INTR | Errno::CANCELED | Errno::FAULT) => {
+            WriteOutcome::Incomplete
+        }
         Some(Errno::INVAL | Errno::OPNOTSUPP) => WriteOutcome::Unsupported,
         _ => WriteOutcome::Failed(error),
     }
@@ -81,7 +84,7 @@ mod tests {
     #[test]
     fn only_an_error_of_the_disk_or_the_ring_is_final() {
         let of = |errno: Errno| outcome_of(Err(errno.into()));
-        for errno in [Errno::AGAIN, Errno::INTR, Errno::CANCELED] {
+        for errno in [Errno::AGAIN, Errno::INTR, Errno::CANCELED, Errno::FAULT] {
             assert!(matches!(of(errno), WriteOutcome::Incomplete), "{errno}");
         }
         for errno in [Errno::IO, Errno::NOSPC, Errno::ROFS] {

@@ -456,6 +456,7 @@ fn segment_factory<D: Dir>(
         wanted_bytes: 0,
         idle: VecDeque::new(),
         retiring: VecDeque::new(),
+        wait: Default::default(),
         failed: None,
     }
 }

@@ -24,7 +24,6 @@ use std::mem;
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::meta::{META_NAME, MetaState};
-use crate::log::FlushState;
 use crate::log::Log;
 use crate::log::loaded::{Loaded, Notes};
 use crate::log::preallocate::{SegmentFactory, Spare};
@@ -66,9 +65,7 @@ impl<D: Dir> Log<D> {
     }
 
     fn reset(&mut self, spare: Spare<D::File>, index: u64, term: u64) -> Result<(), StorageError> {
-        if self.finish_flush(true)? == FlushState::Done {
-            self.completion_unreported = true;
-        }
+        self.finish_flushes()?;
         // Clear the list first: a reader that sees the new end must not find the old log below it.
         self.published.set_list([].into());
         self.published.set_written(index);

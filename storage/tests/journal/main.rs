@@ -2,6 +2,7 @@
 //! single log's short flushes.
 #![cfg(target_os = "linux")]
 
+mod overlap;
 mod power_cut;
 #[path = "../../../tests/support/src/skip.rs"]
 mod skip;

@@ -12,7 +12,7 @@ use crate::volume::{WRITE_THROUGH, run};
 
 const LOGS: u32 = 8;
 
-const XFS: Kind = Kind {
+pub(crate) const XFS: Kind = Kind {
     mkfs: &["mkfs.xfs", "-q", "-m", "reflink=1"],
     bytes: 320 << 20,
     ..EXT4

@@ -100,3 +100,34 @@ fn a_sole_voter_leads_on_and_is_unfit_while_its_state_machine_hangs() {
         assert_eq!(node.status().term, term);
     }
 }
+
+/// A subscriber stands in for the frozen volume: consensus calls it when the node begins to lead.
+#[test]
+fn another_thread_notices_that_the_thread_of_consensus_is_stuck() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let builder = sole_member(dir.path()).election_timeout(Duration::from_millis(100));
+    let (node, mut driver) = builder
+        .driven()
+        .start(benches::Count::default())
+        .expect("it starts");
+    let volume = Arc::new(Mutex::new(()));
+    let (frozen, of_log) = (volume.lock(), volume.clone());
+    let subscriber = tracing_subscriber::fmt().with_writer(move || {
+        drop(of_log.lock());
+        io::sink()
+    });
+    // With a single subscriber, the threads of other tests would decide which events are enabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let polling = std::thread::spawn(move || {
+        let _default = tracing::subscriber::set_default(subscriber.finish());
+        while driver.is_running() {
+            driver.wait(DEADLINE);
+            driver.poll();
+        }
+    });
+    until("it is unfit", || node.fitness() == Err(Unfit::Unresponsive));
+    drop(frozen);
+    until("it is fit", || node.fitness().is_ok());
+    node.shutdown().expect("it ends");
+    polling.join().expect("no panic");
+}

@@ -21,6 +21,8 @@ pub(crate) struct Cluster {
     servers: Vec<Server>,
     /// The `--members` argument shared by all servers.
     pub(crate) members: String,
+    /// Further variables for all servers.
+    pub(crate) environment: Vec<(&'static str, PathBuf)>,
     processes: Processes,
     _ports: Ports,
 }
@@ -84,6 +86,7 @@ impl Cluster {
         Self {
             servers,
             members,
+            environment: Vec::new(),
             processes,
             _ports: ports,
         }
@@ -180,7 +183,7 @@ impl Cluster {
         }
         let log = || self.processes.own_log(id);
         command.stderr(server.stderr.take().unwrap_or_else(log));
-        command.stdout(log());
+        command.stdout(log()).envs(self.environment.clone());
         self.processes.spawn(id, &mut command);
     }
 

@@ -20,6 +20,7 @@ mod ordinary;
 mod reads;
 mod rejoin;
 mod runbook;
+mod slow_disk;
 mod snapshots;
 
 use test_support::suite::{Places, Program};

@@ -1,0 +1,60 @@
+//! Tests of the counter on disks whose flushes are slow (`slow_disk.c`).
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+use std::fs;
+use std::process::Command;
+
+use crate::cluster::{Cluster, incr};
+use crate::until;
+
+#[test]
+fn the_thread_of_consensus_waits_for_no_flush() {
+    let mut cluster = Cluster::prepare(3);
+    let [library, delay] = ["slow_disk.so", "delay"].map(|name| cluster.path().join(name));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/slow_disk.c");
+    let mut compiler = Command::new("cc");
+    compiler.args([
+        "-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", source, "-o",
+    ]);
+    assert!(compiler.arg(&library).status().expect("cc runs").success());
+    cluster.environment = vec![("LD_PRELOAD", library), ("FLUSH_MS", delay.clone())];
+    for (id, threads) in (1..).zip(["shared", "separate-apply", "shared"]) {
+        cluster.start_with_more(id, &["--threads", threads]);
+    }
+    let leader = cluster.until_leader();
+    // The log outgrows its first segments before the next ones are ready.
+    fs::write(&delay, [0; 100]).expect("written");
+    let key = "k".repeat(32 << 10);
+    for _ in 0..12 {
+        incr(&mut cluster.client(leader), &key);
+    }
+    fs::remove_file(delay).expect("removed");
+
+    // The leader returns with an entry that it has to truncate.
+    let leader = cluster.until_leader();
+    let others: Vec<_> = cluster.ids().filter(|id| *id != leader).collect();
+    others.iter().for_each(|id| cluster.pause(*id));
+    let mut client = cluster.client(leader);
+    let lost = std::thread::spawn(move || incr(&mut client, "lost"));
+    until("the leader steps down", || {
+        cluster
+            .info(leader)
+            .is_some_and(|it| it.text("role") != "leader")
+    });
+    cluster.ids().for_each(|id| cluster.kill(id));
+    lost.join().expect("no panic");
+    others.iter().for_each(|id| cluster.start_node(*id));
+    cluster.until_leader();
+    cluster.start_node(leader);
+    cluster.until_caught_up();
+
+    assert_eq!(cluster.get(leader, "lost"), 0);
+
+    let mut logs = String::new();
+    for id in cluster.ids() {
+        assert!(cluster.terminate(id).success());
+        logs += &cluster.log(id);
+    }
+    let has_flushed = |name| (1..=3).any(|id| logs.contains(&format!("flush on rr{id}-{name}")));
+    assert!(has_flushed("disk") && !has_flushed("node"), "{logs}");
+}

@@ -1,0 +1,165 @@
+//! Lends the append stage to the thread `disk` for each turn that may wait for the disk. Consensus
+//! and the network go on meanwhile, as they do beside a thread `append`.
+//!
+//! ```text
+//!   thread node: Lender ── a turn that may wait, or the end ──▶ thread disk: Borrower
+//!                       ◀──────────── after the turn ──────────
+//! ```
+//!
+//! The stage moves as a whole, so its log and its watermarks keep a single writer. All its wakers
+//! lead to the thread `node`.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ringbuf::Waker;
+use storage::SharedDisk;
+
+use crate::error::Fault;
+use crate::flow::append::Append;
+use crate::runtime::scheduler::Agent;
+
+type Stage = Box<Append<SharedDisk>>;
+
+struct Loan {
+    /// Locked only to move the stage, and never while the lender has it.
+    exchange: Mutex<Exchange>,
+    lender: Waker,
+    borrower: Waker,
+}
+
+#[derive(Default)]
+struct Exchange {
+    lent: Option<Stage>,
+    returned: Option<Stage>,
+    has_lender_ended: bool,
+}
+
+impl Loan {
+    fn exchange(&self) -> MutexGuard<'_, Exchange> {
+        self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The append stage as the thread of consensus runs it.
+pub(super) struct Lender {
+    stage: Option<Stage>,
+    loan: Arc<Loan>,
+}
+
+/// A group's part on the thread `disk`. It ends after the lender, and closes the log.
+pub(super) struct Borrower(Arc<Loan>);
+
+/// `lender` and `borrower` wake the two threads.
+pub(super) fn split(
+    stage: Append<SharedDisk>,
+    lender: Waker,
+    borrower: Waker,
+) -> (Lender, Borrower) {
+    let loan = Arc::new(Loan {
+        exchange: Mutex::default(),
+        lender,
+        borrower,
+    });
+    let (stage, borrower) = (Some(Box::new(stage)), Borrower(loan.clone()));
+    (Lender { stage, loan }, borrower)
+}
+
+impl Lender {
+    pub(super) fn finish(&mut self, now_us: u64) -> Result<usize, Fault> {
+        if self.stage.is_none() {
+            self.stage = self.loan.exchange().returned.take();
+        }
+        self.stage.as_mut().map_or(Ok(0), |it| it.finish(now_us))
+    }
+
+    pub(super) fn write(&mut self, now_us: u64) -> Result<usize, Fault> {
+        let Some(stage) = &mut self.stage else {
+            return Ok(0);
+        };
+        let (work, has_more) = stage.write_without_waiting(now_us)?;
+        // What was written gets its flush first.
+        if has_more && work == 0 {
+            self.loan.exchange().lent = self.stage.take();
+            self.loan.borrower.wake();
+        }
+        Ok(work)
+    }
+
+    pub(super) fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
+        let stage = self.stage.as_mut().filter(|it| it.is_disk_quick(now_us));
+        stage.map_or(Ok(0), |it| it.flush(now_us))
+    }
+
+    pub(super) fn has_work(&mut self) -> bool {
+        match &mut self.stage {
+            Some(stage) => stage.has_work(),
+            None => self.loan.exchange().returned.is_some(),
+        }
+    }
+
+    pub(super) fn deadline_us(&self) -> u64 {
+        self.stage.as_ref().map_or(u64::MAX, |it| it.deadline_us())
+    }
+
+    pub(super) fn waits_for_disk(&self) -> bool {
+        self.stage.as_ref().is_none_or(|it| it.flushing())
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        if let Some(stage) = &mut self.stage {
+            stage.release_memory();
+        }
+    }
+}
+
+impl Drop for Lender {
+    fn drop(&mut self) {
+        let mut exchange = self.loan.exchange();
+        if let Some(stage) = self.stage.take().or(exchange.lent.take()) {
+            exchange.returned = Some(stage);
+        }
+        exchange.has_lender_ended = true;
+        drop(exchange);
+        self.loan.borrower.wake();
+    }
+}
+
+impl Agent for Borrower {
+    const KNOWS_ITS_WORK: bool = true;
+    const ENDS_WHEN_DRAINED: bool = true;
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        let Some(mut stage) = self.0.exchange().lent.take() else {
+            return Ok(0);
+        };
+        let done = stage.write(now_us).and_then(|_| stage.flush(now_us));
+        if done.is_err() {
+            self.0.exchange().lent = Some(stage); // For `close`, once the group has failed.
+            return done;
+        }
+        self.0.exchange().returned = Some(stage);
+        self.0.lender.wake();
+        Ok(1)
+    }
+    fn has_work(&mut self) -> bool {
+        self.0.exchange().lent.is_some()
+    }
+    fn deadline_us(&self) -> u64 {
+        u64::MAX
+    }
+    fn drained(&mut self) -> bool {
+        self.0.exchange().has_lender_ended
+    }
+    fn close(&mut self) {
+        let mut exchange = self.0.exchange();
+        let stage = exchange.returned.take().or(exchange.lent.take());
+        drop(exchange);
+        if let Some(mut stage) = stage {
+            stage.close_or_fail();
+        }
+    }
+    fn stage(&self) -> &'static str {
+        "append"
+    }
+}

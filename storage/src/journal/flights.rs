@@ -1,0 +1,113 @@
+//! The direct rounds in flight. The disk ends them in any order, and they leave in the order of the
+//! journal: a replay stops at the first round that is missing.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use crate::journal::overlap::{MAX_ROUNDS, Overlap};
+use crate::journal::round::Round;
+
+/// The state of a round's write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlightState {
+    Running,
+    /// The journal's thread has to repeat the write.
+    Incomplete,
+    /// The round is durable, unless the journal has failed.
+    Ended {
+        is_direct: bool,
+    },
+}
+
+struct Flight<F> {
+    round: Round<F>,
+    /// The writer and the buffer of the round, as an index.
+    slot: usize,
+    state: FlightState,
+    /// `None` on a medium without a clock.
+    began: Option<Instant>,
+    /// No other round was in flight when this one began.
+    is_lone: bool,
+}
+
+pub(super) struct Flights<F> {
+    /// Oldest first.
+    queue: VecDeque<Flight<F>>,
+    /// The memory of rounds that were reported.
+    pub(super) spare: Vec<Round<F>>,
+    pub(super) overlap: Overlap,
+}
+
+impl<F> Flights<F> {
+    pub(super) fn new() -> Self {
+        Self {
+            queue: VecDeque::with_capacity(MAX_ROUNDS),
+            spare: Vec::with_capacity(MAX_ROUNDS),
+            overlap: Overlap::default(),
+        }
+    }
+
+    pub(super) fn oldest(&self) -> Option<&Round<F>> {
+        self.queue.front().map(|flight| &flight.round)
+    }
+
+    /// The slots whose writes run, oldest first.
+    pub(super) fn running(&self) -> impl Iterator<Item = usize> {
+        let is_running = |flight: &&Flight<F>| flight.state == FlightState::Running;
+        self.queue.iter().filter(is_running).map(|it| it.slot)
+    }
+
+    /// Whether rounds are in flight, and a further one may join them.
+    pub(super) fn has_room(&self) -> bool {
+        let is_sound = |flight: &Flight<F>| flight.state != FlightState::Incomplete;
+        (1..MAX_ROUNDS).contains(&self.queue.len())
+            && self.overlap.gains()
+            && self.queue.iter().all(is_sound)
+    }
+
+    /// The slot for a round that begins now, if one may.
+    pub(super) fn free_slot(&self, now: Option<Instant>) -> Option<usize> {
+        if let Some(newest) = self.queue.back() {
+            let is_early = |(now, began)| now < began + self.overlap.spacing();
+            if !self.has_room() || now.zip(newest.began).is_some_and(is_early) {
+                return None;
+            }
+        }
+        (0..MAX_ROUNDS).find(|slot| self.queue.iter().all(|flight| flight.slot != *slot))
+    }
+
+    pub(super) fn begin(&mut self, round: Round<F>, slot: usize, now: Option<Instant>) {
+        self.queue.push_back(Flight {
+            round,
+            slot,
+            state: FlightState::Running,
+            began: now,
+            is_lone: self.queue.is_empty(),
+        });
+    }
+
+    pub(super) fn end(&mut self, slot: usize, state: FlightState) {
+        let flight = self.queue.iter_mut().find(|flight| flight.slot == slot);
+        let flight = flight.expect("a write was begun in the slot");
+        flight.state = state;
+        if let Some(began) = flight.began.take() {
+            self.overlap.count(began.elapsed(), flight.is_lone);
+        }
+    }
+
+    /// Takes the oldest round if it has ended, and tells whether its direct write was enough.
+    pub(super) fn take_ended(&mut self) -> Option<(Round<F>, bool)> {
+        let FlightState::Ended { is_direct } = self.queue.front()?.state else {
+            return None;
+        };
+        Some((self.queue.pop_front()?.round, is_direct))
+    }
+
+    /// Slot and offset of the oldest round, if it has to be repeated. The page cache may write its
+    /// neighbours too, so that waits for all direct writes.
+    pub(super) fn to_repeat(&self) -> Option<(usize, u64)> {
+        let oldest = self.queue.front()?;
+        let is_due = oldest.state == FlightState::Incomplete && self.running().next().is_none();
+        is_due.then_some((oldest.slot, oldest.round.offset))
+    }
+}

@@ -1,0 +1,134 @@
+//! Decides whether rounds overlap. That gains on a disk that serves many requests at once, and
+//! loses on one that queues them, as under a quota.
+//!
+//! The rule is an account. A round that begins beside others earns the wait that it was spared,
+//! and pays the time that it took beyond a lone round. Rounds overlap while there is no debt. Lone
+//! rounds repay a debt slowly, so new attempts cost at most 1/256 of the time.
+
+use std::time::Duration;
+
+/// The most rounds in flight.
+pub(super) const MAX_ROUNDS: usize = 8;
+
+/// The duration of a lone round, in the unit of the account. A lone round repays one unit.
+const LONE: i64 = 256;
+/// Without overlap a flush waits for half a round on average, and with it for an eighth.
+const SPARED: i64 = LONE / 2 - LONE / 8;
+/// The credit outlasts a stall of all slots for the time of 32 rounds.
+const MAX_CREDIT: i64 = 32 * MAX_ROUNDS as i64 * LONE;
+const MAX_DEBT: i64 = 32 * LONE;
+/// Rounds that are closer cost more CPU time than they save.
+const MIN_SPACING: Duration = Duration::from_micros(200);
+
+#[derive(Debug)]
+pub(super) struct Overlap {
+    balance: i64,
+    /// An estimate of the median time of a lone round; 0 before the first.
+    lone_us: i64,
+    /// That estimate when the last overlapping round was compared with it.
+    compared_us: i64,
+}
+
+impl Default for Overlap {
+    fn default() -> Self {
+        Self {
+            balance: MAX_CREDIT,
+            lone_us: 0,
+            compared_us: 0,
+        }
+    }
+}
+
+impl Overlap {
+    pub(super) fn gains(&self) -> bool {
+        self.balance >= 0
+    }
+
+    /// The least time between the starts of overlapping rounds. Otherwise many logs would fill all
+    /// slots at once, and then wait for a whole round.
+    pub(super) fn spacing(&self) -> Duration {
+        MIN_SPACING.max(Duration::from_micros(self.lone_us as u64) / MAX_ROUNDS as u32)
+    }
+
+    /// Counts a round that has ended.
+    pub(super) fn count(&mut self, took: Duration, is_lone: bool) {
+        let took_us = took.as_micros().clamp(1, u32::MAX.into()) as i64;
+        if self.lone_us == 0 {
+            self.lone_us = took_us;
+        } else if is_lone {
+            // Small steps towards each sample, so that a stall hardly counts.
+            let step = self.lone_us / 16 + 1;
+            self.lone_us = took_us.clamp(self.lone_us - step, self.lone_us + step);
+            // If the disk itself has become slower, overlap was not to blame.
+            let is_slower = self.lone_us > self.compared_us + self.compared_us / 4;
+            self.balance += if is_slower { MAX_CREDIT } else { 1 };
+        } else {
+            self.compared_us = self.lone_us;
+            self.balance += SPARED + LONE - LONE * took_us / self.lone_us;
+        }
+        self.balance = self.balance.clamp(-MAX_DEBT, MAX_CREDIT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const SECOND_US: u64 = 1_000_000;
+
+    /// Offers a round every 400 us for a minute. `disk` gets the start of a request, and returns its
+    /// end. Returns the percentage of the time in which rounds may overlap.
+    fn percent_on(mut disk: impl FnMut(u64) -> u64) -> u64 {
+        let (mut overlap, mut flights, mut on_us) = (Overlap::default(), VecDeque::new(), 0);
+        for now_us in (0..60 * SECOND_US).step_by(400) {
+            while let Some(&(began_us, end_us, is_lone)) = flights.front()
+                && end_us <= now_us
+            {
+                overlap.count(Duration::from_micros(end_us - began_us), is_lone);
+                flights.pop_front();
+            }
+            if flights.is_empty() || overlap.gains() && flights.len() < MAX_ROUNDS {
+                flights.push_back((now_us, disk(now_us), flights.is_empty()));
+            }
+            on_us += 400 * u64::from(overlap.gains());
+        }
+        100 * on_us / (60 * SECOND_US)
+    }
+
+    #[test]
+    fn rounds_overlap_in_spite_of_stalls_and_of_a_changing_latency() {
+        let stalls = |at_us: u64| at_us.max(at_us / SECOND_US * SECOND_US + 30_000) + 2000;
+        assert_eq!(percent_on(stalls), 100);
+        let changes = |at_us| at_us + [500, 2000][(at_us / (10 * SECOND_US) % 2) as usize];
+        assert!(percent_on(changes) >= 99);
+    }
+
+    #[test]
+    fn rounds_do_not_overlap_while_a_quota_spaces_the_requests() {
+        for (seconds, percent) in [(60, 0..=0), (30, 45..=50)] {
+            let mut next_us = 0;
+            let found = percent_on(|at_us| {
+                let is_limited = at_us < seconds * SECOND_US;
+                next_us = at_us.max(next_us * u64::from(is_limited)) + 1000;
+                next_us
+            });
+            assert!(percent.contains(&found), "{found} % after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn rounds_do_not_overlap_under_a_quota_for_each_period() {
+        let (mut period, mut requests) = (0, 0);
+        let found = percent_on(|at_us| {
+            if at_us / 100_000 > period || requests == 100 {
+                period += 1;
+                requests = 0;
+            }
+            requests += 1;
+            at_us.max(period * 100_000) + 1000
+        });
+        assert!(found <= 2, "{found} %");
+    }
+}

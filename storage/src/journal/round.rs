@@ -1,0 +1,213 @@
+//! A round in memory: its entries, the files that are flushed beside it, and the logs that wait.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::buffer;
+use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
+use crate::journal::health::Health;
+use crate::medium::ticket::Ticket;
+use crate::medium::{Dir, File, FlushError, Map};
+use crate::warnings::{OrWarn, Survived, warn};
+
+/// The sectors of a file that were written since its last flush.
+pub(super) struct Written<'a, F> {
+    pub(super) incarnation: u64,
+    pub(super) file: &'a F,
+    pub(super) map: Option<&'a Map>,
+    pub(super) range: Range<u64>,
+}
+
+impl<F: File> Written<'_, F> {
+    fn append_to(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        let range = self.range.start as usize..self.range.end as usize;
+        if let Some(map) = self.map.filter(|map| range.end <= map.len()) {
+            // SAFETY: the owner of the log has written the range, and is here to flush it, with the
+            // directory locked. So it neither appends nor truncates meanwhile.
+            out.extend_from_slice(unsafe { map.in_place(range) });
+            return Ok(());
+        }
+        let at = out.len();
+        buffer::resize(out, at + range.len());
+        self.file.read_at(self.range.start, &mut out[at..])
+    }
+}
+
+/// A file that is flushed beside the round.
+struct SeparateFlush<F> {
+    file: F,
+    /// The log that asked for it, as an index.
+    ticket: usize,
+    /// The entry which says that the journal is not needed for it any more, as an index, and the
+    /// health of the file.
+    forgotten: Option<(usize, Arc<Health>)>,
+}
+
+/// The entries that a file has below this number are void.
+pub(super) struct Forgotten {
+    pub(super) name: Box<[u8]>,
+    pub(super) below: u64,
+    /// Offset in the round.
+    at: usize,
+}
+
+/// Entries that are written and flushed together, and the logs that wait for that.
+pub(super) struct Round<F> {
+    /// Room for the header, then the entries.
+    pub(super) bytes: Vec<u8>,
+    pub(super) first: u64,
+    pub(super) count: u32,
+    pub(super) live_from: u64,
+    /// The entries before `first` that were in flight when the round began.
+    pub(super) unreported: u32,
+    /// The `live_from` of the newest direct round that this one vouches for.
+    pub(super) vouched_void: u64,
+    /// The file that it was written to, as an index, and its offset there.
+    pub(super) file: usize,
+    pub(super) offset: u64,
+    tickets: Vec<(Arc<Ticket>, Option<FlushError>)>,
+    separate_flushes: Vec<SeparateFlush<F>>,
+    pub(super) forgotten: Vec<Forgotten>,
+}
+
+impl<F> Default for Round<F> {
+    fn default() -> Self {
+        let mut round = Self::placeholder();
+        round.clear();
+        round
+    }
+}
+
+impl<F> Round<F> {
+    /// A round without memory, which has to be cleared before its use.
+    pub(super) fn placeholder() -> Self {
+        Self {
+            bytes: Vec::new(),
+            first: 0,
+            count: 0,
+            live_from: 0,
+            unreported: 0,
+            vouched_void: 0,
+            file: 0,
+            offset: 0,
+            tickets: Vec::new(),
+            separate_flushes: Vec::new(),
+            forgotten: Vec::new(),
+        }
+    }
+
+    /// Whether it has entries, and needs nothing but its own write.
+    pub(super) fn has_only_writes(&self) -> bool {
+        self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tickets.is_empty()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.bytes.resize(ROUND_LEN, 0);
+        self.count = 0;
+        self.tickets.clear();
+        self.separate_flushes.clear();
+        self.forgotten.clear();
+    }
+
+    pub(super) fn put(&mut self, kind: Kind, file: (u64, &[u8]), value: u64, len: usize) -> usize {
+        self.count += 1;
+        format::put_entry(&mut self.bytes, kind, file, value, len)
+    }
+
+    /// Adds the entry that makes a replay leave out those that this file has below this number.
+    pub(super) fn forget(&mut self, name: &[u8], below: u64) {
+        let at = self.put(Kind::Forget, (0, name), below, 0);
+        let name = name.into();
+        self.forgotten.push(Forgotten { name, below, at });
+    }
+
+    /// Has a file flushed beside the round, for the next ticket. With its `health`, the journal has
+    /// entries of it, which the last [`Round::forget`] is for.
+    pub(super) fn add_separate_flush(&mut self, file: F, health: Option<Arc<Health>>) {
+        self.separate_flushes.push(SeparateFlush {
+            file,
+            ticket: self.tickets.len(),
+            forgotten: health.map(|health| (self.forgotten.len() - 1, health)),
+        });
+    }
+
+    /// This ticket is complete when the round is. What failed already does not wait for it.
+    pub(super) fn ends_with(&mut self, ticket: Arc<Ticket>, failed: Option<FlushError>) {
+        self.tickets.push((ticket, failed));
+    }
+}
+
+impl<F: File> Round<F> {
+    /// Copies a range of a file. `false`: there is no room, or it cannot be read.
+    pub(super) fn copy(
+        &mut self,
+        name: &[u8],
+        written: &Written<'_, F>,
+        most_bytes: usize,
+    ) -> bool {
+        let range = &written.range;
+        let (before, len) = (self.bytes.len(), (range.end - range.start) as usize);
+        if before + len > most_bytes {
+            return false;
+        }
+        self.put(Kind::Write, (written.incarnation, name), range.start, len);
+        let read = written.append_to(&mut self.bytes);
+        let is_read = read
+            .or_warn(Survived::JournalCopy, written.file.path())
+            .is_some();
+        if !is_read {
+            self.bytes.truncate(before);
+            self.count -= 1;
+        }
+        is_read
+    }
+
+    /// Flushes the files that are not part of the round.
+    pub(super) fn flush_separately(&mut self) {
+        for flush in self.separate_flushes.drain(..) {
+            let flushed = match &flush.forgotten {
+                Some((at, health)) => health.sync(&flush.file, self.forgotten[*at].below),
+                None => flush.file.sync(),
+            };
+            let Err(source) = flushed else {
+                continue;
+            };
+            if let Some((at, _)) = flush.forgotten {
+                self.forgotten[at].below = 0;
+                format::cancel(&mut self.bytes, self.forgotten[at].at);
+            }
+            let path = flush.file.path().to_owned();
+            self.tickets[flush.ticket].1 = Some(FlushError { path, source });
+        }
+    }
+
+    /// Tells the logs how the round ended. `root` is the directory of the journal, for an error.
+    pub(super) fn report(
+        &mut self,
+        root: &impl Dir,
+        error: Option<&Arc<io::Error>>,
+        is_direct: bool,
+    ) {
+        if let Some(error) = error.filter(|_| self.is_empty()) {
+            warn(Survived::JournalMark, &root.path(NAMES[self.file]), error);
+        }
+        for (ticket, failed) in self.tickets.drain(..) {
+            let of_round = || {
+                error.map(|error| FlushError {
+                    path: root.path(NAMES[self.file]),
+                    source: io::Error::new(error.kind(), error.clone()),
+                })
+            };
+            ticket
+                .direct_flushes
+                .fetch_add(is_direct.into(), Ordering::Relaxed);
+            ticket.finish_round(failed.or_else(of_round));
+        }
+    }
+}

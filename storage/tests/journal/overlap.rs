@@ -1,0 +1,109 @@
+//! Tests of power cuts on real file systems while rounds are in flight. A loop device ends its
+//! writes at once, so the test takes some of those that nobody has reaped out of the image.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
+
+use super::*;
+use crate::power_cut::XFS;
+use crate::volume::run;
+
+const BLOCK: usize = 4096;
+
+#[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
+fn on_ext4() {
+    survives_holes(EXT4);
+}
+
+#[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
+fn on_xfs() {
+    survives_holes(XFS);
+}
+
+fn survives_holes(kind: Kind) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [image, cut, torn] = ["image", "cut", "torn"].map(|name| dir.path().join(name));
+    let new = || Volume::new(&image, kind, WRITE_BACK);
+    let Some(volume) = has_io_uring().then(new).flatten() else {
+        return;
+    };
+    let (durable, rounds) = cut_with_rounds_in_flight(&volume, &cut);
+    drop(volume);
+    // The bytes that the newest three rounds keep.
+    for kept in [[BLOCK, 0, BLOCK], [BLOCK, BLOCK, 512], [512, BLOCK, 0]] {
+        run(&["cp", "--sparse=always"], &[&cut, &torn]).expect("copied");
+        let file = File::options().write(true).open(&torn).expect("opened");
+        for (at, kept) in rounds.iter().rev().zip(kept) {
+            file.write_all_at(&[0; BLOCK][kept..], at + kept as u64)
+                .expect("written");
+        }
+        let volume = Volume::after_power_cut(&torn, kind);
+        replay(&Disk::new(volume.path())).expect("a hole is no damage");
+        let env = Env::start(volume.path(), FlushBackend::Auto).expect("a flusher");
+        let found = open(&env, volume.path(), 0).1;
+        assert!(
+            found.last_index > durable,
+            "{kept:?}: the rounds before the hole count"
+        );
+        assert_eq!(found.data_loss, None, "{kept:?}");
+    }
+}
+
+/// Returns the durable index, and the offsets of the overlapping rounds in the image.
+fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path) -> (u64, Vec<u64>) {
+    let env = Env::start_with(volume.path(), FlushBackend::Uring, JOURNAL).expect("a flusher");
+    let (gate, mut options) = (Arc::new(Mutex::new(())), Options::default());
+    let of_callback = gate.clone();
+    options.on_complete = Some(Arc::new(move || drop(of_callback.lock())));
+    options.segment_bytes = 128 << 10;
+    options.max_record_bytes = 16 << 10;
+    let opened = Log::open(env.disk(volume.path().join("group-0")), options, 0xC1, 0, 1);
+    let mut log = opened.expect("it opens").0;
+    let deadline = Instant::now() + Duration::from_secs(120);
+    // A further segment would end the overlap.
+    while log.direct_flushes() == 0 || !log.appends_in_place(8 << 10) {
+        assert!(Instant::now() < deadline, "no direct write");
+        append(&mut log, 0);
+        flush(&env, std::slice::from_mut(&mut log));
+    }
+    let durable = log.durable();
+    let _held = gate.lock(); // The thread of an idle journal would report the rounds.
+    for _ in 0..7 {
+        append(&mut log, 0);
+        while !log.start_overlapping_flush().expect("begun") {
+            assert!(Instant::now() < deadline, "no round overlaps");
+            log.poll_flush().expect("sound");
+            env.submit();
+        }
+    }
+    let journal = fs::read(volume.path().join("journal-0")).expect("read");
+    loop {
+        assert!(
+            Instant::now() < deadline,
+            "the rounds do not reach the disk"
+        );
+        env.submit();
+        volume.cut_power(cut);
+        let rounds = overlapping_rounds(cut, &journal[16..24]);
+        if rounds.len() >= 5 {
+            return (durable, rounds);
+        }
+    }
+}
+
+/// The offsets of the rounds with unreported entries, oldest first.
+fn overlapping_rounds(image: &Path, salt: &[u8]) -> Vec<u64> {
+    let (file, mut header, mut rounds) = (File::open(image).expect("opened"), [0; 40], Vec::new());
+    for at in (0..file.metadata().expect("it is open").len()).step_by(BLOCK) {
+        file.read_exact_at(&mut header, at).expect("read");
+        if header.starts_with(salt) && header[36..] != [0; 4] {
+            let first = u64::from_le_bytes(header[16..24].try_into().expect("8 bytes"));
+            rounds.push((first, at));
+        }
+    }
+    rounds.sort_unstable();
+    rounds.into_iter().map(|(_, at)| at).collect()
+}
