@@ -131,9 +131,3 @@ fn a_follower_falls_behind_while_its_disk_hangs_though_it_hears_of_no_commit() {
         ],
     );
 }
-
-#[test]
-fn a_rejected_entry_is_sent_again_after_the_snapshot_before_it() {
-    let report = passes(675_031_469, &["n2 is leader in term 4"]);
-    assert!(report.counts.of("network: bytes sent twice") > 0);
-}

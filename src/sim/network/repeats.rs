@@ -187,3 +187,75 @@ impl Repeats {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Append;
+    use crate::wire::{Head, transfer};
+
+    const TERM: u64 = 4;
+
+    fn frame(kind: u8, head: &Head, bytes: usize) -> Frame {
+        Frame {
+            group: 0,
+            kind,
+            is_small: false,
+            head: head.as_ref().to_vec(),
+            body: vec![0; bytes],
+        }
+    }
+
+    fn message(message: &Message, bytes: usize) -> Frame {
+        let mut head = Head::default();
+        let kind = wire::encode(message, &mut head);
+        frame(kind, &head, bytes)
+    }
+
+    /// Sends a frame, which arrives. If it is a repeat, returns whether that was requested.
+    fn deliver(repeats: &mut Repeats, frame: &Frame) -> Option<bool> {
+        let repeat = repeats.note_sent(frame);
+        repeats.note_arrival(frame);
+        repeat.map(|it| it.was_requested)
+    }
+
+    #[test]
+    fn a_rejected_entry_is_sent_again_after_the_snapshot_before_it() {
+        let append = Append {
+            term: TERM,
+            prev_index: 9,
+            prev_term: 3,
+            last: 10,
+            commit: 9,
+            round: 0,
+            bytes: 0,
+            spans: Default::default(),
+        };
+        let entry = message(&Message::Append(append), 32);
+        let conflict = Message::AppendReply {
+            term: TERM,
+            round: 0,
+            outcome: Outcome::Conflict {
+                prev: 9,
+                hint_index: 5,
+                hint_term: 3,
+            },
+        };
+        // A snapshot that ends earlier leaves a gap before the entry.
+        for (index, is_requested) in [(9, true), (8, false)] {
+            let id = SnapshotId {
+                index,
+                term: 3,
+                bytes: 64,
+                digest: 0,
+            };
+            let (kind, head) = transfer::encode(TransferMessage::Chunk { id, offset: 0 });
+            let mut repeats = Repeats::default();
+            assert_eq!(deliver(&mut repeats, &entry), None);
+            repeats.note_answer(&message(&conflict, 0));
+            assert_eq!(deliver(&mut repeats, &frame(kind, &head, 64)), None);
+            assert_eq!(deliver(&mut repeats, &entry), Some(is_requested));
+            assert_eq!(deliver(&mut repeats, &entry), Some(false));
+        }
+    }
+}

@@ -1,8 +1,11 @@
 //! A few seeds of the erring operator, for the ordinary test suite.
 
+use storage::medium::memory::Fault;
+
 use crate::sim::invariants::CheckResult;
-use crate::sim::site::{OWN, Site};
-use crate::sim::{Options, Report, run, run_traced};
+use crate::sim::site::{OWN, Plan, Site};
+use crate::sim::{Options, Report, Violation, run, run_traced};
+use crate::status::Role;
 
 fn options(seed: u64) -> Options {
     Options {
@@ -15,6 +18,15 @@ fn passes(seed: u64) -> Report {
     let report = run(&options(seed));
     assert_eq!(report.failure, None, "seed {seed}");
     report
+}
+
+/// A site with such a plan, and with three wanted servers that have not started yet.
+fn site_of_three(fits: impl Fn(&Plan) -> bool) -> Site<'static> {
+    let mut sites = (0..100).map(|seed| Site::new(&options(seed), None));
+    let site = sites.find(|site| fits(&site.plan));
+    let mut site = site.expect("many plans are such");
+    site.wanted = vec![0, 1, 2];
+    site
 }
 
 #[test]
@@ -40,10 +52,7 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
 #[test]
 fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_back() -> CheckResult
 {
-    let mut sites = (0..100).map(|seed| Site::new(&options(seed), None));
-    let site = sites.find(|site| site.plan.follows && !site.plan.is_named);
-    let mut site = site.expect("many plans are such");
-    site.wanted = vec![0, 1, 2];
+    let mut site = site_of_three(|plan| plan.follows && !plan.is_named);
     site.restart_all(&[0, 1, 2], &site.wanted_list())?;
     site.run_for(3_000_000)?;
     site.stop(0)?;
@@ -62,10 +71,48 @@ fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_
     Ok(())
 }
 
+/// Only server 2 runs. It announces the history of its reset, but its log has the former members.
+fn site_with_an_interrupted_reset() -> Result<Site<'static>, Violation> {
+    for step in 0..20 {
+        let mut site = site_of_three(|plan| plan.follows && !plan.is_named);
+        site.plan.config.group.snapshot_every_entries = Some(10);
+        site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+        site.run_for(3_000_000)?;
+        site.stop(0)?;
+        site.stop(1)?;
+        site.run_for(2_000_000)?;
+        let disk = &site.servers[2].dir.disk;
+        disk.fail_at(disk.steps() + step, Fault::PowerOff);
+        site.servers[2].is_armed = true;
+        site.reset_on(2, 0)?;
+        site.restart_all(&[2], &site.wanted_list())?;
+        site.run_for(1_000_000)?;
+        site.servers[2].look();
+        let dir = &site.servers[2].dir;
+        if dir.history == Some(1) && dir.members.founding == site.histories[0].key.1 {
+            return Ok(site);
+        }
+    }
+    panic!("no power cut has interrupted the reset");
+}
+
 #[test]
-fn a_node_whose_reset_was_interrupted_stops_for_that_of_another_member() {
+fn a_node_whose_reset_was_interrupted_stops_for_that_of_another_member() -> CheckResult {
+    let mut site = site_with_an_interrupted_reset()?;
+    site.empty_directory(0)?;
+    site.empty_directory(2)?;
+    site.restart_all(&[1, 0, 2], &site.wanted_list())?;
+    site.run_for(3_000_000)?;
+    site.reset_on(1, 0)?;
+    site.run_for(3_000_000)?;
     let path = "path: excluded, members reset elsewhere";
-    assert!(passes(318_310_406).counts.of(path) > 0);
+    assert_eq!(site.counts.of(path), 0);
+    site.mount(2, 0)?;
+    site.restart_all(&[2], &site.wanted_list())?;
+    site.run_for(3_000_000)?;
+    assert!(site.counts.of(path) > 0);
+    assert!(site.status(2).is_some_and(|it| it.excluded.is_some()));
+    site.settle(false, true).map(drop)
 }
 
 /// The only voter returns from a copy that was made between the restore and its first start.
@@ -91,14 +138,77 @@ fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> Che
 }
 
 #[test]
-fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() {
+fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
+    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
+    let outdated = site.wanted_list();
+    site.servers[OWN + 2].address = std::mem::replace(&mut site.servers[2].address, "s2:2".into());
+    let list = [OWN, OWN + 1, OWN + 2].map(|at| site.servers[at].line());
+    site.restart_all(&[OWN, OWN + 2], &list)?;
+    site.run_for(5_000_000)?;
+    // The empty node reaches only the reused address, so the leader has to be there.
+    for _ in 0..20 {
+        if site
+            .status(OWN + 2)
+            .is_some_and(|it| it.role == Role::Leader)
+        {
+            break;
+        }
+        site.restart_all(&[OWN, OWN + 2], &list)?;
+        site.run_for(1_000_000)?;
+    }
+    site.restart_all(&[1], &outdated)?;
+    site.run_for(3_000_000)?;
+    assert_eq!(
+        second_seat_beside(&mut site),
+        site.servers[1].dir.incarnation
+    );
+    site.restart_all(&[OWN + 1], &list)?;
+    site.settle(false, true)?;
     let remedy = "remedy: node beside removed and added again";
-    assert!(passes(449_236_800).counts.of(remedy) > 0);
+    assert!(site.counts.of(remedy) > 0);
+    assert_eq!(
+        second_seat_beside(&mut site),
+        site.servers[OWN + 1].dir.incarnation
+    );
+    Ok(())
+}
+
+/// The directory that holds the seat of node 2 in the cluster beside.
+fn second_seat_beside(site: &mut Site<'_>) -> u64 {
+    site.servers[OWN].look();
+    let seat = site.servers[OWN].dir.members.member(2);
+    seat.expect("it is a member").incarnation
 }
 
 /// The node has its seat in the new cluster, but no entry, when the former cluster takes it.
 #[test]
-fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() {
+fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> CheckResult {
+    let mut site = site_of_three(|plan| plan.follows && !plan.is_named);
+    let (stray, outdated) = (OWN + 1, site.wanted_list());
+    site.restart_all(&[0, 1, 2], &outdated)?;
+    site.run_for(3_000_000)?;
+    (0..3).try_for_each(|at| site.stop(at))?;
+    site.servers[stray].address = std::mem::replace(&mut site.servers[1].address, "s1:2".into());
+    let list = [OWN, stray, OWN + 2].map(|at| site.servers[at].line());
+    // A copy from before the founding stands for a node that no entry has reached.
+    site.restart_all(&[stray], &list)?;
+    site.stop(stray)?;
+    site.copy_volume(stray);
+    site.restart_all(&[OWN, stray, OWN + 2], &list)?;
+    site.run_for(5_000_000)?;
+    site.mount(stray, 0)?;
+    assert_eq!(
+        second_seat_beside(&mut site),
+        site.servers[stray].dir.incarnation
+    );
+    site.network.state().partition(0b101 << OWN);
+    site.restart_all(&[stray], &list)?;
+    site.restart_all(&[0, 2], &outdated)?;
+    site.run_for(5_000_000)?;
+    assert_eq!(site.servers[stray].dir.history, Some(0));
+    site.settle(false, true)?;
     let remedy = "remedy: node beside taken out of the site's group";
-    assert!(passes(3_006_916_269).counts.of(remedy) > 0);
+    assert!(site.counts.of(remedy) > 0);
+    assert_eq!(site.counts.of("remedy: cluster beside resumed"), 0);
+    Ok(())
 }
