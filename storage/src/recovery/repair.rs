@@ -187,7 +187,7 @@ fn repair_tail<F: File>(
     Ok(last)
 }
 
-/// Writes all records again that no marker proves to be flushed.
+/// Writes all records and seals again that no marker proves to be flushed.
 ///
 /// After a failed flush the kernel keeps the pages and marks them clean. The next process reads
 /// them, but a flush of clean pages writes nothing, and the next power failure would lose them.
@@ -203,7 +203,9 @@ fn rewrite_unflushed<F: File>(
         let end_index = segments
             .get(number + 1)
             .map_or(last, |next| next.view.base - 1);
-        if end_index <= flushed {
+        // A seal is written and flushed with the first record after it.
+        let is_sealed = number + 1 < segments.len();
+        if end_index + u64::from(is_sealed) <= flushed {
             continue;
         }
         let file = file.get()?;

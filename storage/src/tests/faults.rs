@@ -184,6 +184,30 @@ fn recovered_records_are_durable_even_after_a_failed_flush() {
 }
 
 #[test]
+fn a_recovered_seal_is_durable_even_after_a_failed_flush() {
+    let memory = Memory::new(1);
+    let mut log = open(&memory);
+    while log.segments.len() < 2 {
+        log.flush();
+        log.append_some(1, 1, 1000);
+    }
+    memory
+        .fail_next_flush("log/0000000000000001.seg")
+        .expect("it is there");
+    let failed = log.start_flush().and_then(|_| log.wait_flush());
+    failed.expect_err("the flush of the seal fails");
+    drop(log);
+    let mut log = open(&memory);
+    log.append_some(1, 1, 1000);
+    let left = memory.power_cut(Loss::All);
+    let (found, recovered) = try_open(&left).expect("it opens");
+    assert_eq!(found.last(), log.durable());
+    let is_damaged =
+        |it: &crate::Decision| matches!(it.found, crate::decision::Found::SealDamaged { .. });
+    assert!(!recovered.decisions.iter().any(is_damaged));
+}
+
+#[test]
 fn a_vote_survives_bit_rot_in_either_copy() {
     let quiet: fn(&mut Log<Memory>) = |log| log.settle().expect("sound");
     let busy: fn(&mut Log<Memory>) = |log| {
