@@ -16,7 +16,7 @@ use crate::medium::memory::Loss;
 use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 
 /// All versions, the newest last.
-const VERSIONS: [&str; 4] = ["v1", "v2", "v3", "v4"];
+const VERSIONS: [&str; 5] = ["v1", "v2", "v3", "v4", "v5"];
 
 /// The members of group 5, which node 2 founded with two others.
 fn founders() -> Membership {
