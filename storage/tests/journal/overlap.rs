@@ -25,7 +25,7 @@ fn on_xfs() {
 
 fn survives_holes(kind: Kind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [image, cut, torn] = ["image", "cut", "torn"].map(|name| dir.path().join(name));
+    let [image, cut] = ["image", "cut"].map(|name| dir.path().join(name));
     let new = || Volume::new(&image, kind, WRITE_BACK);
     let Some(volume) = has_io_uring().then(new).flatten() else {
         return;
@@ -34,6 +34,7 @@ fn survives_holes(kind: Kind) {
     drop(volume);
     // The bytes that the newest three rounds keep.
     for kept in [[BLOCK, 0, BLOCK], [BLOCK, BLOCK, 512], [512, BLOCK, 0]] {
+        let torn = dir.path().join(format!("torn-{}-{}", kept[0], kept[1]));
         run(&["cp", "--sparse=always"], &[&cut, &torn]).expect("copied");
         let file = File::options().write(true).open(&torn).expect("opened");
         for (at, kept) in rounds.iter().rev().zip(kept) {

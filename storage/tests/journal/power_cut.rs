@@ -15,6 +15,8 @@ const LOGS: u32 = 8;
 pub(crate) const XFS: Kind = Kind {
     mkfs: &["mkfs.xfs", "-q", "-m", "reflink=1"],
     bytes: 320 << 20,
+    // A mount namespace of another test may still hold the original of a copy.
+    options: "nouuid",
     ..EXT4
 };
 
