@@ -14,7 +14,10 @@ ENVIRONMENT = {"CARGO_TERM_COLOR": "never"}
 
 # With an example among the targets, the dependencies have the features of `cargo test --workspace`.
 DEBUG = "cargo build --workspace --locked --bins --example counter --example mutants"
-OPTIMISED = ".ci/step build\n.ci/step optimised"
+OPTIMISED = f"""{DEBUG}
+mkdir -p target/optimised/debug
+cp -au target/debug/{{.fingerprint,build,deps}} target/optimised/debug
+.ci/step optimised"""
 COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
 SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
 # The longest catchers take minutes on a slow machine. One that times out has caught nothing.
