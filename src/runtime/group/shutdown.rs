@@ -19,8 +19,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(crate) struct Ending {
     shared: Arc<Shared>,
-    /// How long a caller waits for the end.
-    limit: Duration,
+    /// How long a drain may take.
+    pub(crate) drain_limit: Duration,
     running: Mutex<Running>,
     changed: Condvar,
 }
@@ -35,11 +35,10 @@ struct Running {
 }
 
 impl Ending {
-    /// `drain_limit`: how long a drain may take.
     pub(crate) fn new(shared: Arc<Shared>, drain_limit: Duration) -> Self {
         Self {
             shared,
-            limit: ShutdownError::limit(drain_limit),
+            drain_limit,
             running: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -92,7 +91,11 @@ impl Ending {
         while !running.names.is_empty() {
             let left = time_left(deadline);
             if left.is_zero() {
-                return Err(running.names.iter().map(|name| **name).collect());
+                let mut names: Vec<_> = running.names.iter().map(|name| **name).collect();
+                if names.contains(&"node") {
+                    names.retain(|name| *name != "disk"); // It ends only after that one.
+                }
+                return Err(names);
             }
             running = self
                 .changed
@@ -111,7 +114,7 @@ impl Ending {
     /// Waits for the end of a group that was asked to stop at `begin`. Every request has its answer
     /// afterwards, also on an error.
     pub(crate) fn wait_for_end(&self, begin: Instant) -> Result<(), ShutdownError> {
-        let limit = self.limit;
+        let limit = ShutdownError::limit(self.drain_limit);
         if let Err(stages) = self.wait(limit.saturating_sub(begin.elapsed())) {
             self.shared.table.abandon_all(true);
             return Err(ShutdownError::StillRunning { stages, limit });
