@@ -54,6 +54,9 @@ pub(crate) struct SimJournal {
     /// A flush was started since the last call of `submit`. On a driven host, the submission waits
     /// for the host's thread.
     has_unsubmitted: bool,
+    /// The thread has slept until its timeout since the last flush, and the journal has not
+    /// settled.
+    is_idle: bool,
     /// Bits of the groups whose flush has ended in the journal.
     flushed: Arc<AtomicU32>,
     /// The failed flushes of the disk before this journal.
@@ -86,6 +89,7 @@ impl SimJournal {
             is_driven,
             writes: Vec::new(),
             has_unsubmitted: false,
+            is_idle: false,
             flushed: Arc::default(),
             failed_before: disk.failed_flushes(),
             final_writes: None,
@@ -121,6 +125,7 @@ impl SimJournal {
 
     /// A log has started a flush. Others may join its round before that is submitted.
     pub(crate) fn submit_soon(&mut self, now_us: u64) {
+        self.is_idle = false;
         self.has_unsubmitted = true;
         if !self.is_driven {
             let due_us = &mut self.due_us[Actor::Submitter as usize];
@@ -166,6 +171,10 @@ impl SimJournal {
                 break;
             }
         }
+        if self.is_idle && self.stepped.is_settled() {
+            self.is_idle = false;
+            counts.add("journal: settled when idle");
+        }
         let flushed = self.flushed.swap(0, Ordering::Relaxed);
         if flushed.count_ones() > 1 {
             counts.add("journal: round of several groups");
@@ -209,14 +218,10 @@ impl SimJournal {
             Actor::Submitter => _ = self.submit(),
             Actor::Thread => {
                 let waits = self.thread_waits.take();
-                let was_settled = self.stepped.is_settled();
+                self.is_idle |= matches!(waits, Some(ThreadWaits::Timeout(_)));
                 self.stepped.step_thread();
-                match waits {
-                    Some(ThreadWaits::Disk) => counts.add("journal: thread waited for the disk"),
-                    Some(ThreadWaits::Timeout(_)) if !was_settled && self.stepped.is_settled() => {
-                        counts.add("journal: settled when idle");
-                    }
-                    _ => {}
+                if waits == Some(ThreadWaits::Disk) {
+                    counts.add("journal: thread waited for the disk");
                 }
             }
             Actor::WriteBack => {

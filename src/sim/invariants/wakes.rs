@@ -116,6 +116,10 @@ impl Agent for Probe {
         false // The simulator ends the group.
     }
 
+    fn drain_limit_us(_: &Ending) -> u64 {
+        u64::MAX
+    }
+
     fn close(&mut self) {}
 
     fn stage(&self) -> &'static str {
@@ -252,7 +256,6 @@ impl Threads {
                 host: shared.table.host(),
                 ending: ending.clone(),
                 label,
-                drain_limit_us: u64::MAX,
             };
             self.threads[stage].groups.add(number, part);
         }
