@@ -137,6 +137,7 @@ mod event;
 mod flow;
 mod hooks;
 mod host;
+mod lazy_deque;
 mod life_cycle;
 mod node;
 mod raft;

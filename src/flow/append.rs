@@ -11,7 +11,6 @@
 //! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up
 //! to `n`.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
@@ -23,6 +22,7 @@ use crate::flow::context::Context;
 use crate::flow::rings::{LogOperation, LogWrite};
 use crate::flow::shared::watermarks::AppendWatermarks;
 use crate::flow::shared::{Shared, Stop};
+use crate::lazy_deque::LazyDeque;
 use crate::request::latency::Stamp;
 use crate::util::clock::micros;
 
@@ -52,7 +52,7 @@ pub(crate) struct Append<D: Dir> {
     /// Number of the last write that the log has taken.
     written: u64,
     /// Oldest first.
-    running: VecDeque<RunningFlush>,
+    running: LazyDeque<RunningFlush>,
     /// See [`Append::is_disk_quick`].
     quick_flush_us: u64,
     quick_until_us: u64,
@@ -107,7 +107,7 @@ impl<D: Dir> Append<D> {
                 apply: wakers.apply,
             },
             written: 0,
-            running: VecDeque::new(),
+            running: LazyDeque::default(),
             quick_flush_us: micros(config.group.election_timeout) / QUICK_FRACTION,
             quick_until_us: 0,
             last_work_us: 0,
@@ -350,7 +350,7 @@ impl<D: Dir> Append<D> {
 
     /// Gives back the memory of log pages that were read.
     pub(crate) fn release_memory(&mut self) {
-        self.running.shrink_to_fit();
+        self.running.release_memory();
         self.log.unload();
     }
 
@@ -364,6 +364,10 @@ impl<D: Dir> Append<D> {
     #[cfg(feature = "sim")]
     pub(crate) fn has_entries(&mut self) -> bool {
         !self.writes.is_empty()
+    }
+
+    pub(crate) fn consensus_waker(&self) -> Waker {
+        self.wakers.consensus.clone()
     }
 
     pub(crate) fn consensus_has_ended(&self) -> bool {

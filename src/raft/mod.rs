@@ -106,6 +106,7 @@ use self::read::Reads;
 use self::rng::Rng;
 use self::successor::Comparison;
 use self::writes::{Action, Writes};
+use crate::lazy_deque::LazyDeque;
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
 const MAX_INDEX: u64 = 1 << 62;
@@ -246,7 +247,7 @@ pub(crate) struct Core {
     own_matched: u64,
     /// As a leader: the first entry of its term.
     term_start: u64,
-    uncommitted: VecDeque<Uncommitted>,
+    uncommitted: LazyDeque<Uncommitted>,
     uncommitted_bytes: u64,
     /// The bytes of all batches that this node has appended and committed as a leader.
     committed_bytes: u64,
@@ -338,7 +339,7 @@ impl Core {
             writes: Writes::new(),
             own_matched: 0,
             term_start: 0,
-            uncommitted: VecDeque::new(),
+            uncommitted: LazyDeque::default(),
             uncommitted_bytes: 0,
             committed_bytes: 0,
             votes: Vec::new(),
@@ -619,7 +620,7 @@ impl Core {
     /// Frees the room for messages and requests that do not wait: the group is quiescent.
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
-        self.uncommitted.shrink_to_fit();
+        self.uncommitted.release_memory();
         if self.is_quiescent() {
             self.votes = Vec::new(); // It is no candidate.
         }

@@ -24,8 +24,7 @@
 //! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed when it
 //! was requested.
 
-use std::collections::VecDeque;
-
+use crate::lazy_deque::LazyDeque;
 use crate::raft::progress::Mode;
 use crate::raft::{Core, Message, Output, Role};
 
@@ -87,11 +86,11 @@ pub(crate) struct Reads {
     /// The latest round.
     round: u64,
     /// As a leader: the rounds in flight, the oldest first.
-    open: VecDeque<OpenRound>,
+    open: LazyDeque<OpenRound>,
     /// As a leader: in the order they arrived.
-    pending: VecDeque<PendingRead>,
+    pending: LazyDeque<PendingRead>,
     /// As a follower: `(request id, when it was sent)` of the requests to the leader.
-    forwarded: VecDeque<(u64, u64)>,
+    forwarded: LazyDeque<(u64, u64)>,
     /// When the latest of these requests was sent or repeated.
     asked_us: u64,
     /// The request id of the next request to the leader, until that is due.
@@ -104,9 +103,9 @@ impl Reads {
     pub(super) fn new() -> Self {
         Self {
             round: 0,
-            open: VecDeque::new(),
-            pending: VecDeque::new(),
-            forwarded: VecDeque::new(),
+            open: LazyDeque::default(),
+            pending: LazyDeque::default(),
+            forwarded: LazyDeque::default(),
             asked_us: 0,
             next_forward: None,
             commit_bound: None,
@@ -115,9 +114,9 @@ impl Reads {
 
     /// Frees the room for requests that do not wait.
     pub(super) fn release_memory(&mut self) {
-        self.open.shrink_to_fit();
-        self.pending.shrink_to_fit();
-        self.forwarded.shrink_to_fit();
+        self.open.release_memory();
+        self.pending.release_memory();
+        self.forwarded.release_memory();
     }
 
     /// The number of requests that wait.
@@ -153,10 +152,10 @@ impl Reads {
 
     /// When the next request goes to the leader; `u64::MAX` if no read waits for one.
     fn forward_due_us(&self) -> u64 {
-        match self.forwarded.len() {
+        match (self.forwarded.len(), self.forwarded.front()) {
             _ if self.next_forward.is_none() => u64::MAX,
-            ..FORWARD_BURST => 0,
-            count => next_due_us(count, self.forwarded[0].1, self.asked_us),
+            (count @ FORWARD_BURST.., Some(oldest)) => next_due_us(count, oldest.1, self.asked_us),
+            _ => 0,
         }
     }
 
@@ -228,8 +227,8 @@ impl Core {
         request_id: u64,
         index: Option<u64>,
     ) {
-        let mut forwarded = self.reads.forwarded.iter();
-        let Some(&(_, sent_us)) = forwarded.find(|sent| sent.0 == request_id) else {
+        let forwarded = &self.reads.forwarded;
+        let Some(&(_, sent_us)) = forwarded.iter().find(|sent| sent.0 == request_id) else {
             return;
         };
         if index.is_some() && (term != self.term || self.leader != Some(from)) {

@@ -17,8 +17,7 @@
 //! acknowledgement to the old leader, which depends on write 7, is dropped because its term has
 //! ended. `testdata/async_append_aba.txt` replays this.
 
-use std::collections::VecDeque;
-
+use crate::lazy_deque::LazyDeque;
 use crate::raft::Message;
 
 /// Limit on deferred messages. Further ones are dropped, as the network may drop any message: a
@@ -58,9 +57,9 @@ pub(crate) struct Writes {
     vote_issued_us: u64,
     /// How long the last finished write of term and vote has taken.
     vote_took_us: u64,
-    deferred: VecDeque<Deferred>,
+    deferred: LazyDeque<Deferred>,
     /// `(write, term, last index)` of entries that this node appended as a leader.
-    own: VecDeque<(u64, u64, u64)>,
+    own: LazyDeque<(u64, u64, u64)>,
     /// When the disk last finished a write or a step of one, or got one while idle.
     progress_us: u64,
     last_took_us: u64,
@@ -74,8 +73,8 @@ impl Writes {
             vote: 0,
             vote_issued_us: 0,
             vote_took_us: 0,
-            deferred: VecDeque::new(),
-            own: VecDeque::new(),
+            deferred: LazyDeque::default(),
+            own: LazyDeque::default(),
             progress_us: 0,
             last_took_us: 0,
         }
@@ -83,8 +82,8 @@ impl Writes {
 
     /// Frees the room for actions that do not wait.
     pub(crate) fn release_memory(&mut self) {
-        self.deferred.shrink_to_fit();
-        self.own.shrink_to_fit();
+        self.deferred.release_memory();
+        self.own.release_memory();
     }
 
     /// Returns the number of the next write.

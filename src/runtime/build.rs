@@ -305,7 +305,7 @@ pub(crate) fn open_group(
     if let Some(driving) = host.driving() {
         handles.shared.table.set_driving(driving);
     }
-    place.add(group, config);
+    place.add(group);
     // Threads that have ended meanwhile run no part of it, and the others are to end theirs.
     let checked = host.check();
     checked.inspect_err(|_| handles.shared.request_stop(Stop::Now))?;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use storage::SharedDisk;
 
-use crate::config::Config;
 use crate::flow::append::Append;
 use crate::flow::apply::Apply;
 use crate::flow::background::worker::BackgroundWorker;
@@ -23,7 +22,6 @@ use crate::runtime::lifetime::Lifetime;
 use crate::runtime::loan::{self, Borrower};
 use crate::runtime::scheduler::{Agent, Label, Part};
 use crate::runtime::worker::Inbox;
-use crate::util::clock::micros;
 
 /// The ways to the threads that run the stages on the path of an entry.
 pub(super) enum StageInboxes {
@@ -133,7 +131,7 @@ impl GroupThreads<'_> {
     }
 
     /// Hands each thread its part of a group.
-    pub(super) fn add(&self, group: Group, config: &Config) {
+    pub(super) fn add(&self, group: Group) {
         let (number, inboxes) = (self.number, self.inboxes);
         let Group {
             handles,
@@ -143,7 +141,6 @@ impl GroupThreads<'_> {
         let parts = Parts {
             shared: handles.shared.clone(),
             ending: handles.ending,
-            drain_limit_us: micros(config.group.proposal_timeout),
         };
         let BackgroundStages {
             limits,
@@ -163,7 +160,7 @@ impl GroupThreads<'_> {
         let worker = parts.register(&("background", true), worker);
         let transfer = parts.register(&("transfer", true), transfer);
         let core_agent = |consensus, append, network, disk: &Inbox<Borrower>| {
-            let (append, borrower) = loan::split(append, self.wakers().append, disk.waker(number));
+            let (append, borrower) = loan::split(append, disk.waker(number));
             disk.add(number, parts.register(&("disk", false), borrower));
             CoreAgent {
                 consensus,
@@ -231,7 +228,6 @@ impl GroupThreads<'_> {
 struct Parts {
     shared: Arc<Shared>,
     ending: Arc<Ending>,
-    drain_limit_us: u64,
 }
 
 impl Parts {
@@ -243,7 +239,6 @@ impl Parts {
             ending: self.ending.clone(),
             label,
             host: self.shared.table.host(),
-            drain_limit_us: self.drain_limit_us,
         }
     }
 }

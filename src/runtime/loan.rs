@@ -23,7 +23,6 @@ type Stage = Box<Append<SharedDisk>>;
 struct Loan {
     /// Locked only to move the stage, and never while the lender has it.
     exchange: Mutex<Exchange>,
-    lender: Waker,
     borrower: Waker,
 }
 
@@ -49,15 +48,10 @@ pub(super) struct Lender {
 /// A group's part on the thread `disk`. It ends after the lender, and closes the log.
 pub(super) struct Borrower(Arc<Loan>);
 
-/// `lender` and `borrower` wake the two threads.
-pub(super) fn split(
-    stage: Append<SharedDisk>,
-    lender: Waker,
-    borrower: Waker,
-) -> (Lender, Borrower) {
+/// `borrower` wakes the thread `disk`.
+pub(super) fn split(stage: Append<SharedDisk>, borrower: Waker) -> (Lender, Borrower) {
     let loan = Arc::new(Loan {
         exchange: Mutex::default(),
-        lender,
         borrower,
     });
     let (stage, borrower) = (Some(Box::new(stage)), Borrower(loan.clone()));
@@ -138,8 +132,9 @@ impl Agent for Borrower {
             self.0.exchange().lent = Some(stage); // For `close`, once the group has failed.
             return done;
         }
+        let lender = stage.consensus_waker();
         self.0.exchange().returned = Some(stage);
-        self.0.lender.wake();
+        lender.wake();
         Ok(1)
     }
     fn has_work(&mut self) -> bool {

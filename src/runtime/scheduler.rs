@@ -16,6 +16,7 @@ use crate::error::Fault;
 use crate::flow::shared::{Shared, Stop};
 use crate::request::own_thread::{Current, HostNumber};
 use crate::runtime::group::shutdown::Ending;
+use crate::util::clock::micros;
 use crate::util::panic;
 
 /// From so many groups on in one turn, each is done with before the next one begins: what belongs
@@ -60,6 +61,10 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn deadline_us(&self) -> u64;
     /// Whether all accepted work is done, so that a draining group may end.
     fn drained(&mut self) -> bool;
+    /// How long a drain may take.
+    fn drain_limit_us(ending: &Ending) -> u64 {
+        micros(ending.drain_limit)
+    }
     /// Releases memory that is only needed for messages and requests: the group is quiescent.
     fn release_memory(&mut self) {}
     /// Ends the stages in order. Never called after a panic.
@@ -125,8 +130,6 @@ pub(crate) struct Part<A> {
     pub(crate) label: &'static Label,
     /// A copy of the request table's, which a turn would otherwise not touch.
     pub(crate) host: HostNumber,
-    /// How long a drain may take.
-    pub(crate) drain_limit_us: u64,
 }
 
 struct Entry<A> {
@@ -441,7 +444,7 @@ impl<A: Agent> Entry<A> {
             Stop::No => true,
             Stop::Now => false,
             Stop::Drain => {
-                let limit = NonZeroU64::MIN.saturating_add(part.drain_limit_us);
+                let limit = NonZeroU64::MIN.saturating_add(A::drain_limit_us(&part.ending));
                 let until = self
                     .drain_until_us
                     .get_or_insert(limit.saturating_add(now_us))

@@ -211,10 +211,9 @@ impl SimDriver {
             agent: DrivenGroup(group),
             shared: shared.clone(),
             // The end of the group does not wait for this part, which holds nothing.
-            ending: Arc::new(Ending::new(shared.clone(), Duration::ZERO)),
+            ending: Arc::new(Ending::new(shared.clone(), Duration::MAX)),
             label: &("driver", true),
             host: shared.table.host(),
-            drain_limit_us: u64::MAX,
         };
         self.inbox.add(group + 1, part);
     }

@@ -37,7 +37,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "src",
         order: &[
-            "types unfit",
+            "lazy_deque types unfit",
             "advice entry life_cycle raft",
             "error",
             "util",

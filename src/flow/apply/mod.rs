@@ -47,13 +47,13 @@ use crate::flow::rings::Proposal;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::watermarks::ApplyWatermarks;
 use crate::flow::shared::{Shared, Stop};
+use crate::lazy_deque::LazyDeque;
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::{Batch, Effects, Kind, StateMachine};
 use crate::types::{Index, Term};
-use crate::util::lazy_deque::LazyDeque;
 use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
 

@@ -6,8 +6,9 @@
 //! more than `GroupConfig::max_pending`.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 
+use crate::lazy_deque::LazyDeque;
 use crate::request::table::Table;
 use crate::request::token::Token;
 use crate::types::Index;
@@ -26,7 +27,7 @@ pub(crate) struct Due {
 #[derive(Debug, Default)]
 pub(crate) struct WaitingReads {
     /// The requests that arrived in the order of their indexes, as most do.
-    sorted: VecDeque<Due>,
+    sorted: LazyDeque<Due>,
     /// The others.
     heap: BinaryHeap<Reverse<Due>>,
     /// Requests that there can be in the node.
@@ -93,9 +94,7 @@ impl WaitingReads {
 
     /// Takes all requests that are left.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Due> {
-        self.sorted
-            .drain(..)
-            .chain(self.heap.drain().map(|due| due.0))
+        std::iter::from_fn(|| self.sorted.pop_front()).chain(self.heap.drain().map(|due| due.0))
     }
 
     pub(crate) fn len(&self) -> usize {

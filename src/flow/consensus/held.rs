@@ -2,7 +2,7 @@
 //! later ones, in their order.
 
 use crate::flow::rings::LogOperation;
-use crate::util::lazy_deque::LazyDeque;
+use crate::lazy_deque::LazyDeque;
 
 #[derive(Debug, Default)]
 pub(super) struct HeldWrites(LazyDeque<(u64, LogOperation)>);

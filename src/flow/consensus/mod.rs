@@ -40,7 +40,6 @@ mod seats;
 mod start_core;
 mod version;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringbuf::{Receiver, RingSet, Sender, Take, Waker};
@@ -78,6 +77,7 @@ use crate::flow::rings::{
 use crate::flow::shared::Shared;
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
+use crate::lazy_deque::LazyDeque;
 use crate::raft::{self, Core, Message, Outcome};
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
@@ -166,7 +166,7 @@ struct Engine {
     trim_bulk: Trim,
     /// Reads that wait for a round, in the order of their request ids; the reads of one turn share
     /// one.
-    unconfirmed: VecDeque<Unconfirmed>,
+    unconfirmed: LazyDeque<Unconfirmed>,
     /// The leader of the unconfirmed reads has gone on purpose: they wait until the next leader is
     /// known.
     reads_wait: bool,
@@ -277,7 +277,7 @@ impl Consensus {
             trim_entry: Trim::default(),
             trim_bulk: Trim::default(),
             outputs,
-            unconfirmed: VecDeque::new(),
+            unconfirmed: LazyDeque::default(),
             reads_wait: false,
             timed: Vec::new(),
             // Random, so that an answer to an earlier process confirms no read of this one.
@@ -360,7 +360,7 @@ impl Consensus {
             .propose
             .drain(usize::MAX, |slot| stop(slot.token));
         self.inputs.read.drain(usize::MAX, |slot| stop(slot.token));
-        for read in self.engine.unconfirmed.drain(..) {
+        while let Some(read) = self.engine.unconfirmed.pop_front() {
             stop(read.token);
         }
     }
@@ -388,7 +388,7 @@ impl Engine {
         self.sizes.release_memory();
         self.members.release_memory(self.events.members());
         self.held.release_memory();
-        self.unconfirmed.shrink_to_fit();
+        self.unconfirmed.release_memory();
         self.timed.shrink_to_fit();
     }
 

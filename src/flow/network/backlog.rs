@@ -15,7 +15,7 @@ use ringbuf::Sender;
 use crate::config::group::GroupConfig;
 use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
-use crate::util::lazy_deque::LazyDeque;
+use crate::lazy_deque::LazyDeque;
 
 /// Maximum small messages that wait. Changes of connections come on top.
 const MAX_SMALL: usize = 4096;

@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::util::lazy_deque::LazyDeque;
+use crate::lazy_deque::LazyDeque;
 
 /// Most messages that wait.
 const MAX_MESSAGES: usize = 1024;

@@ -202,7 +202,7 @@ struct Tracked<D: Dir> {
     /// after them in the low half.
     written: AtomicU64,
     /// The map of a segment. The journal copies from it without a system call.
-    map: OnceLock<Map>,
+    map: OnceLock<Box<Map>>,
 }
 
 fn range(written: u64) -> Range<u64> {
@@ -222,7 +222,7 @@ impl<D: Dir> JournaledFile<D> {
 
     /// The map of the file, if it is a segment that was appended to.
     pub(super) fn known_map(&self) -> Option<&Map> {
-        self.tracked.as_ref()?.map.get()
+        Some(self.tracked.as_ref()?.map.get()?)
     }
 
     /// Notes that these bytes were written.
@@ -294,7 +294,7 @@ impl<D: Dir> File for JournaledFile<D> {
         let Some(tracked) = &self.tracked else {
             return self.inner.write_tail_at(offset, parts, map);
         };
-        tracked.map.get_or_init(|| map.clone());
+        tracked.map.get_or_init(|| Box::new(map.clone()));
         let begin = offset as usize;
         let end = begin + parts.iter().map(|part| part.len()).sum::<usize>();
         let zeros_end = tracked.journal.0.zeros_end(self.path(), begin..end);

@@ -164,8 +164,8 @@ struct Core<D: Dir> {
     changed: Condvar,
     /// Held while a round is written. `None` while there are no files.
     writer: Mutex<Option<Writer<D>>>,
-    /// A writer for each slot of `flights.rs`; none if the medium has no direct writes. They hold no
-    /// state that a panic could leave half changed, nor does the work below.
+    /// A writer for each slot of `flights.rs`; none if the medium has no direct writes. They hold
+    /// no state that a panic could leave half changed, nor does the work below.
     direct: AssertUnwindSafe<Vec<Box<dyn DirectWriter<D::File>>>>,
     names: Arc<NameFilter>,
     write_back: WriteBack<D::File>,

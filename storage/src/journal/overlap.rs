@@ -78,8 +78,8 @@ mod tests {
 
     const SECOND_US: u64 = 1_000_000;
 
-    /// Offers a round every 400 us for a minute. `disk` gets the start of a request, and returns its
-    /// end. Returns the percentage of the time in which rounds may overlap.
+    /// Offers a round every 400 us for a minute. `disk` gets the start of a request, and returns
+    /// its end. Returns the percentage of the time in which rounds may overlap.
     fn percent_on(mut disk: impl FnMut(u64) -> u64) -> u64 {
         let (mut overlap, mut flights, mut on_us) = (Overlap::default(), VecDeque::new(), 0);
         for now_us in (0..60 * SECOND_US).step_by(400) {

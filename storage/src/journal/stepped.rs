@@ -131,7 +131,8 @@ impl<D: Dir> SteppedJournal<D> {
         gathered.flights.running().map(|slot| 1 << slot).sum()
     }
 
-    /// Ends the direct write in this slot, and reports that as [`Env::reap`](crate::Env::reap) does.
+    /// Ends the direct write in this slot, and reports that as [`Env::reap`](crate::Env::reap)
+    /// does.
     pub fn end_direct_write(&self, slot: usize) {
         self.core().direct[slot].poll(true);
     }

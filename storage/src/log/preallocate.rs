@@ -322,7 +322,7 @@ struct Jobs<D: Dir> {
 
 struct Executor<D: Dir> {
     factory: SegmentFactory<D>,
-    jobs: VecDeque<Job<D::File>>,
+    jobs: Mailbox<VecDeque<Job<D::File>>>,
 }
 
 impl<D: Dir> Jobs<D> {
@@ -345,12 +345,13 @@ impl<D: Dir> Jobs<D> {
             // Locked anew for each job, so that a log that waits for one need not wait for the
             // others.
             let Executor { factory, jobs } = &mut *self.executor();
-            if jobs.is_empty() {
-                *jobs = self.added.take().map(|added| *added).unwrap_or_default();
-            }
-            let Some(job) = jobs.pop_front() else {
+            let Some(mut left) = jobs.take().or_else(|| self.added.take()) else {
                 return;
             };
+            let job = left.pop_front().expect("no empty list is kept");
+            if !left.is_empty() {
+                jobs.put(left);
+            }
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             if self.is_cancelled(&job) {
                 continue;
@@ -409,7 +410,7 @@ impl<D: Dir> Preallocator<D> {
         let jobs = Arc::new(Jobs {
             executor: Mutex::new(Executor {
                 factory,
-                jobs: VecDeque::new(),
+                jobs: Mailbox::new(),
             }),
             added: Mailbox::new(),
             waiting: AtomicUsize::new(0),

@@ -10,7 +10,7 @@
 //! of the directory that knows nothing of this one. So [`Reader::slice`] copies them. Only the
 //! `unsafe` [`Reader::slice_in_place`] does not.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
@@ -117,18 +117,29 @@ impl Published {
 /// finds the records that no later opening of the directory has overwritten.
 ///
 /// Never waits for a lock.
-#[derive(Clone, Debug)]
 pub struct Reader {
     published: Arc<Published>,
-    cached: RefCell<CachedList>,
+    cached: CachedList,
 }
 
 /// The list of segments that a reader has used last. It keeps none of them: the space of purged
 /// segments has to be free although a reader is idle.
-#[derive(Clone, Debug)]
+#[derive(Default)]
 struct CachedList {
-    generation: u64,
-    list: Weak<[Arc<View>]>,
+    generation: Cell<u64>,
+    list: Cell<Option<Weak<[Arc<View>]>>>,
+}
+
+impl Clone for Reader {
+    fn clone(&self) -> Reader {
+        Reader::new(self.published.clone())
+    }
+}
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Reader").field(&self.published).finish()
+    }
 }
 
 /// Consecutive records of one segment. Its bytes never change, whatever becomes of the log.
@@ -233,11 +244,7 @@ struct Span<'a> {
 
 impl Reader {
     pub(crate) fn new(published: Arc<Published>) -> Reader {
-        let (generation, list) = published.list();
-        let cached = RefCell::new(CachedList {
-            generation,
-            list: Arc::downgrade(&list),
-        });
+        let cached = CachedList::default();
         Reader { published, cached }
     }
 
@@ -379,15 +386,17 @@ impl Reader {
 
     /// The present list of segments.
     fn list(&self) -> List {
-        let (mut cached, published) = (self.cached.borrow_mut(), &self.published);
-        if published.generation.load(Ordering::Acquire) == cached.generation
-            && let Some(list) = cached.list.upgrade()
+        let (cached, published) = (&self.cached, &self.published);
+        if published.generation.load(Ordering::Acquire) == cached.generation.get()
+            && let Some(known) = cached.list.take()
+            && let Some(list) = known.upgrade()
         {
+            cached.list.set(Some(known));
             return list;
         }
         let (generation, list) = published.list();
-        cached.list = Arc::downgrade(&list);
-        cached.generation = generation;
+        cached.list.set(Some(Arc::downgrade(&list)));
+        cached.generation.set(generation);
         list
     }
 

@@ -62,7 +62,7 @@ pub(crate) struct OpenFile {
     file: ReservedFile,
     /// The handle for direct I/O, opened on first use: see [`DiskFile::direct`].
     #[cfg(target_os = "linux")]
-    direct: OnceLock<Option<ReservedFile>>,
+    direct: OnceLock<Option<Box<ReservedFile>>>,
     /// See [`DiskFile::may_write_directly`].
     #[cfg(target_os = "linux")]
     may_write_directly: OnceLock<bool>,
@@ -133,9 +133,9 @@ impl DiskFile {
                 Some(reserve) => reserve.open(open),
                 None => open(),
             };
-            Some(ReservedFile::new(file.ok()?, reserve.cloned()))
+            Some(Box::new(ReservedFile::new(file.ok()?, reserve.cloned())))
         };
-        self.file.direct.get_or_init(open).as_deref()
+        Some(self.file.direct.get_or_init(open).as_ref()?)
     }
 
     /// Transfers as much of a buffer as direct I/O allows: whole pages of its `len` bytes at the

@@ -4,7 +4,8 @@
 //! cut leaves. Every 512-byte sector that was written and not flushed may survive a power cut or
 //! not, in any combination. Of the name changes that no `sync_dir` covered, a prefix survives, as
 //! in a journal. A file that grew and was not flushed has any length between the two, with zeros in
-//! place of lost sectors. Each direct write in flight is lost, whole or torn, whatever the others are.
+//! place of lost sectors. Each direct write in flight is lost, whole or torn, whatever the others
+//! are.
 //!
 //! [`Memory::power_cut`] returns what may be left, and changes nothing, so one test can be cut at
 //! many points. [`Memory::fail_at`] makes the n-th operation fail.

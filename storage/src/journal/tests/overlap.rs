@@ -115,7 +115,7 @@ fn rounds_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() 
     for step in 0..250 {
         let random = host.memory.random() as usize;
         let running: Vec<_> = host.core().gathered().flights.running().collect();
-        if running.is_empty() || random % 2 == 0 {
+        if running.is_empty() || random.is_multiple_of(2) {
             host.begin(random % 3);
         } else {
             host.end(running[(random >> 8) % running.len()]);

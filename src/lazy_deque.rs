@@ -1,5 +1,4 @@
-//! A queue that is nearly always empty. It takes a pointer until its first element, which keeps
-//! idle groups small.
+//! A queue that takes only a pointer until its first element, which keeps idle groups small.
 
 use std::collections::VecDeque;
 
@@ -26,6 +25,28 @@ impl<T> LazyDeque<T> {
 
     pub(crate) fn front(&self) -> Option<&T> {
         self.0.as_ref()?.0.front()
+    }
+
+    pub(crate) fn back(&self) -> Option<&T> {
+        self.0.as_ref()?.0.back()
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
+        self.0.iter().flat_map(|elements| &elements.0)
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut T> {
+        self.0.iter_mut().flat_map(|elements| &mut elements.0)
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.retain(|_| false);
+    }
+
+    pub(crate) fn retain(&mut self, keeps: impl FnMut(&T) -> bool) {
+        if let Some(elements) = &mut self.0 {
+            elements.0.retain(keeps);
+        }
     }
 
     pub(crate) fn push_back(&mut self, element: T) {
