@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 pub use rustix::process::Signal;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Limit for every wait; far longer than any of them takes.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -82,9 +82,18 @@ impl Processes {
         file.expect("a writable directory")
     }
 
+    /// After SIGSTOP, waits until all threads have stopped: on a busy machine they run on at first.
     pub fn signal(&self, at: usize, signal: Signal) {
         // The child was not reaped yet, so its pid cannot have been reused.
-        kill_process(Pid::from_child(&self.running[&at]), signal).expect("the process runs");
+        let pid = Pid::from_child(&self.running[&at]);
+        kill_process(pid, signal).expect("the process runs");
+        if signal == Signal::STOP {
+            let halted = WaitIdOptions::STOPPED | WaitIdOptions::EXITED;
+            let peek = halted | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+            crate::wait::until_some(format_args!("process {at} stops"), || {
+                waitid(WaitId::Pid(pid), peek).expect("it is a child")
+            });
+        }
     }
 
     /// Waits until a process exits by itself.
