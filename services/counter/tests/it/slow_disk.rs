@@ -30,7 +30,7 @@ fn the_thread_of_consensus_waits_for_no_flush() {
     }
     fs::remove_file(delay).expect("removed");
 
-    // The leader returns with an entry that it has to truncate.
+    // The leader returns with an entry that it has to truncate. Its disk is quick by now.
     let leader = cluster.until_leader();
     let others: Vec<_> = cluster.ids().filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.pause(*id));
@@ -41,14 +41,14 @@ fn the_thread_of_consensus_waits_for_no_flush() {
             .info(leader)
             .is_some_and(|it| it.text("role") != "leader")
     });
-    cluster.ids().for_each(|id| cluster.kill(id));
-    lost.join().expect("no panic");
+    cluster.pause(leader);
+    others.iter().for_each(|id| cluster.kill(*id));
     others.iter().for_each(|id| cluster.start_node(*id));
-    cluster.until_leader();
-    cluster.start_node(leader);
+    let successor = cluster.until_leader_of(&others);
+    assert_eq!(cluster.get(successor, "lost"), 0);
+    cluster.resume(leader);
+    lost.join().expect("no panic");
     cluster.until_caught_up();
-
-    assert_eq!(cluster.get(leader, "lost"), 0);
 
     let mut logs = String::new();
     for id in cluster.ids() {
