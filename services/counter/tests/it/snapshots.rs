@@ -329,6 +329,16 @@ fn bytes_below(dir: &Path) -> u64 {
     entries.flatten().map(size).sum()
 }
 
+/// The size of a data directory without its journal, which has a bound of its own. Only a server
+/// that flushes often enough has one.
+fn bytes_beside_journal(data: &Path) -> u64 {
+    let all = bytes_below(data);
+    let size = |name| std::fs::metadata(data.join(name)).map_or(0, |file| file.len());
+    let journal = size("journal-0") + size("journal-1");
+    assert!(journal <= 64 * MIB, "a journal of {journal} bytes");
+    all.saturating_sub(journal)
+}
+
 /// Writes sixty times the snapshot interval and checks that each directory stays within its
 /// promised size throughout. `RINGRAFT_IT_INTERVALS` sets another number of intervals.
 #[test]
@@ -354,13 +364,13 @@ fn disk_use_is_bounded() {
             let bound = 3 * snapshot.max(20 * 60_100) + 3 * interval + 7 * segment + 64 * 1024;
             // Entries written during a snapshot wait for the next one, so usage may exceed the
             // bound by that much, but only briefly and never without limit.
-            let bytes = bytes_below(&cluster.data(id));
+            let bytes = bytes_beside_journal(&cluster.data(id));
             assert!(
                 bytes <= 2 * bound,
                 "server {id}: {bytes} bytes after {written} written, far over the bound of {bound}"
             );
             until("a directory is within its bound again", || {
-                bytes_below(&cluster.data(id)) <= bound
+                bytes_beside_journal(&cluster.data(id)) <= bound
             });
             most = most.max(bytes);
         }
