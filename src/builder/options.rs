@@ -95,10 +95,11 @@ impl<T: HasHost> Builder<T> {
         self
     }
 
-    /// The highest rate, in bytes per second, at which snapshots are written and verified, and the
+    /// The highest rate, in bytes per second, at which snapshots are written, and the
     /// highest at which they are sent to followers and into backups. Each bounds the sum over all
     /// groups, which take turns. Default: `None`, no fixed limit. In either case snapshots give way
-    /// to the flushes of the logs.
+    /// to the flushes of the logs. The limit ends for a snapshot that would let the log outgrow its
+    /// space, or keep a quorum waiting.
     pub fn snapshot_bytes_per_second(mut self, value: impl Into<Option<u64>>) -> Self {
         self.config.host.snapshot_bytes_per_second = value.into();
         self
@@ -180,7 +181,7 @@ impl<T: HasGroup> Builder<T> {
     /// The most bytes of log that a leader keeps, beyond the usual ones, for followers that get a
     /// snapshot. A follower needs the entries that are appended while its snapshot is taken, sent
     /// and restored. If they are more, or the disk runs short, the leader warns and the follower
-    /// needs another snapshot. Default: 4 GiB.
+    /// needs another snapshot. Nothing is kept for a follower that is stuck. Default: 4 GiB.
     pub fn catch_up_bytes(mut self, bytes: u64) -> Self {
         self.options = self.options.catch_up_bytes(bytes);
         self
@@ -407,7 +408,7 @@ impl<T: HasGroup> Builder<T> {
     }
 
     /// Takes a snapshot when this many bytes of the log were applied since the last one, if the
-    /// state machine supports snapshots. The directory then holds at most about three snapshots,
+    /// state machine supports snapshots. The directory then holds at most about four snapshots,
     /// three times this, and seven segments (four of them kept for reuse), provided that each
     /// snapshot is finished before the next is due. `None`: not by size. Default: 256 MiB.
     ///

@@ -19,6 +19,7 @@ use storage::{Dir, FlushState, Log, StorageError, Vote};
 
 use crate::error::Fault;
 use crate::flow::context::Context;
+use crate::flow::handoff::space_signals::SpaceNews;
 use crate::flow::rings::{LogOperation, LogWrite};
 use crate::flow::shared::watermarks::AppendWatermarks;
 use crate::flow::shared::{Shared, Stop};
@@ -37,6 +38,9 @@ const SAVE_COMMIT_US: u64 = 250_000;
 
 /// After so many bytes the stage looks whether the next segment has found room.
 const CHECK_SPACE_BYTES: usize = 64 << 10;
+/// The owner of the space hears of the log's growth so many times in each segment, or in each
+/// interval between snapshots if that is shorter.
+const REPORTS_PER_UNIT: u64 = 4;
 
 /// A quick flush takes less than this fraction of an election timeout.
 const QUICK_FRACTION: u64 = 50;
@@ -65,6 +69,9 @@ pub(crate) struct Append<D: Dir> {
     /// Bytes appended since the last look at the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
     is_disk_full: bool,
+    /// The growth of the log since the last report of it, in units of [`CHECK_SPACE_BYTES`].
+    unreported_checks: u32,
+    checks_per_report: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -96,6 +103,8 @@ impl<D: Dir> Append<D> {
         } = context;
         watermarks.set_durable(log.durable());
         watermarks.set_first(log.first());
+        let every_bytes = config.group.snapshot_every_bytes.unwrap_or(u64::MAX);
+        let unit_bytes = config.group.segment_bytes.min(every_bytes);
         Self {
             log,
             writes,
@@ -116,6 +125,8 @@ impl<D: Dir> Append<D> {
             settling: false,
             unchecked_bytes: 0,
             is_disk_full: false,
+            unreported_checks: 0,
+            checks_per_report: (unit_bytes / REPORTS_PER_UNIT / CHECK_SPACE_BYTES as u64) as u32,
         }
     }
 
@@ -283,14 +294,20 @@ impl<D: Dir> Append<D> {
         failed.map_or(Ok(taken), Err)
     }
 
-    /// Reports a full disk once for each segment, while the one in use still has room.
+    /// Reports the growth of the log. Reports a full disk once for each segment, while the one in
+    /// use still has room.
     #[cold]
     fn check_space(&mut self) {
-        self.unchecked_bytes = 0;
+        self.unreported_checks += (self.unchecked_bytes / CHECK_SPACE_BYTES) as u32;
+        self.unchecked_bytes %= CHECK_SPACE_BYTES;
         let error = self.log.preallocation_error();
         let is_full = error.is_some_and(StorageError::is_disk_full);
         if is_full && !self.is_disk_full {
-            self.shared.handoff.report_full_disk();
+            self.shared.space.announce(SpaceNews::LogFull);
+        }
+        if self.unreported_checks >= self.checks_per_report {
+            self.unreported_checks = 0;
+            self.shared.space.announce(SpaceNews::LogGrown);
         }
         self.is_disk_full = is_full;
     }

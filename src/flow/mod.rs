@@ -24,4 +24,5 @@ pub(crate) mod life_cycle;
 pub(crate) mod members;
 pub(crate) mod rings;
 pub(crate) mod shared;
+pub(crate) mod space;
 pub(crate) mod wakers;

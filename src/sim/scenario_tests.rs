@@ -5,6 +5,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use storage::Dir;
+use storage::medium::memory::Fault;
+
 use crate::config::group::GroupConfig;
 use crate::error::ProposeError;
 use crate::node::Consistency;
@@ -135,6 +138,70 @@ fn a_follower_keeps_only_the_two_newest_snapshots_that_it_has_received() {
     cluster.disconnect(follower);
     cluster.restart(follower);
     assert_eq!(cluster.node(follower).status().applied, received[3]);
+}
+
+/// The follower has a file of each kind, and so little space that it removes them for a snapshot.
+#[test]
+fn the_power_may_fail_at_each_step_of_making_room_and_installing() {
+    for step in 0.. {
+        let (mut cluster, leader, follower) = cluster(|it| {
+            it.segment_bytes = 64 << 10;
+            it.max_entry_bytes = 8 << 10;
+        });
+        let mut before = 0;
+        for _ in 0..2 {
+            before = write(&mut cluster, follower);
+            let pending = cluster.node(follower).snapshot().unwrap();
+            cluster.block_on(pending).unwrap();
+        }
+        let last = outrun(&mut cluster, leader, follower);
+        let node = &mut cluster.world.nodes[replica(follower)];
+        let disk = node.disk.clone();
+        let id = "0000000000000001-1-999-0000000a";
+        for name in [&format!("{id}.bad"), &format!("{id}.part"), "taking-9.tmp"] {
+            disk.create_empty(&format!("snap/{name}")).unwrap();
+        }
+        disk.sync_dir("snap").unwrap();
+        disk.set_size(disk.used_bytes() + (100 << 10));
+        let cut_at = disk.steps() + step;
+        disk.fail_at(cut_at, Fault::PowerOff);
+        node.armed.power = true;
+        node.armed.full = true;
+        let until_us = cluster.world.now_us + 2_000_000;
+        while disk.steps() <= cut_at && !cluster.world.turn(until_us).unwrap() {}
+        if disk.steps() <= cut_at {
+            assert_eq!(disk.list("snap").unwrap().len(), 1);
+            assert_eq!(cluster.node(follower).status().applied, last);
+            return;
+        }
+        cluster.power_off(follower);
+        cluster.world.nodes[replica(follower)].armed.full = true;
+        cluster.disconnect(follower);
+        cluster.restart(follower);
+        let status = cluster.node(follower).status();
+        assert!(
+            [before, last].contains(&status.applied) && !status.healing,
+            "step {step}: {status}"
+        );
+    }
+}
+
+#[test]
+fn the_alarm_of_a_failed_snapshot_ends_by_a_retry_and_not_by_a_received_one() {
+    let (mut cluster, leader, follower) = cluster(|_| ());
+    let (node, disk) = (
+        cluster.node(follower),
+        &cluster.world.nodes[replica(follower)].disk,
+    );
+    disk.fail_at(disk.steps(), Fault::Io);
+    assert!(cluster.block_on(node.snapshot().unwrap()).is_err());
+    outrun(&mut cluster, leader, follower);
+    cluster.run_for(2 * SECOND);
+    let status = node.status().snapshot;
+    assert!(status.restored == 1 && status.error.is_some(), "{status:?}");
+    cluster.run_for(30 * SECOND);
+    let status = node.status().snapshot;
+    assert_eq!((status.taken, status.error), (1, None));
 }
 
 #[test]

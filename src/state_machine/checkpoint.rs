@@ -23,6 +23,10 @@ const VERSION: u16 = 1;
 /// compacts the log. It takes a [`snapshot`](crate::StateMachine::snapshot) only when a follower or
 /// a backup needs one. A start loads the last checkpoint, and applies the entries after it.
 ///
+/// In a group with several members, the first checkpoint after a start also calls `snapshot`, and
+/// drops the result. If that is unsupported, the node keeps its whole log for its peers. A single
+/// member compacts its log in any case, so no other can join it without snapshots.
+///
 /// The simplest state returns to its last checkpoint at each start: one transaction runs from a
 /// checkpoint to the next. A state that may survive with later entries has to store the index of
 /// its last entry, and return it from [`open`](crate::StateMachine::open). Those entries are

@@ -323,7 +323,8 @@ pub struct SnapshotStatus {
     pub installing: Option<Index>,
     /// The snapshots that are being sent.
     pub sending: Vec<TransferStatus>,
-    /// The last failure to take a snapshot; cleared by the next success.
+    /// The last failures to take, receive, send or remove a snapshot. Each ends when the same kind
+    /// of work succeeds, or is not needed any more.
     pub error: Option<String>,
     /// Damage in the log or in a snapshot that is not repaired yet.
     pub damage: Option<String>,
@@ -506,13 +507,8 @@ impl SnapshotStatus {
 
     pub(crate) fn finish_taking(&mut self, unix_us: u64) {
         self.taking = None;
-        self.error = None;
         self.taken += 1;
         self.taken_unix_us = Some(unix_us);
-    }
-
-    pub(crate) fn failed(&mut self, index: Index, why: &dyn fmt::Display) {
-        self.error = Some(format!("snapshot of everything up to {index}: {why}"));
     }
 }
 

@@ -53,9 +53,21 @@ impl Clock {
         }
     }
 
-    /// Whether it advances by itself, so that a thread can sleep by it.
-    pub(crate) fn is_real(&self) -> bool {
-        matches!(self, Self::System { .. })
+    /// Whether [`Clock::sleep`] lets time pass on this thread.
+    pub(crate) fn can_sleep(&self) -> bool {
+        match self {
+            Self::System { .. } => true,
+            #[cfg(feature = "sim")]
+            Self::Simulated(_) => crate::sim::node::job::is_on_job_thread(),
+        }
+    }
+
+    pub(crate) fn sleep(&self, time_us: u64) {
+        match self {
+            Self::System { .. } => std::thread::sleep(Duration::from_micros(time_us)),
+            #[cfg(feature = "sim")]
+            Self::Simulated(_) => _ = crate::sim::node::job::sleep(time_us),
+        }
     }
 
     /// Microseconds since the Unix epoch, by the wall clock, which may jump.

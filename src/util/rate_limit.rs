@@ -1,7 +1,6 @@
 //! The rate limits of a host. Each bounds the sum over all its groups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use crate::util::clock::Clock;
 use crate::util::shared_window::SharedWindows;
@@ -12,7 +11,7 @@ const BURST_US: u64 = 20_000;
 /// The limits that the groups of a host share.
 #[derive(Debug)]
 pub(crate) struct Budgets {
-    /// Snapshots that are written and verified.
+    /// Snapshots that are written, or verified because they may be bad.
     pub(crate) writing: RateLimit,
     /// Snapshots that are sent to followers, and backups.
     pub(crate) sending: RateLimit,
@@ -79,20 +78,19 @@ pub(crate) struct Pace<'a> {
 }
 
 impl Pace<'_> {
-    /// Sleeps until `bytes` more are within the limit, or the caller `is_stopping`. On a simulated
-    /// clock it does not sleep.
-    pub(crate) fn wait(&mut self, bytes: u64, is_stopping: impl Fn() -> bool) {
-        if self.limit.bytes_per_second == 0 || !self.clock.is_real() {
+    /// Sleeps until `bytes` more are within the limit, or the caller `is_hurried`.
+    pub(crate) fn wait(&mut self, bytes: u64, is_hurried: impl Fn() -> bool) {
+        if self.limit.bytes_per_second == 0 || !self.clock.can_sleep() {
             return;
         }
         let turn_bytes = (self.limit.bytes_per_second / (1_000_000 / BURST_US)).max(1);
         self.unbooked += bytes;
-        while self.unbooked >= turn_bytes && !is_stopping() {
+        while self.unbooked >= turn_bytes && !is_hurried() {
             self.unbooked -= turn_bytes;
             let pause_us = self.limit.spend(self.clock.now_us(), turn_bytes);
-            std::thread::sleep(Duration::from_micros(pause_us));
+            self.clock.sleep(pause_us);
         }
-        if is_stopping() {
+        if is_hurried() {
             self.unbooked = 0;
         }
     }

@@ -331,6 +331,9 @@ impl fmt::Display for StorageError {
 /// Returns advice for the operator about an error of the operating system.
 fn io_advice(op: &str, source: &io::Error) -> Option<String> {
     match source.kind() {
+        io::ErrorKind::StorageFull if op == "receive" => {
+            Some("free some space; the leader offers it again".into())
+        }
         io::ErrorKind::StorageFull => Some("free some space and start again".into()),
         io::ErrorKind::OutOfMemory if op == "map" => {
             Some("each segment is one mapping: raise vm.max_map_count or the segment size".into())

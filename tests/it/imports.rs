@@ -27,7 +27,7 @@ const FLOW: Layers = Layers {
         "life_cycle",
         "context",
         "shared",
-        "rings",
+        "rings space",
         "append apply background consensus network reply transfer",
     ],
     exceptions: &[],

@@ -97,6 +97,8 @@ pub(crate) struct Apply {
     /// As of the last applied entry.
     membership: Arc<Membership>,
     trigger: SnapshotTrigger,
+    /// Whether a state on disk implements `snapshot`; `None` until that was tried.
+    supports_snapshots: Option<bool>,
     settings: OwnSettings,
     digests: DigestTrigger,
     budget: ApplyBudget,
@@ -159,6 +161,7 @@ impl Apply {
                 timer_entries: 0,
             },
             notes_wait: None,
+            supports_snapshots: None,
             timer_proposer: TimerProposer::new(propose.clone(), start.has_lost_timers),
             machine: Some(machine),
             _lock: log.hold_lock(),

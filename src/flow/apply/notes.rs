@@ -11,6 +11,7 @@ use storage::StorageError;
 use crate::error::Fault;
 use crate::flow::apply::Apply;
 use crate::flow::apply::history::stamp_in;
+use crate::flow::handoff::space_signals::SpaceNews;
 use crate::state_machine::EntryStamp;
 
 /// The pause after a failed write. Well below the time after which a node counts as stalled.
@@ -55,7 +56,7 @@ impl Apply {
             && error.is_disk_full()
             && !self.is_log_held()
         {
-            self.shared.handoff.report_full_disk();
+            self.shared.space.announce(SpaceNews::LogFull);
         }
         if let Some(suppressed) = self.log_limiter.allow(now_us, 0) {
             let (node, group) = self.shared.ids();

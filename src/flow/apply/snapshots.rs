@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use storage::SnapshotMeta;
 
-use crate::error::Fault;
+use crate::error::{Fault, StateMachineFailure};
 use crate::flow::apply::{Apply, guard, here, machine_fault};
 use crate::flow::handoff::{Call, Capture, Job, Returned};
 use crate::flow::rings::ApplyEvent;
 use crate::flow::shared::Stop;
+use crate::flow::shared::failures::Work;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::preamble::Preamble;
-use crate::state_machine::{Checkpoint, CheckpointFlush, EntryStamp};
+use crate::state_machine::{CapturedState, Checkpoint, CheckpointFlush, EntryStamp};
 use crate::types::Index;
 use crate::wire::level::Level;
 
@@ -43,9 +44,7 @@ impl Apply {
     /// Hands the machine to the background worker when a snapshot replaces its state, and takes it
     /// back.
     pub(super) fn restore(&mut self, now_us: u64) -> Result<usize, Fault> {
-        if let Some(index) = self.next_restore()
-            && self.shared.stop() == Stop::No
-            && self.machine.is_some()
+        if self.next_restore().is_some() && self.shared.stop() == Stop::No && self.machine.is_some()
         {
             // A node that installs a snapshot no longer leads. The event that says so may still be
             // in the ring.
@@ -53,7 +52,7 @@ impl Apply {
                 self.notify_leadership(ApplyEvent::LeaderStop { term })?;
             }
             let machine = self.machine.take().expect("it was there above");
-            self.shared.handoff.send(Job::Restore { machine, index });
+            self.shared.handoff.send(Job::Restore(machine));
             return Ok(1);
         }
         let Some(Returned { machine, outcome }) = self.shared.handoff.take_machine() else {
@@ -126,7 +125,7 @@ impl Apply {
 
     /// Whether the state that was captured last is in no snapshot.
     fn last_snapshot_failed(&self) -> bool {
-        self.shared.report.snapshots().error.is_some()
+        self.shared.report.failures.has(Work::Take)
     }
 
     /// Captures the state for a caller, or answers with the reason why not.
@@ -145,8 +144,6 @@ impl Apply {
                     self.applied.max(self.replays_to)
                 )
             });
-            let mut view = self.shared.report.snapshots();
-            view.failed(self.applied, &error);
             Err(Failure::SnapshotFailed(Arc::new(error)))
         } else if self.trigger.has_new_entries(self.applied)
             || self.last_snapshot_failed()
@@ -175,7 +172,7 @@ impl Apply {
             let ((node, group), index) = (self.shared.ids(), self.applied);
             tracing::warn!(node, group, index, "snapshot failed: {error}");
             self.trigger.captured(index, now_us);
-            self.give_up_snapshot(caller, io::Error::other(error));
+            self.give_up_snapshot(Work::Take, caller, io::Error::other(error));
             return Ok(());
         }
         let flush = self.save_checkpoint()?;
@@ -187,6 +184,7 @@ impl Apply {
                 captured = allowed.and_then(|()| machine.snapshot().map(Some))
             })?;
         }
+        let keeps_log = is_durable && !self.supports_snapshots(&captured);
         self.shared
             .call_ended(MachineCall::Snapshot, self.applied, begin_us);
         let state = captured.unwrap_or_else(|error| {
@@ -213,9 +211,46 @@ impl Apply {
             flush,
             notes: self.effects.feed.take_flush(),
             state: state.map(|state| (preamble(), state)),
+            keeps_log,
             caller,
         })));
         Ok(())
+    }
+
+    /// Whether a state on disk can replace compacted entries for its peers, if it has any. Only a
+    /// call of `snapshot` shows that, so the first checkpoint makes one unless it has `captured`.
+    fn supports_snapshots(&mut self, captured: &io::Result<Option<CapturedState>>) -> bool {
+        let is_unsupported = |error: &io::Error| error.kind() == io::ErrorKind::Unsupported;
+        let supports = match (captured, self.supports_snapshots) {
+            _ if !self.shared.report.has_peers() => return true,
+            (Ok(Some(_)), _) => true,
+            (_, Some(known)) => known,
+            (Err(error), None) => !is_unsupported(error),
+            (Ok(None), None) => match attempt(|| here(&mut self.machine).snapshot()) {
+                Ok(_) => true,
+                Err(StateMachineFailure::Error(error)) => !is_unsupported(&error),
+                Err(_) => false,
+            },
+        };
+        if self.supports_snapshots.replace(supports).is_none() && !supports {
+            self.warn_of_growth();
+        }
+        if !supports {
+            let why = "the state machine takes no snapshots, so the log keeps growing";
+            (self.shared.report.failures).add_unsupported(self.applied, &why);
+        }
+        supports
+    }
+
+    fn warn_of_growth(&self) {
+        let (node, group) = self.shared.ids();
+        let first = self.shared.watermarks.first.get();
+        tracing::warn!(
+            node,
+            group,
+            first,
+            "log keeps growing: the state machine takes no snapshots (StateMachine::snapshot), so all entries are kept"
+        );
     }
 
     /// Whether all members would read a snapshot of the applied state. Any of them may need it.
@@ -255,23 +290,17 @@ impl Apply {
             );
         } else if error.kind() == io::ErrorKind::Unsupported {
             if self.trigger.disable() {
-                let (node, group) = shared.ids();
-                let first = shared.watermarks.first.get();
-                tracing::warn!(
-                    node,
-                    group,
-                    first,
-                    "log keeps growing: the state machine takes no snapshots (StateMachine::snapshot), so all entries are kept"
-                );
+                self.warn_of_growth();
             }
         } else {
             self.trigger.captured(self.applied, now_us);
         }
-        self.give_up_snapshot(caller, error);
+        let work = if is_durable { Work::Copy } else { Work::Take };
+        self.give_up_snapshot(work, caller, error);
     }
 
     /// Reports a failed capture to the status and to those who have asked for it.
-    fn give_up_snapshot(&self, caller: Option<Token>, error: io::Error) {
+    fn give_up_snapshot(&self, work: Work, caller: Option<Token>, error: io::Error) {
         let shared = &self.shared;
         if caller.is_none() && shared.report.snapshots().damage.is_some() {
             let (node, group) = shared.ids();
@@ -284,7 +313,11 @@ impl Apply {
         }
         shared.handoff.unwant();
         shared.end_want_of_state();
-        shared.report.snapshots().failed(self.applied, &error);
+        if work == Work::Take && error.kind() == io::ErrorKind::Unsupported {
+            shared.report.failures.add_unsupported(self.applied, &error);
+        } else {
+            shared.report_failure(work, self.applied, &error);
+        }
         if let Some(caller) = caller {
             let failed = Err(Failure::SnapshotFailed(Arc::new(error)));
             shared.table.complete(caller, failed, &[]);

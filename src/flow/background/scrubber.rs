@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use storage::feed::NotesCheck;
-use storage::medium::budget::PIECE_BYTES;
+use storage::medium::budget::{PIECE_BYTES, Throttle};
 use storage::scrub::Scrub;
 use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
 use storage::{Dir, SnapshotId, Snapshots, StorageError};
@@ -84,6 +84,8 @@ pub(super) struct Scrubber<D: Dir> {
     due_us: u64,
     /// The bytes of the next step are booked in the host's budget, and `due_us` is their turn.
     is_booked: bool,
+    /// The last step, until its pause in the budget for bulk I/O is over.
+    pausing: Option<Arc<Throttle>>,
 }
 
 impl<D: Dir> Scrubber<D> {
@@ -107,6 +109,7 @@ impl<D: Dir> Scrubber<D> {
                 .clamp(1, PIECE_BYTES as u64),
             due_us: now_us.saturating_add(every_us),
             is_booked: false,
+            pausing: None,
         }
     }
 
@@ -136,6 +139,11 @@ impl<D: Dir> Scrubber<D> {
         if now_us < self.due_us {
             return None;
         }
+        if let Some(pause_us @ 1..) = self.pausing.as_ref().map(|it| it.pause_us()) {
+            self.due_us = now_us + pause_us;
+            return None;
+        }
+        self.pausing = None;
         if !std::mem::replace(&mut self.is_booked, true) {
             // A snapshot is read at once, after the pause for its bytes.
             let unread = self.unread.as_ref();
@@ -153,7 +161,7 @@ impl<D: Dir> Scrubber<D> {
         }
         let throttle = self.snapshots.throttle();
         let step = throttle.piece(0, || self.log.step(self.step_bytes));
-        self.due_us = shared.clock.now_us() + throttle.book_pause_us();
+        self.pausing = Some(throttle);
         if let Some(path) = step.missing {
             return Some(ScrubEvent::Missing(path));
         }

@@ -589,8 +589,9 @@ impl Engine {
                 self.members.learn(membership.clone());
                 self.core.snapshot_received(now_us, index, term, ids);
             }
+            TransferEvent::Advanced { to, index, bytes } => self.hold_for(to, index, bytes, now_us),
             TransferEvent::Sent { to, index } => {
-                self.retention.hold_for(to, index, now_us);
+                self.hold_for(to, index, Some(0), now_us);
                 self.core.snapshot_sent(now_us, to, index, &self.sizes);
             }
             TransferEvent::Loaded { peer, first, last } => {

@@ -73,7 +73,6 @@ impl Engine {
                 }
                 Output::SendSnapshot { to } => {
                     let term = self.core.term();
-                    self.retention.hold_for(to, 0, now_us);
                     let request = SnapshotRequest::Send { to, term };
                     let ring = &mut self.outputs.snapshot_request;
                     if ring.try_send(|slot| *slot = request).is_err() {

@@ -2,8 +2,12 @@
 //! needs.
 //!
 //! A follower that gets a snapshot needs the entries after it. Without them it would need the next
-//! snapshot, and might never catch up. So the leader keeps the log from the moment when the
-//! follower needs a snapshot until it has reached the part that is kept anyway.
+//! snapshot, and might never catch up. So the leader keeps the log from the offer of a snapshot
+//! until the follower has reached the part that is kept anyway.
+//!
+//! That *hold* ends earlier if the leader needs the space (`flow/space`), or the follower is silent
+//! or stuck. On a thin link one message may take minutes. So a follower counts as stuck only when
+//! entries could go that were committed after its last progress.
 //!
 //! Invariant: beyond that part, the log has at most `catch_up_bytes`, or the limit of a subscriber,
 //! and one segment.
@@ -16,6 +20,12 @@ use crate::types::Index;
 const REVIEW_US: u64 = 100_000;
 /// The log is not kept for a follower that has been silent for so many election timeouts.
 const SILENT_TIMEOUTS: u64 = 30;
+/// Nor for one that is stuck, after so many. They allow for the flush of a large snapshot.
+const STUCK_TIMEOUTS: u64 = 10;
+/// Or after so many without an answer to the offer: a stuck follower gets one offer after another.
+const OFFER_TIMEOUTS: u64 = 2;
+/// After a restart, a follower verifies its part before it goes on. A slow disk reads 50 MB/s.
+const VERIFIED_BYTES_PER_US: u64 = 50;
 
 pub(super) struct Retention {
     /// The log is compacted up to here.
@@ -33,6 +43,9 @@ struct CatchingUp {
     /// The follower needs the entries after this one.
     after: Index,
     heard_us: u64,
+    /// The time from which it may count as stuck, and the commit index at its last progress.
+    stuck_us: u64,
+    commit_then: Index,
 }
 
 impl Retention {
@@ -45,23 +58,34 @@ impl Retention {
             due_us: u64::MAX,
         }
     }
-
-    /// A follower needs a snapshot, or has got one up to `index`.
-    pub(super) fn hold_for(&mut self, id: u64, index: Index, now_us: u64) {
-        self.followers.retain(|follower| follower.id != id);
-        self.followers.push(CatchingUp {
-            id,
-            after: index.max(self.compacted),
-            heard_us: now_us,
-        });
-    }
 }
 
 impl Engine {
+    /// A follower was offered the snapshot of `index`, has a longer part of it, or has stored it.
+    pub(super) fn hold_for(&mut self, id: u64, index: Index, part_bytes: Option<u64>, now_us: u64) {
+        let timeout_us = self.limits.election_timeout_us;
+        let patience_us = part_bytes.map_or(OFFER_TIMEOUTS * timeout_us, |bytes| {
+            STUCK_TIMEOUTS * timeout_us + bytes / VERIFIED_BYTES_PER_US
+        });
+        let retention = &mut self.retention;
+        retention.followers.retain(|follower| follower.id != id);
+        if retention.compacted <= index {
+            retention.followers.push(CatchingUp {
+                id,
+                after: index,
+                heard_us: now_us,
+                stuck_us: now_us + patience_us,
+                commit_then: self.core.commit(),
+            });
+        }
+    }
+
     pub(super) fn can_compact(&self) -> bool {
         let (watermarks, retention) = (&self.shared.watermarks, &self.retention);
         watermarks.compact.get() > retention.allowed
             || watermarks.must_compact.get() > retention.compacted
+            || (retention.followers.iter())
+                .any(|it| it.after < watermarks.compact_past_followers.get())
     }
 
     /// The log of a quiescent group does not grow, so it can wait.
@@ -104,21 +128,27 @@ impl Engine {
         }
         let catch_up_bytes = retention.catch_up_bytes;
         let earliest = self.sizes.extent().back_from(allowed, catch_up_bytes);
-        let forced = self.shared.watermarks.must_compact.get();
+        let forced = self.shared.watermarks.compact_past_followers.get();
+        let stuck_us = STUCK_TIMEOUTS * self.limits.election_timeout_us;
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
             let peer = core.peers().find(|peer| peer.0 == follower.id);
             let Some((peer, matched, .., is_active)) = peer.filter(|_| core.is_leader()) else {
                 return false;
             };
-            follower.after = follower.after.max(matched);
+            if follower.after < matched {
+                follower.after = matched;
+                follower.stuck_us = now_us + stuck_us;
+                follower.commit_then = core.commit();
+            }
             if is_active {
                 follower.heard_us = now_us;
             }
+            let is_stuck = follower.stuck_us < now_us && follower.commit_then < allowed;
             if matched >= allowed || now_us > follower.heard_us + silent_us {
                 return false;
             }
-            let fits = follower.after + 1 >= earliest && follower.after >= forced;
+            let fits = !is_stuck && follower.after + 1 >= earliest && follower.after >= forced;
             if !fits {
                 let (node, group) = self.shared.ids();
                 tracing::warn!(
@@ -126,7 +156,7 @@ impl Engine {
                     group,
                     peer,
                     catch_up_bytes,
-                    "log not kept for a follower that catches up, so it needs another snapshot: the log has outgrown \
+                    "log not kept for a follower that catches up, so it needs another snapshot: it is stuck, the log has outgrown \
                      Builder::catch_up_bytes, or the disk is full or damaged"
                 );
             }

@@ -7,6 +7,7 @@ pub(crate) mod peer_files;
 pub(crate) mod repair_request;
 pub(crate) mod restore_error;
 pub(crate) mod slot;
+pub(crate) mod space_signals;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,6 @@ use crate::request::token::Token;
 use crate::state_machine::preamble::Preamble;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{CapturedState, CheckpointFlush, StateMachine};
-use crate::types::Index;
 use crate::util::lazy_queue::Queue;
 
 /// Callers that may wait for a snapshot to begin.
@@ -33,11 +33,8 @@ const MAX_DOUBTS: usize = 4;
 pub(crate) enum Job {
     /// Write a snapshot.
     Take(Box<Capture>),
-    /// Replace the machine's state by the snapshot of everything up to `index`.
-    Restore {
-        machine: Box<dyn StateMachine>,
-        index: Index,
-    },
+    /// Replace the machine's state by the snapshot that was installed last.
+    Restore(Box<dyn StateMachine>),
 }
 
 /// The data that the apply stage has captured for a snapshot.
@@ -49,6 +46,8 @@ pub(crate) struct Capture {
     pub(crate) notes: Option<FeedFlush>,
     /// `None`: the snapshot only marks a checkpoint.
     pub(crate) state: Option<(Preamble, CapturedState)>,
+    /// The checkpoint gets no mark, so the log stays: no snapshot could replace it for a peer.
+    pub(crate) keeps_log: bool,
     /// The request to answer, if there is one.
     pub(crate) caller: Option<Token>,
 }
@@ -77,8 +76,6 @@ pub(crate) struct Handoff {
     wanted: AtomicBool,
     /// A follower needs a snapshot with the state. Stays set until one was taken, or has failed.
     wants_state: AtomicBool,
-    /// The log has found no room for its next segment.
-    disk_full: AtomicBool,
     /// A snapshot is being taken.
     taking: AtomicBool,
     background: Waker,
@@ -101,7 +98,6 @@ impl Handoff {
             doubts: Queue::new(MAX_DOUBTS),
             wanted: AtomicBool::new(false),
             wants_state: AtomicBool::new(false),
-            disk_full: AtomicBool::new(false),
             taking: AtomicBool::new(false),
             background,
             apply,
@@ -140,22 +136,6 @@ impl Handoff {
     pub(crate) fn doubt(&self, id: SnapshotId) {
         let _ = self.doubts.push(id);
         self.background.wake();
-    }
-
-    /// Tells the background worker that the log has found no room for its next segment.
-    pub(crate) fn report_full_disk(&self) {
-        self.disk_full.store(true, Ordering::Release);
-        self.background.wake();
-    }
-
-    /// Whether such a report waits.
-    pub(crate) fn has_full_disk(&self) -> bool {
-        self.disk_full.load(Ordering::Acquire)
-    }
-
-    /// Takes that report.
-    pub(crate) fn take_full_disk(&self) -> bool {
-        self.disk_full.swap(false, Ordering::AcqRel)
     }
 
     /// Drops what no stage will take.

@@ -508,6 +508,13 @@ pub(crate) enum TransferEvent {
         time_us: u64,
         membership: Arc<Membership>,
     },
+    /// The transfer of the snapshot of `index` to `to` has begun, or has got to `bytes`.
+    /// `None`: the offer has no answer yet.
+    Advanced {
+        to: u64,
+        index: u64,
+        bytes: Option<u64>,
+    },
     /// The peer `to` has the snapshot that it was sent.
     Sent { to: u64, index: u64 },
     /// The answer to [`SnapshotRequest::Load`].

@@ -4,6 +4,7 @@
 pub(crate) mod ack_metadata;
 pub(crate) mod digests;
 pub(crate) mod exports;
+pub(crate) mod failures;
 pub(crate) mod fitness;
 pub(crate) mod intake;
 pub(crate) mod leader_inbox;
@@ -31,10 +32,12 @@ use crate::event::EventLog;
 use crate::event::notifier::Changes;
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::Handoff;
+use crate::flow::handoff::space_signals::{SpaceNews, SpaceSignals};
 use crate::flow::life_cycle::published::LifeCycle;
 use crate::flow::shared::ack_metadata::AckMetadata;
 use crate::flow::shared::digests::Digests;
 use crate::flow::shared::exports::Exports;
+use crate::flow::shared::failures::Work;
 use crate::flow::shared::fitness::PublishedFitness;
 use crate::flow::shared::intake::Intake;
 use crate::flow::shared::leader_inbox::Messages;
@@ -95,6 +98,7 @@ pub(crate) struct Shared {
     pub(crate) large_commands: LargeCommands,
     pub(crate) watermarks: Watermarks,
     pub(crate) handoff: Handoff,
+    pub(crate) space: SpaceSignals,
     pub(crate) exports: Exports,
     pub(crate) subscribers: Subscribers,
     pub(crate) budgets: Arc<Budgets>,
@@ -186,6 +190,7 @@ impl Shared {
             table,
             large_commands: LargeCommands::new(config.group.max_queued_bytes),
             watermarks: readers.watermarks,
+            space: SpaceSignals::new(wakers.transfer.clone()),
             handoff: Handoff::new(wakers.background.clone(), wakers.apply.clone()),
             exports: Exports::new(log.snapshots()),
             subscribers: Subscribers::new(
@@ -349,6 +354,12 @@ impl Shared {
         if self.handoff.unwant_state() {
             self.wake_all();
         }
+    }
+
+    /// Shows a failure of the snapshot of `index` in the status, and schedules its retry.
+    pub(crate) fn report_failure(&self, work: Work, index: Index, why: &dyn std::fmt::Display) {
+        (self.report.failures).add(work, index, why, self.clock.now_us());
+        self.space.announce(SpaceNews::Deadline);
     }
 
     /// The log, for reading committed entries back.

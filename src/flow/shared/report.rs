@@ -9,6 +9,7 @@ use storage::Membership;
 
 use crate::config::Config;
 use crate::flow::members::PublishedMembers;
+use crate::flow::shared::failures::Failures;
 use crate::flow::shared::refusals::Refusals;
 use crate::flow::shared::slow_calls::SlowCallLog;
 use crate::status::{Exclusion, PeerStatus, Repairs, SnapshotStatus};
@@ -23,6 +24,7 @@ pub(crate) struct Report {
     pub(crate) slow_calls: SlowCallLog,
     peers: Mutex<Vec<PeerStatus>>,
     snapshots: Sparse<SnapshotStatus>,
+    pub(crate) failures: Failures,
     repairs: Sparse<Repairs>,
     exclusion: OnceLock<Box<Exclusion>>,
     pub(crate) refusals: Refusals,
@@ -37,6 +39,7 @@ impl Report {
             slow_calls: SlowCallLog::default(),
             peers: Mutex::default(),
             snapshots: Sparse::default(),
+            failures: Failures::default(),
             repairs: Sparse::new(repairs),
             exclusion: OnceLock::new(),
             refusals: Refusals::default(),

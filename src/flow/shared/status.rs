@@ -120,6 +120,7 @@ impl Shared {
             hops: self.hops.status(),
             snapshot: SnapshotStatus {
                 installing: self.installing(),
+                error: self.report.failures.text(committed),
                 ..self.report.snapshots().clone()
             },
             unfit: self.fitness().err(),

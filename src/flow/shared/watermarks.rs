@@ -47,10 +47,12 @@ pub(crate) struct Numbers {
     pub(crate) committed: Watermark,
     /// consensus → apply: index of the snapshot that replaces the state, if the state is behind it.
     pub(crate) restore: Watermark,
-    /// background → consensus: the log may be compacted up to this index. Rarely written, so it is
+    /// space → consensus: the log may be compacted up to this index. Rarely written, so it is
     /// where its reader writes.
     pub(crate) compact: Watermark,
-    /// background → consensus: the log has to be compacted up to this index, whoever still needs
+    /// space → consensus: the log up to this index is kept for no follower. The disk is short.
+    pub(crate) compact_past_followers: Watermark,
+    /// space → consensus: the log has to be compacted up to this index, whoever still needs
     /// it. The disk is full, or damaged there.
     pub(crate) must_compact: Watermark,
     first_flush_times: SmallHistogram,
@@ -179,17 +181,18 @@ impl ConsensusWatermarks {
     }
 }
 
-/// The watermarks that the background worker writes.
+/// The watermarks that the owner of the space writes.
 #[derive(Debug)]
-pub(crate) struct BackgroundWatermarks(Watermarks);
+pub(crate) struct SpaceWatermarks(Watermarks);
 
-impl BackgroundWatermarks {
-    pub(crate) fn set_compact(&mut self, index: u64) {
-        self.0.compact.set(index);
-    }
-
-    pub(crate) fn set_must_compact(&mut self, index: u64) {
-        self.0.must_compact.set(index);
+impl SpaceWatermarks {
+    /// Raises the three indexes of compaction. Returns whether one has risen.
+    pub(crate) fn raise(&mut self, compact: u64, past_followers: u64, must_compact: u64) -> bool {
+        let raise =
+            |mark: &Watermark, index| (mark.get() < index).then(|| mark.set(index)).is_some();
+        raise(&self.0.compact, compact)
+            | raise(&self.0.compact_past_followers, past_followers)
+            | raise(&self.0.must_compact, must_compact)
     }
 }
 
@@ -199,7 +202,7 @@ pub(crate) struct Writers {
     pub(crate) append: AppendWatermarks,
     pub(crate) consensus: ConsensusWatermarks,
     pub(crate) apply: ApplyWatermarks,
-    pub(crate) background: BackgroundWatermarks,
+    pub(crate) space: SpaceWatermarks,
 }
 
 /// Makes the numbers of a node, all 0.
@@ -213,7 +216,7 @@ pub(crate) fn watermarks() -> (Watermarks, Writers) {
         },
         consensus: ConsensusWatermarks(watermarks.clone()),
         apply: ApplyWatermarks(watermarks.clone()),
-        background: BackgroundWatermarks(watermarks.clone()),
+        space: SpaceWatermarks(watermarks.clone()),
     };
     (watermarks, writers)
 }

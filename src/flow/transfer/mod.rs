@@ -20,15 +20,15 @@
 //!
 //! The id names the bytes, not the sender: after a lost connection, a restart or a change of leader
 //! a follower resumes where it was, if the new sender has the same snapshot. A transfer that makes
-//! progress is never abandoned for a newer snapshot, however long it takes. One that makes none is,
-//! if the follower answers no heartbeat either.
+//! progress is abandoned only if the log after its snapshot is gone, however long it takes. One
+//! that makes none is, if the follower answers no heartbeat either.
 //!
 //! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if
 //! the leader cannot read its own file, the leader's background worker verifies the snapshot; a bad
 //! one is set aside and replaced by a new one.
 //!
-//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), because it runs
-//! no user code and may wait for the disk.
+//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), and polls the
+//! owner of the space (`flow/space`), because it runs no user code and may wait for the disk.
 //!
 //! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a
 //! connection back: a message without room is dropped, and a probe finds that out (`sending.rs`).
@@ -43,7 +43,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::{Receiver, Sender, Take};
-use storage::{Dir, SnapshotId, Snapshots};
+use storage::{Dir, SnapshotId};
 
 use self::commit_stall::CommitStall;
 use self::read_ahead::ReadAhead;
@@ -53,8 +53,11 @@ use self::sending::Sending;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::{PeerFiles, UpdateRequest};
 use crate::flow::handoff::repair_request::RepairRequest;
+use crate::flow::handoff::space_signals::Haste;
 use crate::flow::rings::{InTransfer, SendTransfer, SnapshotRequest, TransferEvent};
 use crate::flow::shared::Shared;
+use crate::flow::shared::failures::Work;
+use crate::flow::space::Space;
 use crate::status::{Role, TransferStatus};
 use crate::types::NodeId;
 use crate::util::clock::micros;
@@ -83,7 +86,7 @@ pub(crate) struct Outputs {
 /// The state that the sending and the receiving half share. Separate from the inputs, so that a
 /// slot can be read meanwhile.
 struct Tools<D: Dir> {
-    snapshots: Snapshots<D>,
+    space: Arc<Space<D>>,
     shared: Arc<Shared>,
     outputs: Outputs,
     times: Times,
@@ -119,18 +122,21 @@ pub(crate) struct Transfer<D: Dir> {
     read_ahead: ReadAhead,
     commit_stall: CommitStall,
     peer_files: PeerFiles<D>,
+    /// When the owner of the space has work without news.
+    space_due_us: u64,
 }
 
 impl<D: Dir> Transfer<D> {
     pub(crate) fn new(
         context: &Context<'_, D>,
-        shared: Arc<Shared>,
+        space: Arc<Space<D>>,
         inputs: Inputs,
         outputs: Outputs,
         repair_request: Arc<RepairRequest>,
         peer_files: Arc<UpdateRequest>,
     ) -> Self {
         let Context { config, log, .. } = context;
+        let shared = space.shared.clone();
         let set_generation = context.member.set_generation.clone();
         let peer_files = PeerFiles::new(log, shared.ids(), peer_files, set_generation);
         let times = Times {
@@ -139,7 +145,7 @@ impl<D: Dir> Transfer<D> {
             records_us: micros(config.group.election_timeout * 2),
         };
         let tools = Tools {
-            snapshots: log.snapshots(),
+            space,
             shared,
             outputs,
             times,
@@ -158,6 +164,7 @@ impl<D: Dir> Transfer<D> {
             commit_stall: CommitStall::default(),
             records: Records::new(log.record_source(), repair_request),
             peer_files,
+            space_due_us: u64::MAX,
         }
     }
 
@@ -172,8 +179,9 @@ impl<D: Dir> Transfer<D> {
             read_ahead,
             commit_stall,
             peer_files,
+            space_due_us,
         } = self;
-        let recorded = peer_files.poll();
+        let (recorded, oldest) = (peer_files.poll(), sending.oldest());
         if peer_files.take_reset() {
             *receiving = Receiving::default();
             inputs.messages.drain(usize::MAX, |_| ());
@@ -214,17 +222,22 @@ impl<D: Dir> Transfer<D> {
             }
             Take::Taken
         });
+        if tools.shared.space.has_news() || *space_due_us <= now_us {
+            *space_due_us = tools.space.poll(now_us);
+            work += 1;
+        }
+        let serves_follower = sending.is_busy() || read_ahead.deadline_us() < u64::MAX;
+        let marks = &tools.shared.watermarks;
+        let stalled_us = commit_stall.observe(now_us, marks.committed.get(), marks.last.get());
+        tools.give_way(if serves_follower { stalled_us } else { 0 });
         work += read_ahead.turn(tools, now_us);
         work += records.turn(tools, now_us);
-        work += receiving.turn(tools);
+        work += receiving.turn(tools, now_us);
         work += sending.turn(tools, now_us);
+        if sending.oldest() != oldest {
+            tools.space.note_sending(sending.oldest());
+        }
         if work > 0 {
-            let marks = &tools.shared.watermarks;
-            let stalled_us = commit_stall.observe(now_us, marks.committed.get(), marks.last.get());
-            // All jobs go on at once, since this thread also waits for those of other groups.
-            if tools.times.repeat_us <= stalled_us && tools.shared.role() == Role::Leader {
-                tools.snapshots.throttle().suspend_all_pauses();
-            }
             let mut view = tools.shared.report.snapshots();
             sending.report(&mut view.sending, now_us);
             view.receiving = receiving.status(now_us);
@@ -236,6 +249,7 @@ impl<D: Dir> Transfer<D> {
     pub(crate) fn has_work(&mut self) -> bool {
         let now_us = self.tools.shared.clock.now_us();
         self.peer_files.has_work()
+            || self.tools.shared.space.has_news()
             || self.tools.has_room()
                 && (!self.inputs.requests.is_empty()
                     || !self.inputs.messages.is_empty()
@@ -263,6 +277,8 @@ impl<D: Dir> Transfer<D> {
         self.sending
             .deadline_us(&self.tools)
             .min(records_us)
+            .min(self.space_due_us)
+            .min(self.receiving.deadline_us())
             .min(self.read_ahead.deadline_us())
     }
 }
@@ -273,6 +289,28 @@ impl<D: Dir> Tools<D> {
         self.outputs.send.has_room(4) && self.outputs.event.has_room(4)
     }
 
+    /// Ends pauses and rate limits for a hold, or for a quorum that may have waited so long for a
+    /// follower of this stage.
+    fn give_way(&mut self, stalled_us: u64) {
+        let (signals, leads) = (&self.shared.space, self.shared.role() == Role::Leader);
+        // All jobs go on at once, since this thread also waits for those of other groups.
+        if leads && self.times.repeat_us <= stalled_us {
+            self.space.snapshots.suspend_all_pauses();
+        }
+        // A rate limit protects other traffic, so a hiccup does not end it.
+        signals.set(
+            Haste::QuorumWaits,
+            leads && 4 * self.times.repeat_us <= stalled_us,
+        );
+        if !self.keeps_rate() {
+            self.pause_until_us = 0;
+        }
+    }
+
+    fn keeps_rate(&self) -> bool {
+        !self.shared.space.has(Haste::QuorumWaits) && !self.shared.space.has(Haste::HoldAtRisk)
+    }
+
     /// A snapshot of this node may be bad: the background worker verifies it.
     fn doubt(&self, id: SnapshotId, why: &dyn fmt::Display) {
         let (node, group) = self.shared.ids();
@@ -281,7 +319,7 @@ impl<D: Dir> Tools<D> {
             group,
             "snapshot doubted: {id} is verified, because {why}"
         );
-        self.shared.report.snapshots().failed(id.index, why);
+        self.shared.report_failure(Work::Send, id.index, why);
         self.shared.handoff.doubt(id);
     }
 

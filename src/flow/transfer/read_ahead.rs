@@ -32,6 +32,7 @@ struct CatchUp {
     next: Index,
     /// The consensus stage waits for that piece.
     is_requested: bool,
+    /// When to ask the budget next.
     due_us: u64,
     throttle: Arc<Throttle>,
 }
@@ -58,7 +59,7 @@ impl ReadAhead {
             job.is_requested = true;
             return;
         }
-        let throttle = tools.snapshots.throttle();
+        let throttle = tools.space.snapshots.throttle();
         throttle.limit_headroom(self.reader.bytes_from(first) / PART_OF_BACKLOG);
         self.jobs.push(CatchUp {
             peer,
@@ -74,7 +75,10 @@ impl ReadAhead {
         let mut work = 0;
         for job in &mut self.jobs {
             if job.is_requested && job.due_us <= now_us && tools.has_room() {
-                job.read(&self.reader, tools);
+                match job.throttle.pause_us() {
+                    0 => job.read(&self.reader, tools),
+                    pause_us => job.due_us = now_us + pause_us,
+                }
                 work += 1;
             }
         }
@@ -103,7 +107,6 @@ impl CatchUp {
         };
         // An entry that has left the log gets an answer too: the core finds that out itself.
         let last = last.unwrap_or(first);
-        self.due_us = tools.shared.clock.now_us() + self.throttle.book_pause_us();
         self.next = last + 1;
         self.is_requested = false;
         tools.report(TransferEvent::Loaded {

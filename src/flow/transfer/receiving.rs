@@ -9,6 +9,7 @@ use std::sync::Arc;
 use storage::{Dir, Incoming, SnapshotId, StorageError};
 
 use crate::flow::rings::TransferEvent;
+use crate::flow::shared::failures::Work;
 use crate::flow::transfer::{Tools, status};
 use crate::status::TransferStatus;
 use crate::wire::transfer::{Refusal, TransferMessage};
@@ -42,6 +43,8 @@ struct Download<D: Dir> {
     gap: Option<u64>,
     /// The file is complete, and the core was asked whether it admits the snapshot.
     awaits_verdict: bool,
+    /// When to look whether the node has caught up in another way.
+    check_us: u64,
 }
 
 impl<D: Dir> Default for Receiving<D> {
@@ -60,7 +63,7 @@ impl<D: Dir> Receiving<D> {
             tools.send(from, TransferMessage::Done { id });
             return;
         }
-        if tools.snapshots.list().contains(&id) {
+        if tools.space.snapshots.list().contains(&id) {
             self.report_received(tools, from, id);
             return;
         }
@@ -78,7 +81,8 @@ impl<D: Dir> Receiving<D> {
             }
         }
         self.download = None;
-        match tools.snapshots.receive(id) {
+        let space = &tools.space;
+        match space.admit(id).and_then(|()| space.snapshots.receive(id)) {
             Ok(incoming) => {
                 // Its beginning may be here from an earlier attempt.
                 if let Err(error) = incoming.check_version(tools.shared.machine) {
@@ -109,6 +113,7 @@ impl<D: Dir> Receiving<D> {
                     owes_ack: false,
                     gap: None,
                     awaits_verdict: false,
+                    check_us: now_us + tools.times.give_up_us,
                 }));
                 tools.send(from, TransferMessage::Fetch { id, offset });
             }
@@ -175,10 +180,18 @@ impl<D: Dir> Receiving<D> {
     }
 
     /// Acknowledges what was written, and asks the core about the snapshot once all of it is.
-    pub(super) fn turn(&mut self, tools: &mut Tools<D>) -> usize {
+    pub(super) fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> usize {
         let mut work = 0;
+        if let Some(download) = self.download.as_mut().filter(|it| it.check_us <= now_us) {
+            download.check_us = now_us + tools.times.give_up_us;
+            if download.id.index <= tools.shared.watermarks.committed.get() {
+                self.download = None;
+                tools.space.note_change();
+            }
+            work += 1;
+        }
         if !tools.has_room() {
-            return 0;
+            return work;
         }
         if let Some(download) = &mut self.download
             && download.owes_ack
@@ -213,11 +226,12 @@ impl<D: Dir> Receiving<D> {
             from, id, incoming, ..
         } = *download;
         let log_first = tools.shared.watermarks.first.get();
-        let marked = tools.snapshots.begin_feed_after(id.index, log_first);
+        let marked = tools.space.snapshots.begin_feed_after(id.index, log_first);
         match marked.and_then(|()| incoming.finish()) {
             Ok(_) => {
                 let (node, group) = tools.shared.ids();
                 tracing::info!(node, group, peer = from, "snapshot {id} received");
+                tools.space.note_received();
                 self.report_received(tools, from, id);
             }
             Err(error) => refuse(tools, from, id, &error),
@@ -226,9 +240,10 @@ impl<D: Dir> Receiving<D> {
 
     /// Reports a complete snapshot to the core.
     fn report_received(&mut self, tools: &mut Tools<D>, from: u64, id: SnapshotId) {
-        match tools.snapshots.open(id) {
+        match tools.space.snapshots.open(id) {
             Ok(reader) => {
                 self.complete = Some(Box::new((from, id)));
+                tools.shared.report.failures.end(Work::Receive);
                 let meta = reader.meta();
                 tools.report(TransferEvent::Received {
                     index: id.index,
@@ -248,6 +263,10 @@ impl<D: Dir> Receiving<D> {
                 .complete
                 .as_ref()
                 .is_some_and(|it| is_installed(tools, it.1))
+    }
+
+    pub(super) fn deadline_us(&self) -> u64 {
+        self.download.as_ref().map_or(u64::MAX, |it| it.check_us)
     }
 
     /// The commit index when the unfinished download last made progress.
@@ -284,7 +303,10 @@ impl<D: Dir> Download<D> {
 
 /// Reports to the sender why its snapshot could not be received.
 fn refuse<D: Dir>(tools: &mut Tools<D>, to: u64, id: SnapshotId, error: &StorageError) {
-    tools.shared.report.snapshots().failed(id.index, error);
+    if error.is_disk_full() {
+        tools.space.note_no_room(id); // For the next offer.
+    }
+    tools.shared.report_failure(Work::Receive, id.index, error);
     let now_us = tools.shared.clock.now_us();
     if let Some(suppressed) = tools.failed_log.allow(now_us, to) {
         let (node, group) = tools.shared.ids();

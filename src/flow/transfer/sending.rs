@@ -34,6 +34,8 @@ pub(super) struct Sending<D: Dir> {
     waiting: Vec<u64>,
     /// The leadership term that requested them; they end with it.
     term: u64,
+    /// The last turn. The stage keeps looking at the commits while followers wait.
+    turn_us: u64,
 }
 
 /// A snapshot in flight to one follower.
@@ -60,6 +62,8 @@ struct Upload<D: Dir> {
     /// When `written` last advanced.
     progress_us: u64,
     asked_us: u64,
+    /// When the hold on the log was last renewed.
+    renewed_us: u64,
 }
 
 impl<D: Dir> Default for Sending<D> {
@@ -68,6 +72,7 @@ impl<D: Dir> Default for Sending<D> {
             uploads: Vec::new(),
             waiting: Vec::new(),
             term: 0,
+            turn_us: 0,
         }
     }
 }
@@ -87,7 +92,7 @@ impl<D: Dir> Sending<D> {
         if self.waiting.contains(&to) {
             return;
         }
-        if newest_usable(tools).is_none() && tools.snapshots.newest().is_some() {
+        if newest_usable(tools).is_none() && tools.space.snapshots.newest().is_some() {
             tools.shared.handoff.want_state();
             return self.waiting.push(to);
         }
@@ -95,7 +100,7 @@ impl<D: Dir> Sending<D> {
     }
 
     fn offer_newest(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64) {
-        let source = newest_usable(tools).map(|id| (id, tools.snapshots.source(id)));
+        let source = newest_usable(tools).map(|id| (id, tools.space.snapshots.source(id)));
         match source {
             Some((id, Ok(source))) => {
                 let (node, group) = tools.shared.ids();
@@ -117,8 +122,10 @@ impl<D: Dir> Sending<D> {
                     began_us: now_us,
                     progress_us: now_us,
                     asked_us: now_us,
+                    renewed_us: now_us,
                 };
                 upload.offer(tools, now_us);
+                upload.renew_hold(tools, now_us);
                 self.uploads.push(upload);
             }
             Some((id, Err(error))) => {
@@ -148,9 +155,16 @@ impl<D: Dir> Sending<D> {
         let upload = &mut self.uploads[at];
         match answer {
             TransferMessage::Fetch { id, offset } if id == upload.id && offset <= id.bytes => {
+                let is_first = upload.began_at.is_none();
                 upload.fetch(now_us, offset);
+                if is_first {
+                    upload.renew_hold(tools, now_us);
+                }
             }
             TransferMessage::Written { id, offset } if id == upload.id && offset <= upload.sent => {
+                if upload.written < offset && upload.renewed_us + tools.times.repeat_us <= now_us {
+                    upload.renew_hold(tools, now_us);
+                }
                 upload.note_written(now_us, offset);
             }
             TransferMessage::Done { id } if id == upload.id => {
@@ -187,9 +201,10 @@ impl<D: Dir> Sending<D> {
     }
 
     pub(super) fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> usize {
-        if self.uploads.is_empty() && self.waiting.is_empty() {
+        if !self.is_busy() {
             return 0;
         }
+        self.turn_us = now_us;
         if tools.shared.role() != Role::Leader || tools.shared.term() != self.term {
             self.uploads.clear();
             self.waiting.clear();
@@ -224,6 +239,15 @@ impl<D: Dir> Sending<D> {
         work
     }
 
+    /// The index of the oldest snapshot in flight.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.uploads.iter().map(|upload| upload.id.index).min()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        !self.uploads.is_empty() || !self.waiting.is_empty()
+    }
+
     /// Whether the snapshot for the waiting followers was taken, or has failed.
     fn has_waited(&self, tools: &Tools<D>) -> bool {
         !self.waiting.is_empty() && !tools.shared.handoff.wants_state()
@@ -243,7 +267,9 @@ impl<D: Dir> Sending<D> {
                 next
             }
         };
-        self.uploads.iter().map(due).min().unwrap_or(u64::MAX)
+        let of_waiting = (!self.waiting.is_empty()).then(|| self.turn_us + tools.times.repeat_us);
+        let times = self.uploads.iter().map(due).chain(of_waiting);
+        times.min().unwrap_or(u64::MAX)
     }
 
     pub(super) fn report(&self, into: &mut Vec<TransferStatus>, now_us: u64) {
@@ -257,8 +283,8 @@ impl<D: Dir> Sending<D> {
 
 /// The newest snapshot with a state, if the log continues from it.
 fn newest_usable<D: Dir>(tools: &Tools<D>) -> Option<SnapshotId> {
-    let id = tools.snapshots.newest_with_state()?;
-    let is_newest = tools.snapshots.newest() == Some(id);
+    let id = tools.space.snapshots.newest_with_state()?;
+    let is_newest = tools.space.snapshots.newest() == Some(id);
     (is_newest || id.index >= tools.shared.watermarks.compact.get()).then_some(id)
 }
 
@@ -267,6 +293,11 @@ struct Failed;
 
 impl<D: Dir> Upload<D> {
     fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> Result<usize, Failed> {
+        let known = &tools.shared.watermarks;
+        let compacted = known.first.get().saturating_sub(1);
+        if self.id.index < compacted.max(known.compact_past_followers.get()) {
+            return Err(Failed); // The follower could not go on from it, and the file keeps space.
+        }
         let idle_us = now_us.saturating_sub(self.progress_us);
         if idle_us >= tools.times.give_up_us && self.is_heard(tools) {
             // The follower or its link is slow, or it has dropped the download. An offer fits both.
@@ -303,6 +334,13 @@ impl<D: Dir> Upload<D> {
                 Err(Failed)
             }
         }
+    }
+
+    fn renew_hold(&mut self, tools: &mut Tools<D>, now_us: u64) {
+        self.renewed_us = now_us;
+        let (to, index) = (self.to, self.id.index);
+        let bytes = self.began_at.map(|_| self.written);
+        tools.report(TransferEvent::Advanced { to, index, bytes });
     }
 
     /// Whether the follower answers heartbeats.
@@ -394,8 +432,9 @@ impl<D: Dir> Upload<D> {
             assert!(sent.is_ok(), "room was checked before");
             read?;
             self.sent += len;
-            let pause_us = tools.shared.budgets.sending.spend(now_us, len);
-            tools.pause_until_us = now_us + pause_us;
+            if tools.keeps_rate() {
+                tools.pause_until_us = now_us + tools.shared.budgets.sending.spend(now_us, len);
+            }
             chunks += 1;
         }
         Ok(chunks)

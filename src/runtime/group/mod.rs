@@ -33,6 +33,7 @@ use crate::flow::rings::Ingress;
 use crate::flow::shared::role::published_role;
 use crate::flow::shared::watermarks::watermarks;
 use crate::flow::shared::{self, Shared};
+use crate::flow::space::Space;
 use crate::flow::transfer::Transfer;
 use crate::request::latency::Hops;
 use crate::request::sinks::{Answered, Sinks};
@@ -67,7 +68,7 @@ impl<D: Dir> Group<D> {
     pub(crate) fn new(
         context: Context<'_, D>,
         sizes: RingSizes,
-        machine: Box<dyn StateMachine>,
+        mut machine: Box<dyn StateMachine>,
         state: StartState,
     ) -> Self {
         let (config, wakers) = (context.config, &context.wakers);
@@ -99,6 +100,7 @@ impl<D: Dir> Group<D> {
             events,
             rings: ends.gauges(replied.gauge()),
         };
+        let is_on_disk = machine.durable().is_some();
         let settings = settings::configured(&*machine);
         let shared = Arc::new(Shared::new(
             &context,
@@ -150,22 +152,11 @@ impl<D: Dir> Group<D> {
         );
         let ((inputs, outputs), of_limits) = (ends.transfer, shared.clone());
         let room = move || of_limits.room_for_proposals();
+        let space = Space::new(&context, shared.clone(), writers.space, is_on_disk);
         let background = BackgroundStages {
             limits: Limits::new(table.clone(), changes.clone(), room, config),
-            worker: BackgroundWorker::new(
-                &context,
-                shared.clone(),
-                writers.background,
-                repair.clone(),
-            ),
-            transfer: Transfer::new(
-                &context,
-                shared.clone(),
-                inputs,
-                outputs,
-                repair,
-                peer_files,
-            ),
+            worker: BackgroundWorker::new(&context, space.clone(), repair.clone()),
+            transfer: Transfer::new(&context, space, inputs, outputs, repair, peer_files),
         };
         let stages = Stages {
             consensus,

@@ -78,6 +78,12 @@ impl Clients {
         }
     }
 
+    /// Ends the loads that do not wait for their answers.
+    pub(super) fn stop(&mut self) {
+        self.due.clear();
+        self.loaded.clear();
+    }
+
     pub(super) fn request_count(&self) -> u64 {
         self.requests.len() as u64
     }

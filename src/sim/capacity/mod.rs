@@ -13,10 +13,12 @@
 //! | `actions.rs` | the steps that scenarios consist of |
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
 //! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
+//! | `space.rs`, `bulk_time.rs` | scenarios whose disks have a size, and the time of their bulk I/O |
 //!
 //! The links are in `network/pipe.rs`.
 
 mod actions;
+mod bulk_time;
 mod checks;
 mod clients;
 mod fitness;
@@ -25,6 +27,7 @@ mod machine;
 mod plan;
 mod promises;
 mod server;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +38,7 @@ use storage::Memory;
 use crate::request::own_thread::HostNumber;
 use crate::runtime::build::net_settings;
 use crate::sim::capacity::clients::Clients;
-use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, Scenario};
+use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, SPACE_SCENARIOS, Scenario, scenario_of};
 use crate::sim::capacity::server::{Running, Server};
 use crate::sim::counts::Counts;
 use crate::sim::invariants::standstill::Standstill;
@@ -79,7 +82,10 @@ struct Testbed<'a> {
 
 /// The names in [`Counts`] that a long run must have reached.
 pub(super) fn expected() -> impl Iterator<Item = &'static str> {
-    let scenarios = SCENARIOS.iter().map(|(_, name)| *name);
+    let scenarios = SCENARIOS
+        .iter()
+        .chain(&SPACE_SCENARIOS)
+        .map(|(_, name)| *name);
     let faults = actions::FAULTS.iter().map(|fault| fault.name());
     scenarios
         .chain(faults)
@@ -115,7 +121,7 @@ pub(super) fn run(options: &Options, listener: Option<Listener<'_>>) -> Report {
 impl<'a> Testbed<'a> {
     fn new(options: &Options, listener: Option<Listener<'a>>) -> Self {
         let (mut rng, mut counts) = (Rng::new(options.seed), Counts::default());
-        let (scenario, name) = SCENARIOS[(options.seed % SCENARIOS.len() as u64) as usize];
+        let (scenario, name) = scenario_of(options.seed);
         counts.add(name);
         let plan = Plan::draw(scenario, &mut rng.fork()).with_extreme(options.seed / 10 % 10);
         let config = plan.config(Replica { host: 0, group: 0 });
@@ -130,7 +136,12 @@ impl<'a> Testbed<'a> {
         network
             .state()
             .use_pipes(NEAR, &net_settings(&config.host, 0, 0));
-        let server = |_| Server::new((0..plan.groups).map(|_| Memory::new(rng.next())).collect());
+        let server = |_| {
+            Server::new(
+                (0..plan.groups).map(|_| Memory::new(rng.next())).collect(),
+                plan.volume,
+            )
+        };
         Self {
             plan,
             now_us: 0,
@@ -165,6 +176,13 @@ impl<'a> Testbed<'a> {
             Scenario::Removal => self.removal(),
             Scenario::Hang => self.hang(),
             Scenario::Turmoil => self.turmoil(),
+            Scenario::Returns => self.returns(),
+            Scenario::Stuck => self.stuck(),
+            Scenario::Ceiling => self.ceiling(),
+            Scenario::CutTransfers => self.cut_transfers(),
+            Scenario::WaitingQuorum => self.waiting_quorum(),
+            Scenario::ThinLink => self.thin_link(),
+            Scenario::Outpaced => self.outpaced(),
         }?;
         self.check_repeats()
     }
@@ -241,12 +259,13 @@ impl<'a> Testbed<'a> {
             if let Some(running) = &server.running {
                 let marks = &running.nodes.all[0].process.shared.watermarks;
                 line += &format!(
-                    "; n{} last {} commit {} applied {}, {} kB queued",
+                    "; n{} last {} commit {} applied {}, {} kB queued, {} kB stored",
                     host + 1,
                     marks.last.get(),
                     marks.committed.get(),
                     marks.applied.get(),
                     self.queued_bytes(host) / 1_000,
+                    server.directories[0].used_bytes() / 1_000,
                 );
             }
         }

@@ -6,7 +6,8 @@ use crate::sim::nodes::Replica;
 use crate::sim::rng::Rng;
 use crate::types::{Member, NodeId};
 
-/// The story of a run. Each has a function of its name, in `goals.rs` or `promises.rs`.
+/// The story of a run. Each has a function of its name, in `goals.rs`, `promises.rs` or
+/// `space.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scenario {
     Snapshot,
@@ -19,6 +20,13 @@ pub(super) enum Scenario {
     Removal,
     Hang,
     Turmoil,
+    Returns,
+    Stuck,
+    Ceiling,
+    CutTransfers,
+    WaitingQuorum,
+    ThinLink,
+    Outpaced,
 }
 
 /// The scenarios and their counters, by the last decimal digit of the seed.
@@ -34,6 +42,26 @@ pub(super) const SCENARIOS: [(Scenario, &str); 10] = [
     (Scenario::Hang, "scenario: hang"),
     (Scenario::Turmoil, "scenario: turmoil"),
 ];
+
+/// The scenarios whose disks have a size.
+pub(super) const SPACE_SCENARIOS: [(Scenario, &str); 7] = [
+    (Scenario::Returns, "scenario: returns"),
+    (Scenario::Stuck, "scenario: stuck follower"),
+    (Scenario::Ceiling, "scenario: ceiling"),
+    (Scenario::CutTransfers, "scenario: cut transfers"),
+    (Scenario::WaitingQuorum, "scenario: waiting quorum"),
+    (Scenario::ThinLink, "scenario: thin link"),
+    (Scenario::Outpaced, "scenario: outpaced follower"),
+];
+
+/// The scenario of a seed, and its counter.
+pub(super) fn scenario_of(seed: u64) -> (Scenario, &'static str) {
+    match (seed % 400) as usize {
+        rest @ 100..150 => SPACE_SCENARIOS[(rest - 100) % 6],
+        150..160 => SPACE_SCENARIOS[6],
+        rest => SCENARIOS[rest % SCENARIOS.len()],
+    }
+}
 
 /// A link within a rack. Every cluster is founded on such links.
 pub(super) const NEAR: LinkSpeed = LinkSpeed {
@@ -58,6 +86,59 @@ pub(super) struct Plan {
     pub(super) load_percent: u64,
     /// The last group has nothing to copy, and serves a light load beside the copies of the others.
     pub(super) has_light_group: bool,
+    pub(super) volume: Option<Volume>,
+}
+
+/// The disk of each server in a scenario about space, and the options that decide its use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Volume {
+    pub(super) state_bytes: u64,
+    every_bytes: u64,
+    /// The rate limit of snapshots.
+    pub(super) bytes_per_second: Option<u64>,
+    /// Its size, as a multiple of the manual's.
+    times_bound: u64,
+    pub(super) flush_us: u64,
+    pub(super) disk_bytes_per_second: u64,
+}
+
+impl Volume {
+    /// The bytes by which the usual load lets the log grow in a second.
+    pub(super) const GROWTH: u64 = 300_000;
+    const SEGMENT_BYTES: u64 = 256 << 10;
+
+    fn draw(scenario: Scenario, rng: &mut Rng) -> Self {
+        let mut volume = Self {
+            state_bytes: rng.pick(&[500_000, 2_000_000, 4_000_000]),
+            every_bytes: rng.pick(&[2, 4]) * Self::SEGMENT_BYTES,
+            bytes_per_second: None,
+            times_bound: rng.pick(&[1, 1, 100]),
+            flush_us: rng.pick(&[500, 10_000]),
+            disk_bytes_per_second: rng.pick(&[30_000_000, 300_000_000]),
+        };
+        match scenario {
+            Scenario::Ceiling => {
+                volume.bytes_per_second = Some(rng.pick(&[1, 4, 4]) * Self::GROWTH / 3);
+            }
+            Scenario::WaitingQuorum if rng.chance(500_000) => {
+                volume.bytes_per_second = Some(Self::GROWTH / 10);
+            }
+            Scenario::WaitingQuorum => volume.every_bytes = 16 << 20,
+            Scenario::ThinLink => volume.state_bytes = 500_000,
+            Scenario::Outpaced => volume.times_bound = 1,
+            _ => {}
+        }
+        volume
+    }
+
+    /// The space that `docs/tuning.md` asks for.
+    pub(super) fn bound(self) -> u64 {
+        4 * self.state_bytes + 3 * self.every_bytes + 7 * Self::SEGMENT_BYTES
+    }
+
+    pub(super) fn size(self) -> u64 {
+        self.times_bound * self.bound()
+    }
 }
 
 impl Plan {
@@ -70,6 +151,7 @@ impl Plan {
             Failover | Reads | Successor => (&[1], &[8, 100]),
             Removal => (&[1], &[8]),
             Hang | Turmoil => (&[1, 1, 1, 4], &[8]),
+            _ => return Self::draw_with_volume(scenario, rng),
         };
         let round_trips_ms: &[u64] = match scenario {
             Reads | Successor => &[30, 80, 150, 300],
@@ -97,6 +179,30 @@ impl Plan {
             command_bytes: rng.pick(&lengths),
             load_percent: 200,
             has_light_group: false,
+            volume: None,
+        }
+    }
+
+    fn draw_with_volume(scenario: Scenario, rng: &mut Rng) -> Self {
+        let kilobits = match scenario {
+            Scenario::ThinLink => [100, 300],
+            Scenario::Outpaced => [800; 2],
+            _ => [4_000, 20_000],
+        };
+        let bytes_per_second = rng.pick(&kilobits) * 125;
+        Self {
+            scenario,
+            hosts: 3,
+            groups: 1,
+            link: LinkSpeed {
+                bytes_per_second,
+                round_trip_us: rng.pick(&[1, 30, 150]) * 1_000,
+                queue_bytes: bytes_per_second / 10,
+            },
+            command_bytes: 15_000,
+            load_percent: 0,
+            has_light_group: false,
+            volume: Some(Volume::draw(scenario, rng)),
         }
     }
 
@@ -145,6 +251,16 @@ impl Plan {
         if let Scenario::Snapshot | Scenario::Turmoil = self.scenario {
             config.group.trailing_entries = 0;
             config.group.snapshot_every_bytes = Some((2 << 20) / self.groups as u64);
+        }
+        if let Some(volume) = self.volume {
+            config.group.trailing_entries = 0;
+            config.group.segment_bytes = Volume::SEGMENT_BYTES;
+            config.group.max_entry_bytes = 16 << 10;
+            // Entries in flight keep their segments, so the window shrinks with those.
+            config.group.max_inflight_bytes = Volume::SEGMENT_BYTES as usize;
+            config.group.max_append_bytes = 64 << 10;
+            config.group.snapshot_every_bytes = Some(volume.every_bytes);
+            config.host.snapshot_bytes_per_second = volume.bytes_per_second;
         }
         config
     }

@@ -16,11 +16,14 @@ use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
+use crate::sim::capacity::bulk_time::BulkTime;
 use crate::sim::capacity::machine::Ballast;
+use crate::sim::capacity::plan::{Scenario, Volume};
 use crate::sim::connections::SimConnections;
 use crate::sim::invariants::wakes::{Threads, state_of_task};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
+use crate::sim::node::job::LongJob;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
 use crate::sim::node::{Process, ProcessConfig, disk};
 use crate::sim::nodes::Replica;
@@ -62,17 +65,20 @@ pub(super) struct Server {
     pub(super) command_us: Arc<AtomicU64>,
     pub(super) machine_hangs: bool,
     /// By group.
-    directories: Vec<Memory>,
+    pub(super) directories: Vec<Memory>,
     pub(super) running: Option<Running>,
 }
 
 impl Server {
-    /// A fast server with these directories, which does not run yet.
-    pub(super) fn new(directories: Vec<Memory>) -> Self {
+    /// A server with these directories, which does not run yet. Without a volume it is fast.
+    pub(super) fn new(directories: Vec<Memory>, volume: Option<Volume>) -> Self {
+        if let Some(volume) = volume {
+            directories[0].set_size(volume.size());
+        }
         Self {
             disk: Disk {
-                flush_us: 500,
-                bytes_per_second: 1_000_000_000,
+                flush_us: volume.map_or(500, |it| it.flush_us),
+                bytes_per_second: volume.map_or(1_000_000_000, |it| it.disk_bytes_per_second),
                 hangs: false,
                 is_behind: false,
                 written_us: 0,
@@ -161,6 +167,10 @@ pub(super) struct ScheduledNode {
     /// The number of later ones at which its answers disproved its reason.
     pub(super) false_alarms: u32,
     directory: Memory,
+    /// `None`: bulk I/O takes no time.
+    bulk_time: Option<Arc<BulkTime>>,
+    /// The snapshot that is being written or restored. Dropped after `process`, whose end stops it.
+    job: Option<LongJob>,
     wake_us: u64,
     /// By task.
     busy_until_us: [u64; TASKS.len()],
@@ -209,12 +219,35 @@ impl ScheduledNode {
                 work
             }
             Task::Background | Task::Transfer => {
+                if let Some(bulk_time) = &self.bulk_time {
+                    bulk_time.take_waited_us();
+                    let has_job = self.job.is_some() || process.shared.handoff.has_jobs();
+                    if task == Task::Background && has_job {
+                        self.resume_job(now_us);
+                        return Ok(1);
+                    }
+                    let work = process.poll(task, link);
+                    *busy_until_us = now_us + bulk_time.take_waited_us();
+                    return work;
+                }
                 let before = self.directory.counts().syncs;
                 let work = process.poll(task, link);
                 *busy_until_us = now_us + (self.directory.counts().syncs - before) * disk.flush_us;
                 work
             }
             _ => process.poll(task, link),
+        }
+    }
+
+    /// Runs the job of the background worker until it waits, or ends.
+    fn resume_job(&mut self, now_us: u64) {
+        let worker = &mut self.process.background.worker;
+        let job = self
+            .job
+            .get_or_insert_with(|| LongJob::new(worker.next_job()));
+        match job.resume() {
+            Some(sleep_us) => self.busy_until_us[Task::Background as usize] = now_us + sleep_us,
+            None => self.job = None,
         }
     }
 
@@ -229,6 +262,7 @@ impl ScheduledNode {
             if tasks & task.bit() != 0 {
                 let stages = &mut (&mut process.stages, &mut process.background);
                 let due_us = match state_of_task(task, stages) {
+                    _ if task == Task::Background && self.job.is_some() => 0,
                     (true, _) => 0,
                     (false, own_us) => process.clock.true_time_of(own_us),
                 };
@@ -275,13 +309,29 @@ impl Testbed<'_> {
             let at = Replica { host, group };
             let config = self.plan.config(at);
             directory.hold_flushes(true);
+            let bulk_time = self.plan.volume.map(|_| {
+                Arc::new(BulkTime {
+                    clock: running.clock.clone(),
+                    flush_us: server.disk.flush_us,
+                    bytes_per_second: server.disk.bytes_per_second,
+                    waited_us: AtomicU64::new(0),
+                })
+            });
+            let timed = bulk_time.clone().map(|time| directory.with_time(time));
+            let dir = timed.unwrap_or_else(|| directory.clone());
+            // The write-backs of a journal for short flushes are jobs in the budget.
+            let dir = if self.plan.scenario == Scenario::WaitingQuorum {
+                disk::with_own_journal(&dir, 1).map_err(|error| failed(at, error))?
+            } else {
+                Journaled::new(dir, None)
+            };
             let started = Process::start(ProcessConfig {
                 config: &config,
                 options: StartOptions::new(),
                 cluster: disk::CLUSTER,
                 created_us: 0,
                 rings: RingSizes::of(&config.group),
-                dir: Journaled::new(directory.clone(), None),
+                dir,
                 on_complete: None,
                 machine: Box::new(Ballast {
                     bytes: 0,
@@ -304,6 +354,8 @@ impl Testbed<'_> {
                 serving_unfit_since_us: None,
                 false_alarms: 0,
                 directory: directory.clone(),
+                bulk_time,
+                job: None,
                 wake_us: 0,
                 busy_until_us: [0; TASKS.len()],
                 spins: 0,

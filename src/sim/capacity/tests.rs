@@ -131,3 +131,41 @@ fn a_follower_falls_behind_while_its_disk_hangs_though_it_hears_of_no_commit() {
         ],
     );
 }
+
+#[test]
+fn snapshots_that_overtake_a_restore_fit_the_volume() {
+    passes(
+        106,
+        &[
+            "Returns",
+            "times_bound: 1,",
+            "n3 begins fault: state machine hangs",
+        ],
+    );
+}
+
+#[test]
+fn a_stuck_follower_holds_no_log() {
+    passes(113, &["Stuck", "times_bound: 100", "is full"]);
+    passes(537, &["Stuck", "times_bound: 100", "disk hangs"]);
+}
+
+#[test]
+fn a_rate_limit_gives_way_to_the_space() {
+    passes(108, &["Ceiling", "times_bound: 1,"]);
+}
+
+#[test]
+fn a_rate_limit_gives_way_to_a_waiting_quorum() {
+    passes(104, &["WaitingQuorum", "4000000", "Some(30000)"]);
+}
+
+#[test]
+fn a_quorum_waits_for_no_pause_that_earlier_load_has_booked() {
+    passes(146, &["WaitingQuorum", "second: None", "flush_us: 10000"]);
+}
+
+#[test]
+fn a_slow_follower_leaves_the_leader_room_for_its_snapshots() {
+    passes(151, &["Outpaced"]);
+}

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod disk;
+pub(crate) mod job;
 pub(crate) mod task;
 
 use std::fmt;

@@ -119,7 +119,7 @@ impl<D: Dir> Core<D> {
         while throttle.piece(0, || self.step_write_back()) {
             throttle.wait(|| self.write_back.is_urgent.load(Ordering::Relaxed));
         }
-        throttle.book_pause_us(); // The other jobs make the pause for the last file.
+        throttle.pause_us(); // The other jobs make the pause for the last file.
     }
 
     /// Flushes one listed file. Returns whether more are left.

@@ -356,15 +356,7 @@ impl Reader {
     /// About the bytes from entry `index` to the end of the log. Reads no record.
     #[doc(hidden)]
     pub fn bytes_from(&self, index: u64) -> u64 {
-        let list = self.list();
-        let at = list
-            .partition_point(|view| view.base <= index)
-            .saturating_sub(1);
-        let bytes = |view: &Arc<View>| {
-            let offset = |index| view.floor(index, u64::MAX).1;
-            offset(u64::MAX).saturating_sub(offset(index))
-        };
-        list[at..].iter().map(bytes).sum()
+        bytes_from(&self.list(), index)
     }
 
     /// Reads the records of [`Reader::fit`] into the map, and waits for the disk. Returns their
@@ -456,6 +448,12 @@ impl Extent {
         Extent { published }
     }
 
+    /// See [`Reader::bytes_from`].
+    #[doc(hidden)]
+    pub fn bytes_from(&self, index: u64) -> u64 {
+        bytes_from(&self.published.list().1, index)
+    }
+
     /// Goes back from record `index` by whole segments that have at most `bytes` together. Returns
     /// the first index of the segment it arrives at. Stops at the front of the log.
     pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
@@ -471,4 +469,15 @@ impl Extent {
         }
         first
     }
+}
+
+fn bytes_from(list: &[Arc<View>], index: u64) -> u64 {
+    let at = list
+        .partition_point(|view| view.base <= index)
+        .saturating_sub(1);
+    let bytes = |view: &Arc<View>| {
+        let offset = |index| view.floor(index, u64::MAX).1;
+        offset(u64::MAX).saturating_sub(offset(index))
+    };
+    list[at..].iter().map(bytes).sum()
 }

@@ -9,11 +9,15 @@
 //!
 //! Invariants:
 //! - A job waits only for a time, never for another job or a flush.
-//! - A medium without threads has no budget, so no clock decides the order of its operations.
+//! - No more than one pause is booked for each job that exists.
+//! - A medium without threads has a budget only in simulated time, so no real clock decides the
+//!   order of its operations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+
+use crate::medium::simulated_time::SimulatedTime;
 
 /// The bytes of one request beside flushes. A disk takes about as long for them as for a flush.
 pub const PIECE_BYTES: usize = 256 << 10;
@@ -26,13 +30,15 @@ const MAX_PIECE_US: u64 = 10_000;
 const IDLE_AFTER_US: u64 = 250_000;
 /// A suspension of the pauses lasts this long, unless it is renewed.
 const SUSPENSION_US: u64 = 1_000_000;
-/// A job that sleeps checks at this interval whether it has become urgent.
-const URGENCY_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// A job that pauses asks at this interval whether it may go on.
+const ASK_AGAIN_US: u64 = 2_000;
 
 /// The state that the logs and the bulk jobs of a host share. Times count from `epoch`.
 #[derive(Debug)]
 pub struct Budget {
     epoch: Instant,
+    /// Replaces the real clock.
+    simulated: Option<Arc<dyn SimulatedTime>>,
     /// The bytes that all logs have appended.
     appended: AtomicU64,
     /// The time from which the logs count as idle.
@@ -41,6 +47,8 @@ pub struct Budget {
     suspended_until_us: AtomicU64,
     /// The end of the last pause that a job has booked.
     booked_us: AtomicU64,
+    /// The throttles that exist.
+    job_count: AtomicU64,
 }
 
 /// One job's use of the budget. The default never pauses.
@@ -53,21 +61,32 @@ pub struct Throttle {
     /// The duration of the last piece until its pause is booked, and the end of that piece.
     took_us: AtomicU64,
     ended_us: AtomicU64,
+    /// The end of the pause that is booked.
+    due_us: AtomicU64,
 }
 
 impl Default for Budget {
     fn default() -> Self {
         Self {
             epoch: Instant::now(),
+            simulated: None,
             appended: AtomicU64::new(0),
             idle_us: AtomicU64::new(0),
             suspended_until_us: AtomicU64::new(0),
             booked_us: AtomicU64::new(0),
+            job_count: AtomicU64::new(0),
         }
     }
 }
 
 impl Budget {
+    pub(crate) fn simulated(time: Arc<dyn SimulatedTime>) -> Self {
+        Self {
+            simulated: Some(time),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn note_append(&self, bytes: u64) {
         self.appended.fetch_add(bytes, Relaxed);
     }
@@ -76,36 +95,48 @@ impl Budget {
         self.idle_us.store(self.us_at(now) + IDLE_AFTER_US, Relaxed);
     }
 
+    pub(crate) fn suspend_all_pauses(&self) {
+        let until_us = self.us_at(Instant::now()) + SUSPENSION_US;
+        self.suspended_until_us.store(until_us, Relaxed);
+    }
+
     fn has_pauses_at(&self, now_us: u64) -> bool {
         (self.suspended_until_us.load(Relaxed)..self.idle_us.load(Relaxed)).contains(&now_us)
     }
 
     fn us_at(&self, time: Instant) -> u64 {
-        (time - self.epoch).as_micros() as u64
+        match &self.simulated {
+            Some(simulated) => simulated.now_us(),
+            None => (time - self.epoch).as_micros() as u64,
+        }
+    }
+
+    fn sleep(&self, time_us: u64) {
+        match &self.simulated {
+            Some(simulated) => simulated.sleep(time_us),
+            None => std::thread::sleep(Duration::from_micros(time_us)),
+        }
     }
 }
 
 impl Throttle {
     pub(crate) fn new(budget: Option<&Arc<Budget>>, headroom: u64) -> Self {
+        if let Some(budget) = budget {
+            budget.job_count.fetch_add(1, Relaxed);
+        }
         Self {
             appended_before: budget.map_or(0, |budget| budget.appended.load(Relaxed)),
             budget: budget.cloned(),
             headroom: headroom.into(),
-            ..Self::default()
+            took_us: AtomicU64::new(0),
+            ended_us: AtomicU64::new(0),
+            due_us: AtomicU64::new(0),
         }
     }
 
     /// Lowers the headroom to `bytes`. With 0 the job runs at full speed from now on.
     pub fn limit_headroom(&self, bytes: u64) {
         self.headroom.fetch_min(bytes, Relaxed);
-    }
-
-    /// Lets all jobs of the host run at full speed for a while, because commands wait for one.
-    pub fn suspend_all_pauses(&self) {
-        if let Some(budget) = &self.budget {
-            let until_us = self.now_us() + SUSPENSION_US;
-            budget.suspended_until_us.store(until_us, Relaxed);
-        }
     }
 
     /// Whether the job has to work in short pieces now.
@@ -121,23 +152,26 @@ impl Throttle {
         outcome
     }
 
-    /// Books the pause after the last piece, and returns the rest of it. For a thread that has
-    /// other work meanwhile.
-    pub fn book_pause_us(&self) -> u64 {
-        self.book_at(self.now_us())
+    /// Asks whether the next piece may begin. Returns 0, or the microseconds after which to ask
+    /// again: a pause can end early. The first call after a piece books its pause.
+    pub fn pause_us(&self) -> u64 {
+        let now_us = self.now_us();
+        self.due_us
+            .fetch_max(now_us + self.book_at(now_us), Relaxed);
+        if self.slack(now_us) > 0.0 {
+            ASK_AGAIN_US.min(self.due_us.load(Relaxed) - now_us)
+        } else {
+            0
+        }
     }
 
-    /// Books the pause after the last piece, and sleeps until it ends or the job `is_urgent`.
+    /// Sleeps until the next piece may begin, or the job `is_urgent`.
     pub(crate) fn wait(&self, is_urgent: impl Fn() -> bool) {
-        let pauses = || self.gives_way() && !is_urgent();
-        if !pauses() {
-            return;
-        }
-        let end = Instant::now() + Duration::from_micros(self.book_pause_us());
-        while let Some(left) = end.checked_duration_since(Instant::now())
-            && pauses()
+        while let Some(budget) = &self.budget
+            && !is_urgent()
+            && let pause_us @ 1.. = self.pause_us()
         {
-            std::thread::sleep(left.min(URGENCY_CHECK_INTERVAL));
+            budget.sleep(pause_us);
         }
     }
 
@@ -176,10 +210,23 @@ impl Throttle {
             return 0;
         };
         let ended_us = self.ended_us.load(Relaxed);
-        let after = |booked_us: u64| ended_us.max(booked_us + cost_us) + PAUSE_FACTOR * cost_us;
+        // Jobs that have ended may have booked pauses without making them.
+        let others = budget.job_count.load(Relaxed).saturating_sub(1);
+        let latest_us = ended_us + others * (1 + PAUSE_FACTOR) * MAX_PIECE_US;
+        let after = |booked_us: u64| {
+            (booked_us + cost_us).clamp(ended_us, latest_us) + PAUSE_FACTOR * cost_us
+        };
         let book = |booked_us| Some(after(booked_us));
         let (Ok(before) | Err(before)) = budget.booked_us.fetch_update(Relaxed, Relaxed, book);
         after(before).saturating_sub(now_us)
+    }
+}
+
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        if let Some(budget) = &self.budget {
+            budget.job_count.fetch_sub(1, Relaxed);
+        }
     }
 }
 
@@ -239,12 +286,34 @@ mod tests {
     fn a_job_for_which_commands_wait_suspends_the_pauses_of_all() {
         let budget = Arc::new(Budget::default());
         budget.note_flush(budget.epoch + Duration::from_secs(3600));
-        let [urgent, other] = [(); 2].map(|()| Throttle::new(Some(&budget), u64::MAX));
+        let other = Throttle::new(Some(&budget), u64::MAX);
         let before_us = other.now_us();
         assert_eq!(other.slack(before_us), 1.0);
-        urgent.suspend_all_pauses();
+        budget.suspend_all_pauses();
         assert_eq!(other.slack(before_us), 0.0);
         assert_eq!(other.slack(other.now_us() + SUSPENSION_US), 1.0);
+    }
+
+    #[test]
+    fn jobs_that_end_without_their_pause_leave_no_debt() {
+        let budget = Arc::new(Budget::default());
+        budget.note_flush(budget.epoch + Duration::from_secs(3600));
+        for now_us in (1..1000).map(|piece| piece * MAX_PIECE_US) {
+            let job = Throttle::new(Some(&budget), u64::MAX);
+            job.note_piece(now_us - MAX_PIECE_US, now_us);
+            assert_eq!(job.book_at(now_us), PAUSE_FACTOR * MAX_PIECE_US);
+        }
+    }
+
+    #[test]
+    fn a_booked_pause_ends_with_the_headroom() {
+        let budget = Arc::new(Budget::default());
+        budget.note_flush(budget.epoch + Duration::from_secs(3600));
+        let job = Throttle::new(Some(&budget), 100);
+        job.note_piece(0, 3_000_000_000);
+        assert_eq!([job.pause_us(), job.pause_us()], [ASK_AGAIN_US; 2]);
+        budget.note_append(100);
+        assert_eq!(job.pause_us(), 0);
     }
 
     #[test]

@@ -17,8 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::buffer;
+use crate::medium::budget::Budget;
 use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
 use crate::medium::shared_bytes::SharedBytes;
+use crate::medium::simulated_time::SimulatedTime;
 use crate::medium::{
     ALIGNMENT, Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE,
 };
@@ -34,6 +36,7 @@ pub struct Memory {
     folder: Arc<str>,
     /// The path of this disk on the one that has mounted it, in the same form.
     mount_point: Arc<str>,
+    budget: Option<Arc<Budget>>,
 }
 
 /// The way in which an operation fails, see [`Memory::fail_at`].
@@ -98,6 +101,12 @@ struct World {
     short_write: Option<WriteOutcome>,
     /// The most bytes that all files may have together.
     capacity: Option<u64>,
+    /// The capacity is the size of a volume, not a quota: free space is known.
+    is_volume: bool,
+    /// The removed files of a volume. They take space while they are open or mapped.
+    unlinked: Vec<Arc<Mutex<Inode>>>,
+    peak_bytes: u64,
+    time: Option<Arc<dyn SimulatedTime>>,
     random: u64,
 }
 
@@ -148,6 +157,8 @@ struct Inode {
     unreadable: BTreeSet<u64>,
     /// The next flush fails.
     fails_flush: bool,
+    /// Each open file has a clone.
+    handles: Arc<()>,
 }
 
 impl Inode {
@@ -165,6 +176,7 @@ impl Inode {
             direct: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             fails_flush: false,
+            handles: Arc::default(),
         }
     }
 
@@ -355,19 +367,25 @@ impl World {
     }
 
     /// Fails if the disk has no space for `bytes` more. No inode may be locked.
-    fn check_space(&self, bytes: u64) -> io::Result<()> {
+    fn check_space(&mut self, bytes: u64) -> io::Result<()> {
         let Some(most) = self.capacity else {
             return Ok(());
         };
-        let used: u64 = self
-            .live
-            .values()
-            .map(|inode| locked(inode).len as u64)
-            .sum();
-        if used + bytes > most {
+        let used = self.used_bytes() + bytes;
+        if used > most {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        self.peak_bytes = self.peak_bytes.max(used);
         Ok(())
+    }
+
+    fn used_bytes(&mut self) -> u64 {
+        self.unlinked.retain(|inode| {
+            let inode = locked(inode);
+            Arc::strong_count(&inode.handles) > 1 || Arc::strong_count(&inode.live) > 1
+        });
+        let files = self.live.values().chain(&self.unlinked);
+        files.map(|inode| locked(inode).len as u64).sum()
     }
 
     fn set(&mut self, name: &str, grows: bool, len: usize) -> Arc<Mutex<Inode>> {
@@ -391,6 +409,7 @@ impl Memory {
             world: Arc::new(Mutex::new(world)),
             folder: "".into(),
             mount_point: "".into(),
+            budget: None,
         }
     }
 
@@ -400,6 +419,7 @@ impl Memory {
             world: self.world.clone(),
             folder: format!("{}{name}/", self.folder).into(),
             mount_point: self.mount_point.clone(),
+            budget: self.budget.clone(),
         }
     }
 
@@ -428,7 +448,9 @@ impl Memory {
     }
 
     fn file(&self, name: &str, inode: Arc<Mutex<Inode>>) -> MemoryFile {
+        let handle = locked(&inode).handles.clone();
         MemoryFile {
+            _handle: handle,
             world: self.world.clone(),
             inode,
             path: self.path(name).into(),
@@ -470,6 +492,7 @@ impl Memory {
             live: names.clone(),
             durable: names,
             capacity: world.capacity,
+            is_volume: world.is_volume,
             folio_order: world.folio_order,
             refuses_direct_writes: world.refuses_direct_writes,
             random: next(&mut world.random),
@@ -582,6 +605,35 @@ impl Memory {
         self.world().capacity = bytes;
     }
 
+    /// Makes this a volume of a size, which reports its free space.
+    #[doc(hidden)]
+    pub fn set_size(&self, bytes: u64) {
+        self.set_capacity(Some(bytes));
+        self.world().is_volume = true;
+    }
+
+    #[doc(hidden)]
+    pub fn used_bytes(&self) -> u64 {
+        self.world().used_bytes()
+    }
+
+    /// The most bytes that the files of a volume have had.
+    #[doc(hidden)]
+    pub fn peak_bytes(&self) -> u64 {
+        self.world().peak_bytes
+    }
+
+    /// The same directory with a budget for bulk I/O. Blocking flushes of files take time from now
+    /// on, and so do reads and writes past the cache.
+    #[doc(hidden)]
+    pub fn with_time(&self, time: Arc<dyn SimulatedTime>) -> Memory {
+        self.world().time = Some(time.clone());
+        Memory {
+            budget: Some(Arc::new(Budget::simulated(time))),
+            ..self.clone()
+        }
+    }
+
     /// Changes the bytes of a file, live and durable, without counting as an operation: bit rot.
     ///
     /// # Errors
@@ -656,7 +708,10 @@ impl Dir for Memory {
         let (dir, name) = self.resolve(name);
         let (mut world, name) = (dir.world(), dir.full(&name));
         world.step()?;
-        world.inode(&name)?;
+        let inode = world.inode(&name)?;
+        if world.is_volume {
+            world.unlinked.push(inode);
+        }
         world.name_op(NameOp::Remove(name));
         Ok(())
     }
@@ -734,6 +789,16 @@ impl Dir for Memory {
         }))
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        let mut world = self.world();
+        let size = world.capacity.filter(|_| world.is_volume)?;
+        Some(size.saturating_sub(world.used_bytes()))
+    }
+
+    fn budget(&self) -> Option<&Arc<Budget>> {
+        self.budget.as_ref()
+    }
+
     fn random(&self) -> u64 {
         next(&mut self.world().random)
     }
@@ -764,9 +829,17 @@ pub struct MemoryFile {
     world: Arc<Mutex<World>>,
     inode: Arc<Mutex<Inode>>,
     path: Arc<Path>,
+    _handle: Arc<()>,
 }
 
 impl MemoryFile {
+    fn wait_for_disk(&self, bytes: usize) {
+        let time = locked(&self.world).time.clone();
+        if let Some(time) = time {
+            time.wait_for_disk(bytes as u64);
+        }
+    }
+
     fn folio_bytes(&self) -> u64 {
         PAGE << locked(&self.world).folio_order
     }
@@ -852,6 +925,7 @@ impl File for MemoryFile {
     }
 
     fn write_past_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.wait_for_disk(bytes.len());
         let unit = self.unit_past_cache(offset, bytes);
         self.write_in_units(offset, &[IoSlice::new(bytes)], unit)
     }
@@ -860,6 +934,7 @@ impl File for MemoryFile {
         let unit = self.unit_past_cache(offset, out);
         let left = self.length()?.saturating_sub(offset);
         let len = left.min(out.len() as u64) as usize;
+        self.wait_for_disk(len);
         self.read_in_units(offset, &mut out[..len], unit)?;
         Ok(len)
     }
@@ -869,6 +944,7 @@ impl File for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.wait_for_disk(0);
         let mut world = locked(&self.world);
         world.counts.syncs += 1;
         let mut inode = locked(&self.inode);

@@ -29,6 +29,7 @@ pub mod memory;
 mod private;
 pub mod probe;
 pub(crate) mod shared_bytes;
+mod simulated_time;
 pub(crate) mod ticket;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
 mod uring;
@@ -47,6 +48,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use crate::medium::budget::Budget;
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::shared_bytes::SharedBytes;
+#[doc(hidden)]
+pub use crate::medium::simulated_time::SimulatedTime;
 use crate::medium::worker::Work;
 
 /// The alignment for direct I/O, in memory and in the file, in bytes. Sufficient for any disk.

@@ -20,6 +20,7 @@ mod background;
 mod blocks;
 mod check;
 mod examine;
+mod files;
 mod folder;
 pub(crate) mod format;
 pub(crate) mod id;
@@ -31,6 +32,8 @@ mod store;
 mod write;
 
 pub use examine::{Examined, examine};
+#[doc(hidden)]
+pub use files::{FileKind, StoredFile};
 pub use id::{SnapshotId, SnapshotMeta, SnapshotPayload};
 pub use read::{SnapshotReader, SnapshotSource};
 pub use receive::Incoming;

@@ -37,11 +37,20 @@ impl<D: Dir> Reclaim<D> {
             .extend(files.into_iter().map(|file| (file, throttle.clone())));
     }
 
-    /// Books the pause before the next piece in the host's budget, and returns it.
+    /// The space that is not freed yet.
     #[doc(hidden)]
-    pub fn book_pause_us(&self) -> u64 {
-        let last = self.files.last();
-        last.map_or(0, |(_, throttle)| throttle.book_pause_us())
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().flat_map(|(file, _)| file.length()).sum()
+    }
+
+    /// Frees one piece if the host's budget allows it. Returns the microseconds until the next
+    /// call; `None` if all is freed.
+    #[doc(hidden)]
+    pub fn reclaim_in_turn(&mut self) -> Option<u64> {
+        if self.files.last()?.1.pause_us() == 0 {
+            self.reclaim();
+        }
+        Some(self.files.last()?.1.pause_us())
     }
 
     /// Frees all pieces without pauses.

@@ -10,7 +10,8 @@ use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::medium::Dir;
 use crate::options::Options;
-use crate::snapshot::id::{BAD, FOLDER, PARTIAL, SnapshotId, SnapshotMeta, UNFINISHED, WHOLE};
+use crate::snapshot::files::FileKind;
+use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, WHOLE};
 use crate::snapshot::store::Snapshots;
 
 /// Whether the directory holds a complete snapshot.
@@ -50,18 +51,18 @@ pub(crate) fn scan_folder<D: Dir>(
     let (mut unfinished, mut decisions) = (Vec::new(), Vec::new());
     for name in names {
         let full = format!("{FOLDER}/{name}");
-        let found = if let Some(id) = SnapshotId::of_file(&name, WHOLE) {
-            whole.insert(id);
-            continue;
-        } else if SnapshotId::of_file(&name, PARTIAL).is_some() {
-            Found::Snapshot(SnapshotFound::Partial)
-        } else if SnapshotId::of_file(&name, BAD).is_some() {
-            Found::Snapshot(SnapshotFound::SetAside)
-        } else if name.starts_with("taking-") && name.ends_with(UNFINISHED) {
-            unfinished.push(full.clone());
-            Found::Snapshot(SnapshotFound::Unfinished)
-        } else {
-            Found::Unknown
+        let found = match FileKind::of(&name) {
+            Some(FileKind::Whole(id)) => {
+                whole.insert(id);
+                continue;
+            }
+            Some(FileKind::Partial(_)) => Found::Snapshot(SnapshotFound::Partial),
+            Some(FileKind::SetAside) => Found::Snapshot(SnapshotFound::SetAside),
+            Some(FileKind::Unfinished) => {
+                unfinished.push(full.clone());
+                Found::Snapshot(SnapshotFound::Unfinished)
+            }
+            None => Found::Unknown,
         };
         decisions.push(Decision::new(full, found));
     }

@@ -1,4 +1,4 @@
-//! The snapshots of a log: creates, opens, receives and prunes them.
+//! The snapshots of a log: creates, opens and receives them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,10 +16,9 @@ use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::snapshot::blocks::{BlockReader, IoMode};
 use crate::snapshot::folder::{Folder, Inventory};
-use crate::snapshot::id::{BAD, FOLDER, PARTIAL, SnapshotId, SnapshotMeta, SnapshotPayload, WHOLE};
+use crate::snapshot::id::{BAD, FOLDER, SnapshotId, SnapshotMeta, SnapshotPayload, WHOLE};
 use crate::snapshot::read::{SnapshotReader, SnapshotSource};
 use crate::snapshot::receive::Incoming;
-use crate::snapshot::reclaim::Reclaim;
 use crate::snapshot::write::SnapshotFile;
 
 /// No snapshot without a payload is longer, in bytes.
@@ -89,6 +88,14 @@ impl<D: Dir> Snapshots<D> {
     #[doc(hidden)]
     pub fn throttle(&self) -> Arc<Throttle> {
         self.folder.throttle()
+    }
+
+    /// Lets all bulk jobs of the host run at full speed for a while, because one is urgent.
+    #[doc(hidden)]
+    pub fn suspend_all_pauses(&self) {
+        if let Some(budget) = self.folder.dir.budget() {
+            budget.suspend_all_pauses();
+        }
     }
 
     /// Checks that the log's directory is still at its path.
@@ -233,69 +240,6 @@ impl<D: Dir> Snapshots<D> {
         Incoming::open(self.folder.clone(), id)
     }
 
-    /// Removes all snapshots but the two newest, and partial files that are no newer. Returns the
-    /// index of the older one of the two, or 0 if there is only one: the log may be purged up to
-    /// there, because it makes up for the newest snapshot if that goes bad.
-    ///
-    /// The disk space of removed files that no reader has open is freed through `reclaim`.
-    ///
-    /// # Errors
-    /// The disk failed.
-    pub fn prune(&self, reclaim: &mut Reclaim<D>) -> Result<u64, StorageError> {
-        let mut inventory = self.folder.inventory();
-        let (mut changed, mut files) = (false, Vec::new());
-        inventory.open.retain(|_, held| held.strong_count() > 0);
-        while inventory.whole.len() > 2 {
-            let oldest = *inventory.whole.first().expect("more than two");
-            let name = oldest.file(WHOLE);
-            if !inventory.open.contains_key(&oldest) {
-                files.extend(self.folder.dir.open(&name));
-            }
-            self.folder.remove(&name)?;
-            inventory.whole.remove(&oldest);
-            changed = true;
-        }
-        let newest = inventory.whole.last().map_or(0, |id| id.index);
-        for name in self.folder.names()? {
-            let Some(id) = SnapshotId::of_file(&name, PARTIAL) else {
-                continue;
-            };
-            if id.index <= newest && !inventory.receiving.contains(&id) {
-                let name = id.file(PARTIAL);
-                files.extend(self.folder.dir.open(&name));
-                self.folder.remove(&name)?;
-                changed = true;
-            }
-        }
-        if changed {
-            self.folder.sync_names()?;
-        }
-        reclaim.add(files, &self.throttle());
-        let spare = inventory.whole.len() == 2;
-        Ok(if spare {
-            inventory.whole.first().map_or(0, |id| id.index)
-        } else {
-            0
-        })
-    }
-
-    /// Removes the snapshots before `kept`, for a disk that is short of space. Nothing makes up for
-    /// `kept` then if it goes bad.
-    ///
-    /// # Errors
-    /// The disk failed.
-    pub fn remove_before(&self, kept: SnapshotId) -> Result<(), StorageError> {
-        let mut inventory = self.folder.inventory();
-        while inventory.whole.contains(&kept)
-            && let Some(&oldest) = inventory.whole.first().filter(|id| **id != kept)
-        {
-            self.folder.remove(&oldest.file(WHOLE))?;
-            inventory.whole.remove(&oldest);
-            self.folder.sync_names()?;
-        }
-        Ok(())
-    }
-
     /// The space on their disk that this process can still use, in bytes. `None` if it is unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         self.folder.dir.free_bytes()
@@ -327,24 +271,5 @@ impl<D: Dir> Snapshots<D> {
             self.folder.sync_names()?;
         }
         Ok(inventory.whole.last().copied())
-    }
-
-    /// Length of all files in the folder, in bytes.
-    ///
-    /// # Errors
-    /// The disk failed.
-    pub fn disk_bytes(&self) -> Result<u64, StorageError> {
-        let mut bytes = 0;
-        for name in self.folder.names()? {
-            let name = format!("{FOLDER}/{name}");
-            let path = self.folder.path(&name);
-            match self.folder.dir.open(&name) {
-                Ok(file) => bytes += file.length().doing("read the length of", &path)?,
-                // Removed or renamed since the folder was listed.
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                Err(e) => return Err(StorageError::io("open", &path, e)),
-            }
-        }
-        Ok(bytes)
     }
 }

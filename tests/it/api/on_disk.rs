@@ -22,6 +22,8 @@ use super::{DEADLINE, Journal, Places, alone, answer, commit, lead, read, until}
 #[derive(Default)]
 pub(super) struct Disk {
     saved: Mutex<Option<(u64, Vec<u8>)>>,
+    /// The calls of `snapshot`, and those whose result was written.
+    captures: AtomicU64,
     snapshots: AtomicU64,
     restores: AtomicU64,
     /// The position that `open` claims.
@@ -38,6 +40,7 @@ pub(super) struct Tally {
     padding: usize,
     /// Snapshots are written only while this gate is open.
     gate: Journal,
+    lacks_snapshots: bool,
 }
 
 impl Tally {
@@ -84,14 +87,17 @@ impl StateMachine for Tally {
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
-        self.disk
-            .iter()
-            .for_each(|disk| _ = disk.snapshots.fetch_add(1, Relaxed));
+        if self.lacks_snapshots {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let disk = self.disk.clone().unwrap_or_default();
+        disk.captures.fetch_add(1, Relaxed);
         let (bytes, gate) = (
             [&self.count.to_le_bytes()[..], &vec![0; self.padding]].concat(),
             self.gate.0.clone(),
         );
         Ok(Box::new(move |out| {
+            disk.snapshots.fetch_add(1, Relaxed);
             let shut = gate.shut.lock().expect("no panic");
             gate.is_blocked.store(*shut, Relaxed);
             drop(gate.opened.wait_while(shut, |shut| *shut));
@@ -179,6 +185,33 @@ pub(super) fn fill_and_snapshot(node: &Node) {
 }
 
 #[test]
+fn a_state_without_snapshots_keeps_its_log_for_the_peers() {
+    let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
+    let start = |at: usize| {
+        let machine = Tally {
+            lacks_snapshots: true,
+            ..Tally::on(&disks[at])
+        };
+        short_log(places.founder(at))
+            .start(machine)
+            .expect("it starts")
+    };
+    let mut nodes = [0, 1, 2].map(start);
+    commit(&nodes[2], b"x");
+    nodes[2].shutdown().expect("it ends");
+    for at in 0..2 {
+        lead(&nodes[..2], at as u32 + 1);
+        fill_and_snapshot(&nodes[at]);
+        let alarm = nodes[at].status().snapshot.error.expect("it says so");
+        assert!(alarm.contains("takes no snapshots"), "{alarm}");
+        nodes[at].shutdown().expect("it ends");
+        nodes[at] = start(at);
+    }
+    assert_eq!(read(&start(2), Consistency::Linearizable), 49);
+    assert_eq!(nodes[0].status().first, 1);
+}
+
+#[test]
 fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
     let start = |at: usize| {
@@ -199,7 +232,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     until("the log is compacted", || {
         nodes[0].status().first > behind + 1
     });
-    assert_eq!(copies(), 0);
+    assert_eq!((copies(), disks[0].captures.load(Relaxed)), (0, 1));
 
     for _ in 0..3 {
         let follower = start(2);

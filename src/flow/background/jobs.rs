@@ -1,0 +1,212 @@
+//! The jobs that the apply stage hands to the background worker: snapshots to write and to restore.
+//!
+//! 1. The apply stage captures the state, which is fast, hands it over here, and continues.
+//! 2. The snapshot is written, flushed, named, and read back from the disk.
+//! 3. Only then does the owner of the space (`flow/space`) let it replace older files.
+//!
+//! A failure here, such as a full disk or an error of the state machine, shows in the status and
+//! costs only this snapshot. To restore a snapshot, the worker gets the state machine itself, since
+//! that may take long.
+//!
+//! A state on disk is not copied: the worker waits until its checkpoint is durable, and writes a
+//! snapshot that only marks it.
+
+use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use storage::{Dir, SnapshotFile, SnapshotId, SnapshotMeta, SnapshotPayload};
+
+use crate::error::{Fault, StateMachineError};
+use crate::flow::background::restore::{open, restore};
+use crate::flow::background::scrubber::verify;
+use crate::flow::handoff::space_signals::Haste;
+use crate::flow::handoff::{Capture, Job, Returned};
+use crate::flow::shared::failures::Work;
+use crate::flow::shared::slow_calls::MachineCall;
+use crate::flow::shared::{Shared, Stop};
+use crate::flow::space::Space;
+use crate::request::failure::Failure;
+use crate::state_machine::CapturedState;
+use crate::state_machine::call::attempt;
+use crate::state_machine::preamble::Preamble;
+use crate::types::Index;
+use crate::util::panic::text;
+use crate::util::rate_limit::Pace;
+
+pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
+    let shared = &*space.shared;
+    match job {
+        Job::Take(capture) => {
+            let (index, caller) = (capture.meta.index, capture.caller);
+            let has_state = capture.state.is_some();
+            let work = if has_state && space.is_on_disk() {
+                Work::Copy
+            } else {
+                Work::Take
+            };
+            let answer = report_taken(shared, work, index, take(space, *capture));
+            if has_state {
+                shared.end_want_of_state();
+            }
+            // Before the caller is answered: it may request the next one.
+            shared.handoff.taken();
+            if let Some(caller) = caller {
+                shared.table.complete(caller, answer, &[]);
+            }
+        }
+        Job::Restore(mut machine) => {
+            let outcome = space.restore(|index| {
+                let reader = open(&space.snapshots, index, shared.ids())?;
+                let begin_us = shared.clock.now_us();
+                let outcome = restore(reader, machine.as_mut(), |from| Interruptible {
+                    from,
+                    shared,
+                });
+                shared.call_ended(MachineCall::Restore, index, begin_us);
+                outcome
+            });
+            shared.handoff.return_machine(Returned { machine, outcome });
+        }
+    }
+}
+
+/// Whether the rate limit for writing gives way.
+pub(super) fn is_hurried(shared: &Shared) -> bool {
+    shared.is_stopping() || shared.space.has(Haste::LogLate) || shared.space.has(Haste::QuorumWaits)
+}
+
+/// Returns `None` for a checkpoint that keeps the log.
+fn take<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<SnapshotId>> {
+    let (shared, meta) = (&space.shared, &capture.meta);
+    if let Err(failure) = capture.flush.map_or(Ok(()), attempt) {
+        // A second flush may succeed although the system has dropped the data.
+        let error = StateMachineError::new("save_checkpoint", meta.index, failure);
+        shared.fail(Fault::StateMachine(error.clone()));
+        return Err(io::Error::other(error));
+    }
+    shared
+        .flush_notes(capture.notes)
+        .map_err(io::Error::other)?;
+    if capture.keeps_log {
+        return Ok(None);
+    }
+    space.take(meta.index, || {
+        let id = write(space, meta, capture.state)?;
+        // The rate limit has counted these bytes already.
+        if let Err(error) = verify(&space.snapshots, id, shared, |_| end_pauses_if_low(space)) {
+            space.snapshots.reject(id).map_err(io::Error::other)?;
+            return Err(io::Error::other(error));
+        }
+        Ok(Some(id))
+    })
+}
+
+fn write<D: Dir>(
+    space: &Space<D>,
+    meta: &SnapshotMeta,
+    state: Option<(Preamble, CapturedState)>,
+) -> io::Result<SnapshotId> {
+    let payload = match &state {
+        Some((preamble, _)) => preamble.payload,
+        None => SnapshotPayload::Checkpoint,
+    };
+    let file = space.snapshots.create_with(meta, payload);
+    let mut out = Paced {
+        file: file.map_err(io::Error::other)?,
+        pace: space.shared.budgets.writing.pace(&space.shared.clock),
+        space,
+        written: 0,
+        review_at: space.review_bytes(),
+    };
+    if let Some((preamble, writer)) = state {
+        out.write_all(&preamble.bytes)?;
+        catch_unwind(AssertUnwindSafe(|| writer(&mut out))).unwrap_or_else(|panic| {
+            let text = text(&*panic);
+            Err(io::Error::other(format!(
+                "the snapshot writer panicked: {text}"
+            )))
+        })?;
+    }
+    let Paced { file, .. } = { out };
+    file.finish().map_err(io::Error::other)
+}
+
+fn end_pauses_if_low<D: Dir>(space: &Space<D>) {
+    if space.shared.space.has(Haste::SpaceLow) {
+        space.snapshots.suspend_all_pauses();
+    }
+}
+
+fn report_taken(
+    shared: &Shared,
+    work: Work,
+    index: Index,
+    taken: io::Result<Option<SnapshotId>>,
+) -> Result<Index, Failure> {
+    let (node, group) = shared.ids();
+    match taken {
+        Ok(None) => {}
+        Ok(Some(id)) => {
+            tracing::info!(node, group, "snapshot {id} taken");
+            shared.report.failures.end(Work::Take);
+            shared.report.failures.end(work);
+            let unix_us = shared.clock.unix_us();
+            shared.report.snapshots().finish_taking(unix_us);
+        }
+        Err(error) => {
+            tracing::warn!(node, group, index, "snapshot failed: {error}");
+            shared.report.snapshots().taking = None;
+            shared.report_failure(work, index, &error);
+            return Err(Failure::SnapshotFailed(Arc::new(error)));
+        }
+    }
+    Ok(index)
+}
+
+/// A snapshot whose reading fails once the node stops, so that the end does not wait for a restore.
+struct Interruptible<'a, R> {
+    from: R,
+    shared: &'a Shared,
+}
+
+impl<R: Read> Read for Interruptible<'_, R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.shared.stop() != Stop::No {
+            return Err(io::Error::other("the group is stopping"));
+        }
+        self.from.read(out)
+    }
+}
+
+/// A snapshot file that is written at a limited pace, and given up when the node stops.
+struct Paced<'a, D: Dir> {
+    file: SnapshotFile<D>,
+    pace: Pace<'a>,
+    space: &'a Space<D>,
+    written: u64,
+    review_at: u64,
+}
+
+impl<D: Dir> Write for Paced<'_, D> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let shared = &self.space.shared;
+        if shared.stop() != Stop::No {
+            return Err(io::Error::other("the group is stopping"));
+        }
+        end_pauses_if_low(self.space);
+        let taken = self.file.write(bytes)?;
+        self.written += taken as u64;
+        if self.review_at <= self.written {
+            self.review_at = self.written + self.space.review_bytes();
+            self.space.note_written();
+        }
+        shared.report.snapshots().taking = Some(self.written);
+        self.pace.wait(taken as u64, || is_hurried(shared));
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

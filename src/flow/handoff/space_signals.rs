@@ -1,0 +1,74 @@
+//! The signals between the owner of a group's disk space (`flow/space`) and the stages that must
+//! not take its lock.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use ringbuf::Waker;
+
+/// News for the owner. Each includes those before it.
+#[derive(Clone, Copy)]
+pub(crate) enum SpaceNews {
+    /// It has new work for later: files to free, or a retry.
+    Deadline = 1,
+    LogGrown,
+    /// The log or the feed has found no room.
+    LogFull,
+}
+
+/// A reason for snapshots to hurry.
+#[derive(Clone, Copy)]
+pub(crate) enum Haste {
+    /// Ends the rate limit for writing.
+    LogLate = 1,
+    /// Ends the rate limit for sending.
+    HoldAtRisk = 2,
+    /// Ends the pauses of writing.
+    SpaceLow = 4,
+    /// Ends both rate limits.
+    QuorumWaits = 8,
+}
+
+#[derive(Debug)]
+pub(crate) struct SpaceSignals {
+    news: AtomicU8,
+    haste: AtomicU8,
+    /// The transfer stage takes the news.
+    transfer: Waker,
+}
+
+impl SpaceSignals {
+    pub(crate) fn new(transfer: Waker) -> Self {
+        Self {
+            news: AtomicU8::new(0),
+            haste: AtomicU8::new(0),
+            transfer,
+        }
+    }
+
+    pub(crate) fn announce(&self, news: SpaceNews) {
+        self.news.fetch_max(news as u8, Ordering::AcqRel);
+        self.transfer.wake();
+    }
+
+    pub(crate) fn has_news(&self) -> bool {
+        self.news.load(Ordering::Acquire) != 0
+    }
+
+    pub(crate) fn take_news(&self) -> Option<SpaceNews> {
+        let taken = self.news.swap(0, Ordering::AcqRel);
+        let all = [SpaceNews::Deadline, SpaceNews::LogGrown, SpaceNews::LogFull];
+        all.into_iter().find(|news| *news as u8 == taken)
+    }
+
+    pub(crate) fn set(&self, reason: Haste, holds: bool) {
+        if holds {
+            self.haste.fetch_or(reason as u8, Ordering::Relaxed);
+        } else {
+            self.haste.fetch_and(!(reason as u8), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn has(&self, reason: Haste) -> bool {
+        self.haste.load(Ordering::Relaxed) & reason as u8 != 0
+    }
+}

@@ -1,0 +1,393 @@
+//! Decides which files of a group go, how far its log is compacted, and whether snapshots hurry.
+//!
+//! The disk has to keep room for the snapshots that are written next, and for the log meanwhile. A
+//! group always drops unfinished files that nothing continues, and the snapshots before the two
+//! newest. It gives up more with each [`Pressure`].
+//!
+//! Invariants:
+//! - The newest snapshot stays, as does one that is still to be verified, installed or restored.
+//! - The log is compacted only up to a snapshot that stays, and never beyond the state.
+
+use storage::SnapshotId;
+use storage::snapshot::{FileKind, StoredFile};
+
+use crate::types::Index;
+
+/// How short a disk is of space, by what the group gives up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pressure {
+    #[default]
+    None,
+    /// The next snapshots leave no room for two segments. Pauses and rate limits end. The older
+    /// snapshot goes, with its log unless that is held. So do a damaged and a partial one.
+    Low,
+    /// Even then they leave no room for one. Followers lose their holds, and a snapshot is due.
+    Short,
+    /// A write has found no room. Subscribers lose their holds.
+    Full,
+}
+
+/// The options of a group that decide its use of space.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) segment_bytes: u64,
+    /// The log between two snapshots; `u64::MAX` if they are not taken by size.
+    pub(super) every_bytes: u64,
+    pub(super) trailing_entries: u64,
+    pub(super) catch_up_bytes: u64,
+    /// The state is on disk, so its usual snapshot is only a mark.
+    pub(super) is_on_disk: bool,
+}
+
+/// The work that uses the files of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Activity {
+    /// The index of the snapshot that is being written or read back.
+    pub(super) taking: Option<Index>,
+    /// The index of the snapshot that is being restored.
+    pub(super) restoring: Option<Index>,
+    /// The snapshot that a leader has offered last, until it is stored.
+    pub(super) offered: Option<SnapshotId>,
+    /// The index of the oldest snapshot that is being sent.
+    pub(super) sending: Option<Index>,
+    /// The last own snapshot has found no room after so many bytes.
+    pub(super) least_bytes: u64,
+    /// The log is damaged up to this index, so a snapshot has to supersede it.
+    pub(super) damaged_upto: Option<Index>,
+    /// The log has found no room, and no snapshot was taken since.
+    pub(super) is_log_full: bool,
+}
+
+pub(super) trait LogExtent {
+    /// See `storage::Extent::back_from`.
+    fn back_from(&self, index: Index, bytes: u64) -> Index;
+
+    /// About the bytes of the entries after `index`.
+    fn bytes_after(&self, index: Index) -> u64;
+}
+
+pub(super) struct Facts<'a> {
+    /// Snapshots come oldest first.
+    pub(super) files: &'a [StoredFile],
+    pub(super) log: &'a dyn LogExtent,
+    pub(super) limits: Limits,
+    pub(super) activity: Activity,
+    pub(super) committed: Index,
+    pub(super) applied: Index,
+    /// The snapshot that has replaced the log last.
+    pub(super) installed: Index,
+    /// `u64::MAX` if it is unknown.
+    pub(super) free_bytes: u64,
+    /// A write has found no room. That also shows a quota, which free space does not.
+    pub(super) is_full: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Decision<'a> {
+    pub(super) pressure: Pressure,
+    pub(super) removals: Vec<&'a StoredFile>,
+    /// The three watermarks of these names.
+    pub(super) compact: Index,
+    pub(super) compact_past_followers: Index,
+    pub(super) must_compact: Index,
+    pub(super) supersedes_damage: bool,
+    /// The free space without pressure.
+    pub(super) wanted_bytes: u64,
+    /// The next snapshot fits.
+    pub(super) has_room: bool,
+    /// An early snapshot would free space that is needed.
+    pub(super) needs_snapshot: bool,
+    /// The rate limit would let the log outgrow its bound while a snapshot is written.
+    pub(super) hurries_writing: bool,
+    /// The rate limit would cost a follower its hold.
+    pub(super) hurries_sending: bool,
+}
+
+pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
+    let Facts { log, limits, .. } = *facts;
+    let (snapshots, base) = (facts.snapshots(), facts.base());
+    let base_index = base.map_or(0, |id| id.index);
+    let needed = facts.bytes_to_write();
+    let fits = |pressure, segments: u64| {
+        needed.saturating_add(segments * limits.segment_bytes) <= facts.room_at(pressure)
+    };
+    let pressure = if facts.is_full {
+        Pressure::Full
+    } else if fits(Pressure::None, 2) {
+        Pressure::None
+    } else if fits(Pressure::Low, 1) {
+        Pressure::Low
+    } else {
+        Pressure::Short
+    };
+
+    // A damaged log is of no use to a follower, nor to the older snapshot.
+    let supersedes_damage = (facts.activity.damaged_upto).is_some_and(|upto| upto <= base_index);
+    let must_compact = if pressure == Pressure::Full || supersedes_damage {
+        base_index
+    } else {
+        0
+    };
+    // A hold within the segment of the snapshot costs no space.
+    let before_segment = |index: Index| log.back_from(index + 1, 0).saturating_sub(1).min(index);
+    let compact_past_followers = match pressure {
+        Pressure::Short => before_segment(base_index).max(must_compact),
+        _ => must_compact,
+    };
+    let compact = match snapshots[..] {
+        _ if pressure >= Pressure::Low || supersedes_damage => base_index,
+        [.., older, newest] => {
+            let by_entries = newest.index.saturating_sub(limits.trailing_entries);
+            let by_bytes = log.back_from(newest.index, limits.every_bytes);
+            let trailing = by_entries.max(by_bytes.saturating_sub(1));
+            trailing.min(older.index).min(base_index)
+        }
+        _ => 0,
+    };
+
+    let frees_segment = before_segment(base_index) < before_segment(facts.applied);
+    let is_late = log.bytes_after(base_index) / 3 > limits.every_bytes / 2;
+    let needed_by_followers = (facts.activity.sending).map_or(0, |index| log.bytes_after(index));
+    let held_bytes = needed_by_followers.saturating_sub(log.bytes_after(before_segment(compact)));
+    Decision {
+        pressure,
+        removals: facts.removals(pressure).collect(),
+        compact,
+        compact_past_followers,
+        must_compact,
+        supersedes_damage,
+        wanted_bytes: needed.saturating_add(2 * limits.segment_bytes),
+        has_room: needed <= facts.room_at(pressure),
+        needs_snapshot: pressure == Pressure::Full || pressure == Pressure::Short && frees_segment,
+        hurries_writing: pressure >= Pressure::Low || is_late,
+        hurries_sending: held_bytes > 0 && pressure >= Pressure::Low
+            || held_bytes > limits.catch_up_bytes / 2,
+    }
+}
+
+impl<'a> Facts<'a> {
+    /// The snapshots that count, oldest first. An own one counts once it was read back.
+    fn snapshots(&self) -> Vec<SnapshotId> {
+        let counts = |file: &StoredFile| match file.kind {
+            FileKind::Whole(id) if Some(id.index) != self.activity.taking => Some(id),
+            _ => None,
+        };
+        self.files.iter().filter_map(counts).collect()
+    }
+
+    /// The newest snapshot that can replace the log. A received one cannot until it is installed.
+    fn base(&self) -> Option<SnapshotId> {
+        let upto = self.applied.max(self.installed);
+        self.snapshots().into_iter().rfind(|id| id.index <= upto)
+    }
+
+    /// The offered snapshot, unless the node has caught up without it.
+    fn incoming(&self) -> Option<SnapshotId> {
+        self.activity.offered.filter(|id| self.committed < id.index)
+    }
+
+    /// The bytes that the next snapshots still take. An own one is expected to be like the newest.
+    fn bytes_to_write(&self) -> u64 {
+        let rest = |bytes: u64, kind| {
+            let begun = self.files.iter().filter(|file| file.kind == kind);
+            bytes.saturating_sub(begun.map(|file| file.bytes).sum())
+        };
+        let snapshots = self.snapshots();
+        let is_unverified = |file: &StoredFile| matches!(file.kind, FileKind::Whole(id) if !snapshots.contains(&id));
+        let own = if self.limits.is_on_disk || self.files.iter().any(is_unverified) {
+            0
+        } else {
+            let newest_bytes = snapshots.last().map_or(0, |id| id.bytes);
+            rest(
+                newest_bytes.max(self.activity.least_bytes),
+                FileKind::Unfinished,
+            )
+        };
+        match self
+            .incoming()
+            .map(|id| rest(id.bytes, FileKind::Partial(id)))
+        {
+            Some(incoming) if self.activity.taking.is_some() => incoming.saturating_add(own),
+            incoming => incoming.unwrap_or(own),
+        }
+    }
+
+    /// The free space after the removals at this pressure. An open file keeps its space.
+    fn room_at(&self, pressure: Pressure) -> u64 {
+        let freed = self.removals(pressure).filter(|file| !file.is_open);
+        (self.free_bytes).saturating_add(freed.map(|file| file.bytes).sum())
+    }
+
+    fn removals(&self, pressure: Pressure) -> impl Iterator<Item = &'a StoredFile> {
+        let is_low = pressure >= Pressure::Low;
+        let older = self.snapshots().into_iter().nth_back(1);
+        let first_kept = older.max(self.base().filter(|_| is_low));
+        let awaits_restore = (self.applied < self.installed).then_some(self.installed);
+        let in_use = [
+            self.activity.taking,
+            self.activity.restoring,
+            awaits_restore,
+        ];
+        // After a restart, a leader may continue the last transfer.
+        let resumable = self.files.iter().filter_map(|file| match file.kind {
+            FileKind::Partial(id) if self.committed < id.index && !is_low => Some(id),
+            _ => None,
+        });
+        let continued = self.incoming().or(resumable.max());
+        self.files.iter().filter(move |file| match file.kind {
+            FileKind::Whole(id) => {
+                let is_needed = self.committed < id.index || in_use.contains(&Some(id.index));
+                Some(id) < first_kept && !is_needed
+            }
+            FileKind::Partial(id) => Some(id) != continued && !file.is_open,
+            FileKind::Unfinished => self.activity.taking.is_none(),
+            FileKind::SetAside => is_low,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The entries 1 to 499, of one byte each, in segments of ten.
+    struct Log;
+
+    impl LogExtent for Log {
+        fn back_from(&self, index: Index, bytes: u64) -> Index {
+            ((index / 10).saturating_sub(bytes / 10) * 10).max(1)
+        }
+
+        fn bytes_after(&self, index: Index) -> u64 {
+            499_u64.saturating_sub(index)
+        }
+    }
+
+    fn id(index: Index) -> SnapshotId {
+        SnapshotId {
+            index,
+            term: 1,
+            bytes: 100,
+            digest: 0,
+        }
+    }
+
+    /// Complete snapshots have 100 bytes, and other files 40.
+    fn files(names: &str) -> Vec<StoredFile> {
+        let file = |name: &str| {
+            let (kind, bytes) = match name.split_once('.') {
+                None => (FileKind::Whole(id(name.parse().unwrap())), 100),
+                Some((index, "part")) => (FileKind::Partial(id(index.parse().unwrap())), 40),
+                Some((_, "bad")) => (FileKind::SetAside, 40),
+                Some(_) => (FileKind::Unfinished, 40),
+            };
+            StoredFile {
+                name: name.into(),
+                kind,
+                bytes,
+                is_open: false,
+            }
+        };
+        names.split(' ').map(file).collect()
+    }
+
+    fn decided(files: &[StoredFile], change: impl FnOnce(&mut Facts<'_>)) -> Decision<'_> {
+        let mut facts = Facts {
+            files,
+            log: &Log,
+            limits: Limits {
+                segment_bytes: 10,
+                every_bytes: 100,
+                trailing_entries: 0,
+                catch_up_bytes: 1000,
+                is_on_disk: false,
+            },
+            activity: Activity {
+                sending: Some(1),
+                ..Activity::default()
+            },
+            committed: 499,
+            applied: 499,
+            installed: 0,
+            free_bytes: 1000,
+            is_full: false,
+        };
+        change(&mut facts);
+        decide(&facts)
+    }
+
+    /// The removed files, and the three indexes of compaction.
+    fn outcome(names: &str, change: impl FnOnce(&mut Facts<'_>)) -> String {
+        let files = files(names);
+        let it = decided(&files, change);
+        let removed = Vec::from_iter(it.removals.iter().map(|file| &*file.name)).join(" ");
+        format!(
+            "{removed}; {} {} {}",
+            it.compact, it.compact_past_followers, it.must_compact
+        )
+    }
+
+    #[test]
+    fn needless_files_go_on_any_disk() {
+        let all = "205 305 405 1.tmp 1.bad 450.part 600.part 700.part";
+        assert_eq!(outcome(all, |_| ()), "205 1.tmp 450.part 600.part; 305 0 0");
+        let offered = outcome(all, |it| it.activity.offered = Some(id(600)));
+        assert_eq!(offered, "205 1.tmp 450.part 700.part; 305 0 0");
+    }
+
+    #[test]
+    fn reserves_go_before_the_holds_of_followers_and_those_of_subscribers_last() {
+        let with_free = |bytes| outcome("305 405", |it| it.free_bytes = bytes);
+        assert_eq!(with_free(120), "; 305 0 0");
+        assert_eq!(with_free(119), "305; 405 0 0");
+        assert_eq!(with_free(10), "305; 405 0 0");
+        assert_eq!(with_free(9), "305; 405 399 0");
+        let full = outcome("305 405 1.bad 600.part", |it| it.is_full = true);
+        assert_eq!(full, "305 1.bad 600.part; 405 405 405");
+    }
+
+    #[test]
+    fn a_snapshot_replaces_nothing_before_it_is_read_back_or_installed() {
+        let unverified = outcome("305 405", |it| {
+            it.activity.taking = Some(405);
+            it.is_full = true;
+        });
+        assert_eq!(unverified, "; 305 305 305");
+        assert_eq!(outcome("305 600", |it| it.is_full = true), "; 305 305 305");
+    }
+
+    #[test]
+    fn a_snapshot_that_is_overtaken_stays_for_its_restore() {
+        let overtaken = outcome("105 205 305 405 600 700", |it| {
+            it.applied = 105;
+            it.activity.restoring = Some(205);
+            it.installed = 405;
+        });
+        assert_eq!(overtaken, "105 305; 405 0 0");
+    }
+
+    #[test]
+    fn rate_limits_end_before_the_log_outgrows_a_bound() {
+        assert!(!decided(&files("360"), |_| ()).hurries_writing);
+        assert!(decided(&files("340"), |_| ()).hurries_writing);
+        let two = files("305 405");
+        assert!(!decided(&two, |_| ()).hurries_sending);
+        assert!(decided(&two, |it| it.limits.catch_up_bytes = 500).hurries_sending);
+        assert!(decided(&two, |it| it.free_bytes = 100).hurries_sending);
+        let held_by_subscriber = decided(&two, |it| {
+            it.limits.catch_up_bytes = 500;
+            it.activity.sending = Some(405);
+        });
+        assert!(!held_by_subscriber.hurries_sending);
+    }
+
+    #[test]
+    fn the_next_snapshot_is_a_mark_or_at_least_as_long_as_a_failed_one() {
+        assert!(!decided(&files("405"), |it| it.activity.least_bytes = 1001).has_room);
+        let on_disk = outcome("305 405", |it| {
+            it.limits.is_on_disk = true;
+            it.free_bytes = 20;
+        });
+        assert_eq!(on_disk, "; 305 0 0");
+    }
+}

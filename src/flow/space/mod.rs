@@ -1,0 +1,384 @@
+//! The owner of a group's disk space. A *review* gathers the facts, lets `decision.rs` decide, and
+//! carries that out. Nothing else removes a snapshot or lets the log be compacted.
+//!
+//! The background worker reviews before, during and after its jobs. The transfer stage does so for
+//! the snapshots that it receives, and as the log grows, since it waits for no user code. The two
+//! share the owner under a lock, which no stage on the path of an entry takes.
+
+mod decision;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ringbuf::Waker;
+use storage::record::encoded_len;
+use storage::snapshot::{FileKind, StoredFile};
+use storage::{Dir, Extent, Reclaim, SnapshotId, Snapshots, StorageError};
+
+use self::decision::{Activity, Decision, Facts, Limits, LogExtent, Pressure, decide};
+use crate::config::group::GroupConfig;
+use crate::config::start::StartOptions;
+use crate::flow::context::Context;
+use crate::flow::handoff::space_signals::{Haste, SpaceNews};
+use crate::flow::shared::Shared;
+use crate::flow::shared::failures::Work;
+use crate::flow::shared::watermarks::SpaceWatermarks;
+use crate::types::Index;
+
+pub(crate) struct Space<D: Dir> {
+    pub(crate) snapshots: Snapshots<D>,
+    pub(crate) shared: Arc<Shared>,
+    extent: Extent,
+    limits: Limits,
+    consensus: Waker,
+    state: Mutex<State<D>>,
+}
+
+struct State<D: Dir> {
+    watermarks: SpaceWatermarks,
+    pressure: Pressure,
+    /// `None` while the group is idle, which keeps it small.
+    busy: Option<Box<Busy<D>>>,
+}
+
+struct Busy<D: Dir> {
+    activity: Activity,
+    /// Removed files whose space is not freed yet.
+    removed: Reclaim<D>,
+}
+
+/// The event that a review follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    /// The set of snapshots, or their use, has changed.
+    Change,
+    /// A snapshot has found no room.
+    NoRoom,
+    /// The log has grown. Only then is an early snapshot due, so a failed one causes no loop.
+    Growth,
+    /// It is time to repeat a failed snapshot.
+    Retry,
+}
+
+impl<D: Dir> Space<D> {
+    pub(crate) fn new(
+        context: &Context<'_, D>,
+        shared: Arc<Shared>,
+        watermarks: SpaceWatermarks,
+        is_on_disk: bool,
+    ) -> Arc<Self> {
+        let group = &context.config.group;
+        let catch_up_bytes = context.options.catch_up_bytes;
+        let limits = Limits {
+            segment_bytes: group.segment_bytes,
+            every_bytes: group.snapshot_every_bytes.unwrap_or(u64::MAX),
+            trailing_entries: group.trailing_entries,
+            catch_up_bytes: catch_up_bytes.unwrap_or(StartOptions::CATCH_UP_BYTES),
+            is_on_disk,
+        };
+        let space = Self {
+            snapshots: context.log.snapshots(),
+            shared,
+            extent: context.log.extent(),
+            limits,
+            consensus: context.wakers.consensus.clone(),
+            state: Mutex::new(State {
+                watermarks,
+                pressure: Pressure::None,
+                busy: None,
+            }),
+        };
+        (space.snapshots).set_headroom(headroom(group, limits.catch_up_bytes));
+        // Before any stage runs: the first entry may need a new segment.
+        let occasion = if space.free_bytes() < limits.segment_bytes {
+            Occasion::NoRoom
+        } else {
+            Occasion::Change
+        };
+        space.review(occasion, |_| ());
+        Arc::new(space)
+    }
+
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.limits.is_on_disk
+    }
+
+    /// Runs `write`, which writes the snapshot of `index` and reads it back.
+    pub(crate) fn take<T>(
+        &self,
+        index: Index,
+        write: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.review(Occasion::Change, |it| it.taking = Some(index));
+        // Otherwise snapshots in quick succession would outgrow the bound. Not under the lock.
+        let mut removed = std::mem::take(&mut self.state().busy().removed);
+        removed.reclaim_all();
+        let outcome = write();
+        let is_full = outcome.as_ref().is_err_and(is_disk_full);
+        let was_log_full = std::mem::take(&mut self.state().busy().activity.is_log_full);
+        let occasion = if is_full || was_log_full {
+            Occasion::NoRoom
+        } else {
+            Occasion::Change
+        };
+        let written = self.shared.report.snapshots().taking;
+        self.review(occasion, |activity| {
+            activity.taking = None;
+            activity.least_bytes = written.filter(|_| is_full).unwrap_or(0);
+        });
+        outcome
+    }
+
+    /// The bytes of a snapshot between two calls of [`Space::note_written`]: at least a block.
+    pub(crate) fn review_bytes(&self) -> u64 {
+        (self.limits.segment_bytes / 2).max(1 << 20)
+    }
+
+    /// The snapshot that is being written has grown. It may become larger than expected.
+    pub(crate) fn note_written(&self) {
+        self.review(Occasion::Change, |_| ());
+    }
+
+    /// Runs `restore` with the index of the snapshot that was installed last.
+    pub(crate) fn restore<T>(&self, restore: impl FnOnce(Index) -> T) -> T {
+        let mut index = 0;
+        self.review(Occasion::Change, |activity| {
+            // Read under the lock: a review removes the snapshot once a later one is installed.
+            index = self.shared.watermarks.restore.get();
+            activity.restoring = Some(index);
+        });
+        let outcome = restore(index);
+        self.review(Occasion::Change, |it| it.restoring = None);
+        outcome
+    }
+
+    /// Makes room for a snapshot that a leader offers, or says that it does not fit.
+    pub(crate) fn admit(&self, id: SnapshotId) -> Result<(), StorageError> {
+        self.review(Occasion::Change, |it| it.offered = Some(id));
+        self.snapshots.check_room(id)
+    }
+
+    /// The offered snapshot was stored.
+    pub(crate) fn note_received(&self) {
+        self.review(Occasion::Change, |it| it.offered = None);
+    }
+
+    /// The offered snapshot has found no room. Its part goes, so that the logs keep theirs. Under a
+    /// quota it stays: `admit` cannot refuse there, and all bytes would be sent again and again.
+    pub(crate) fn note_no_room(&self, id: SnapshotId) {
+        let seems_to_fit = self.snapshots.check_room(id).is_ok();
+        self.review(Occasion::NoRoom, |it| {
+            it.offered = seems_to_fit.then_some(id)
+        });
+    }
+
+    /// The oldest snapshot that is being sent has changed.
+    pub(crate) fn note_sending(&self, index: Option<Index>) {
+        self.review(Occasion::Change, |it| it.sending = index);
+    }
+
+    /// A snapshot was set aside, or is not received further.
+    pub(crate) fn note_change(&self) {
+        self.review(Occasion::Change, |_| ());
+    }
+
+    /// Drops the log up to `upto` as soon as a snapshot covers it. Returns whether one does.
+    pub(crate) fn supersede_damage(&self, upto: Index) -> bool {
+        self.review(Occasion::Change, |it| {
+            it.damaged_upto = it.damaged_upto.max(Some(upto))
+        });
+        upto <= self.shared.watermarks.must_compact.get()
+    }
+
+    /// Handles the news of the other stages, repeats failed work, and frees a piece of the removed
+    /// files. Returns when to call it again without news.
+    pub(crate) fn poll(&self, now_us: u64) -> u64 {
+        let shared = &self.shared;
+        match shared.space.take_news() {
+            Some(SpaceNews::LogFull) => self.review(Occasion::Growth, |it| it.is_log_full = true),
+            Some(SpaceNews::LogGrown) => self.review(Occasion::Growth, |_| ()),
+            Some(SpaceNews::Deadline) | None => {}
+        }
+        if shared.report.failures.take_retry(Work::Take, now_us) {
+            self.review(Occasion::Retry, |_| ());
+        }
+        if shared.report.failures.take_retry(Work::Copy, now_us) && !shared.handoff.wants_state() {
+            shared.report.failures.end(Work::Copy);
+        }
+        if shared.report.failures.take_retry(Work::Remove, now_us) {
+            self.note_change();
+        }
+        let mut state = self.state();
+        let pause_us = (state.busy.as_mut()).and_then(|busy| busy.removed.reclaim_in_turn());
+        state.release_memory();
+        let reclaim_us = pause_us.map_or(u64::MAX, |pause_us| shared.clock.now_us() + pause_us);
+        reclaim_us.min(shared.report.failures.retry_us())
+    }
+
+    fn review(&self, occasion: Occasion, change: impl FnOnce(&mut Activity)) {
+        let state = &mut *self.state();
+        change(&mut state.busy().activity);
+        let failures = &self.shared.report.failures;
+        match self.decide_and_act(state, occasion) {
+            Ok(()) => failures.end(Work::Remove),
+            Err(error) => {
+                let (node, group) = self.shared.ids();
+                if !failures.has(Work::Remove) {
+                    tracing::warn!(node, group, "old snapshots not removed: {error}");
+                }
+                self.shared.report_failure(Work::Remove, 0, &error);
+            }
+        }
+        if !state.busy().removed.is_empty() {
+            self.shared.space.announce(SpaceNews::Deadline);
+        }
+        state.release_memory();
+    }
+
+    fn decide_and_act(&self, state: &mut State<D>, occasion: Occasion) -> Result<(), StorageError> {
+        let (files, known) = (self.snapshots.files()?, &self.shared.watermarks);
+        let (activity, free_bytes) = (state.busy().activity, self.free_bytes());
+        // In this order: a snapshot is announced before its index is published as committed.
+        let (applied, committed) = (known.applied.get(), known.committed.get());
+        let decision = decide(&Facts {
+            files: &files,
+            log: &self.extent,
+            limits: self.limits,
+            activity,
+            committed,
+            applied,
+            installed: known.restore.get(),
+            free_bytes: free_bytes.saturating_add(state.busy().removed.bytes()),
+            is_full: activity.is_log_full || occasion == Occasion::NoRoom,
+        });
+        self.log(&decision, state.pressure);
+        state.pressure = decision.pressure;
+        self.publish(&decision, &mut state.watermarks);
+
+        let Busy { activity, removed } = state.busy();
+        activity
+            .damaged_upto
+            .take_if(|_| decision.supersedes_damage);
+        let outcome = self.snapshots.remove(&decision.removals, removed);
+        if decision.pressure > Pressure::None || free_bytes < decision.wanted_bytes {
+            *removed = Reclaim::default(); // Frees them at once.
+        }
+        let is_left = |file: &&StoredFile| outcome.is_err() || !decision.removals.contains(file);
+        let disk_bytes = files.iter().filter(is_left).map(|file| file.bytes).sum();
+        if activity.taking.is_none() {
+            let newest = files.iter().rev().find_map(|file| match file.kind {
+                FileKind::Whole(id) => Some(id),
+                _ => None,
+            });
+            self.shared.report.snapshots().keep(newest, disk_bytes);
+            let is_early = occasion == Occasion::Growth && decision.needs_snapshot;
+            if decision.has_room && (is_early || occasion == Occasion::Retry) {
+                self.shared.handoff.want();
+            }
+        }
+        outcome
+    }
+
+    fn publish(&self, decision: &Decision<'_>, watermarks: &mut SpaceWatermarks) {
+        let signals = &self.shared.space;
+        signals.set(Haste::LogLate, decision.hurries_writing);
+        signals.set(Haste::HoldAtRisk, decision.hurries_sending);
+        signals.set(Haste::SpaceLow, decision.pressure > Pressure::None);
+        let Decision {
+            compact,
+            compact_past_followers,
+            must_compact,
+            ..
+        } = *decision;
+        if watermarks.raise(compact, compact_past_followers, must_compact) {
+            self.consensus.wake();
+            if compact_past_followers > 0 {
+                signals.announce(SpaceNews::Deadline); // A transfer may have to end.
+            }
+        }
+    }
+
+    fn log(&self, decision: &Decision<'_>, before: Pressure) {
+        let ((node, group), index) = (self.shared.ids(), decision.must_compact);
+        if before < Pressure::Short && Pressure::Short <= decision.pressure {
+            tracing::warn!(
+                node,
+                group,
+                "disk nearly full: there is no room for the next segment and snapshot, so the log that a snapshot covers is dropped; add space"
+            );
+        }
+        if decision.supersedes_damage {
+            tracing::info!(
+                node,
+                group,
+                newest = index,
+                "damage superseded by a snapshot"
+            );
+        }
+        let earliest = |bytes| self.extent.back_from(index, bytes);
+        if self.shared.watermarks.must_compact.get() < index
+            && let Some(held) = self.shared.subscribers.first_held(earliest)
+            && held < index
+        {
+            tracing::warn!(
+                node,
+                group,
+                held,
+                index,
+                "hold overridden: the disk is full or damaged, so log that a subscriber may need is dropped"
+            );
+        }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.snapshots.free_bytes().unwrap_or(u64::MAX)
+    }
+
+    /// A panic under the lock stops the group.
+    fn state(&self) -> MutexGuard<'_, State<D>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<D: Dir> State<D> {
+    fn busy(&mut self) -> &mut Busy<D> {
+        let new = || Busy {
+            activity: Activity::default(),
+            removed: Reclaim::default(),
+        };
+        self.busy.get_or_insert_with(|| Box::new(new()))
+    }
+
+    fn release_memory(&mut self) {
+        (self.busy).take_if(|it| it.activity == Activity::default() && it.removed.is_empty());
+    }
+}
+
+impl LogExtent for Extent {
+    fn back_from(&self, index: Index, bytes: u64) -> Index {
+        Extent::back_from(self, index, bytes)
+    }
+
+    fn bytes_after(&self, index: Index) -> u64 {
+        self.bytes_from(index + 1)
+    }
+}
+
+/// Whether the group's own disk has refused a write. A state machine's writer may use others.
+fn is_disk_full(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    cause.is_some_and(StorageError::is_disk_full)
+}
+
+/// The bytes by which the logs may grow while one pass over a snapshot gives way to flushes. Three
+/// passes (write, verify, free) have to end before the next snapshot is due, and those of an
+/// install before the leader drops the log.
+fn headroom(group: &GroupConfig, catch_up_bytes: u64) -> u64 {
+    let of_entries = |count: u64| count.saturating_mul(encoded_len(0) as u64);
+    let intervals = [
+        group.snapshot_every_bytes,
+        group.snapshot_every_entries.map(of_entries),
+    ];
+    let limits = intervals.into_iter().flatten().chain([catch_up_bytes]);
+    limits.filter(|bytes| *bytes > 0).min().unwrap_or(0) / 4
+}

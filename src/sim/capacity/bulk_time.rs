@@ -1,0 +1,40 @@
+//! The time of a disk's bulk I/O, and of the pauses in its budget.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use storage::medium::SimulatedTime;
+
+use crate::sim::node::clock::NodeClock;
+use crate::sim::node::job;
+
+#[derive(Debug)]
+pub(super) struct BulkTime {
+    pub(super) clock: NodeClock,
+    pub(super) flush_us: u64,
+    pub(super) bytes_per_second: u64,
+    /// The time that the running poll has waited. Only a long job can really sleep.
+    pub(super) waited_us: AtomicU64,
+}
+
+impl BulkTime {
+    /// Ends a poll, and returns how long it keeps its thread busy.
+    pub(super) fn take_waited_us(&self) -> u64 {
+        self.waited_us.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl SimulatedTime for BulkTime {
+    fn now_us(&self) -> u64 {
+        self.clock.now_us() + self.waited_us.load(Ordering::Relaxed)
+    }
+
+    fn sleep(&self, time_us: u64) {
+        if !job::sleep(time_us) {
+            self.waited_us.fetch_add(time_us, Ordering::Relaxed);
+        }
+    }
+
+    fn wait_for_disk(&self, bytes: u64) {
+        self.sleep(self.flush_us + bytes * 1_000_000 / self.bytes_per_second);
+    }
+}
