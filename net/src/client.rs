@@ -17,6 +17,7 @@ use crate::hello::{
 use crate::keepalive::set_client_options;
 use crate::receive_buffer::ReceiveBuffer;
 use crate::tls::Session;
+use crate::unacknowledged::Unacknowledged;
 
 /// Receive buffer of a connection. It grows for a longer message.
 const BUFFER_BYTES: usize = 4 << 10;
@@ -264,13 +265,15 @@ impl Client {
     ) -> io::Result<()> {
         let covered = (!body.is_empty()).then_some(body);
         let header = header(label, head, body.len(), covered);
-        for part in [&header, head, body] {
-            let mut left = part;
-            while !left.is_empty() {
+        let mut unacknowledged = Unacknowledged::default();
+        for mut left in [&header, head, body] {
+            // TLS accepts bytes before the socket does.
+            while !left.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.has_unsent()) {
                 let wait = deadline.time_left()?.min(MAX_WRITE_WAIT);
                 self.socket.set_write_timeout(Some(wait))?;
                 let written = match &mut self.tls {
                     None => self.socket.write(left),
+                    Some(tls) if left.is_empty() => tls.flush(&self.socket).map(|()| 0),
                     Some(tls) => tls.write(&self.socket, &[IoSlice::new(left)]),
                 };
                 match written {
@@ -278,18 +281,14 @@ impl Client {
                         left = &left[count..];
                         deadline.on_progress();
                     }
-                    Err(error) if is_transient(&error) => {}
-                    Err(error) => return Err(error),
+                    Err(error) if !is_transient(&error) => return Err(error),
+                    Err(_) => {
+                        let refilled_bytes = self.tls.as_ref().map_or(0, |tls| tls.sent_bytes());
+                        if unacknowledged.have_left(&self.socket, refilled_bytes) {
+                            deadline.on_progress();
+                        }
+                    }
                 }
-            }
-        }
-        // TLS accepts bytes before the socket does.
-        while let Some(tls) = self.tls.as_mut().filter(|tls| tls.has_unsent()) {
-            self.socket.set_write_timeout(Some(deadline.time_left()?))?;
-            if let Err(error) = tls.flush(&self.socket)
-                && !is_transient(&error)
-            {
-                return Err(error);
             }
         }
         Ok(())

@@ -71,7 +71,8 @@ pub(crate) struct Conn {
     pub(crate) last_received: Instant,
     /// When bytes were last written.
     pub(crate) last_sent: Instant,
-    /// When bytes were last written or, if later, when the empty queue received its first frame.
+    /// When bytes were last written or acknowledged or, if later, when the empty queue received its
+    /// first frame.
     pub(crate) last_progress: Instant,
     /// When a frame last needed a grown buffer.
     pub(crate) last_large_frame: Instant,
@@ -146,6 +147,7 @@ impl Conn {
     pub(crate) fn read(&mut self, now: Instant) -> Result<(), Reason> {
         let spare = self.buffer.spare();
         let room = spare.len();
+        let partial_bytes = self.stream.partial_bytes();
         match self.stream.read(spare) {
             Ok(0) => Err(self.closed()),
             Ok(count) => {
@@ -163,6 +165,9 @@ impl Conn {
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                if partial_bytes < self.stream.partial_bytes() {
+                    self.last_received = now;
+                }
                 self.readable = false;
                 Ok(())
             }

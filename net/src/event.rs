@@ -95,7 +95,7 @@ pub enum Reason {
     NoHello,
     /// Nothing was received for `Config::stall_timeout`.
     Silent,
-    /// Nothing could be written for `Config::stall_timeout`.
+    /// Nothing was written or acknowledged for `Config::stall_timeout`.
     Stalled {
         /// Bytes that were queued.
         queued_bytes: usize,

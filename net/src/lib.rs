@@ -112,6 +112,7 @@ mod tls;
 mod tls_check;
 #[cfg(feature = "tls")]
 mod tls_server;
+mod unacknowledged;
 mod waker;
 
 pub use crate::client::{Client, Greeting};

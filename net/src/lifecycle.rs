@@ -496,6 +496,9 @@ impl<B: AsRef<[u8]>> Net<B> {
                 next = next.min(due);
             }
         } else {
+            if conn.stream.has_delivered() {
+                conn.last_progress = now;
+            }
             let due = conn.last_progress + stall;
             if due <= now {
                 let queued_bytes = peer.queue.queued_bytes();

@@ -374,7 +374,9 @@ impl<B: AsRef<[u8]>> Net<B> {
         let conn = peer.conn.and_then(|key| self.conns.get(key));
         (
             peer.stats.frames_in,
-            conn.map_or(0, |conn| conn.buffer.pending_bytes()),
+            conn.map_or(0, |conn| {
+                conn.buffer.pending_bytes() + conn.stream.partial_bytes()
+            }),
         )
     }
 

@@ -45,6 +45,14 @@ impl Session {
         match self.0 {}
     }
 
+    pub(crate) fn partial_bytes(&self) -> usize {
+        match self.0 {}
+    }
+
+    pub(crate) fn sent_bytes(&self) -> u32 {
+        match self.0 {}
+    }
+
     pub(crate) fn has_unsent(&self) -> bool {
         match self.0 {}
     }

@@ -13,6 +13,7 @@ use crate::gather;
 use crate::guard::Loaded;
 use crate::hello::MAGIC;
 use crate::tls::Session;
+use crate::unacknowledged::Unacknowledged;
 
 /// A socket in non-blocking mode, which may be protected by TLS. It is used like a [`TcpStream`],
 /// with two differences: a short read does not mean that nothing is left
@@ -24,6 +25,7 @@ pub struct Stream {
     pub socket: TcpStream,
     tls: Option<Box<Session>>,
     first: First,
+    pub(crate) unacknowledged: Unacknowledged,
 }
 
 /// The handling of the first bytes of a connection with TLS.
@@ -49,6 +51,7 @@ impl Stream {
             socket,
             tls: None,
             first: First::Read,
+            unacknowledged: Unacknowledged::default(),
         }
     }
 
@@ -77,6 +80,7 @@ impl Stream {
             socket,
             tls: Some(Box::new(session)),
             first: First::Read,
+            unacknowledged: Unacknowledged::default(),
         }
     }
 
@@ -131,6 +135,19 @@ impl Stream {
             None => gather::write(&self.socket, slices),
             Some(tls) => tls.write(&self.socket, slices),
         }
+    }
+
+    /// Whether the other side has taken bytes from the socket since the last call. Call it at
+    /// intervals before a timeout: on a slow link, writes succeed too rarely to show progress.
+    #[doc(hidden)]
+    pub fn has_delivered(&mut self) -> bool {
+        let refilled_bytes = self.tls.as_ref().map_or(0, |tls| tls.sent_bytes());
+        self.unacknowledged.have_left(&self.socket, refilled_bytes)
+    }
+
+    /// The bytes that have arrived since a read last returned any: TLS returns only whole records.
+    pub(crate) fn partial_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.partial_bytes())
     }
 
     /// Whether bytes that were accepted still have to be written.

@@ -163,6 +163,8 @@ impl Tls {
         let connection = ClientConnection::new(self.client.clone(), name);
         let connection = connection.expect("the configuration was used to load the certificate");
         Session {
+            partial_bytes: 0,
+            sent_bytes: 0,
             connection: connection.into(),
             cluster: self.cluster.clone(),
         }
@@ -308,6 +310,10 @@ impl ServerCertVerifier for AnyOfTheAuthorities {
 /// without blocking, or with.
 #[derive(Debug)]
 pub(crate) struct Session {
+    /// The bytes that have arrived since a read last returned any.
+    partial_bytes: usize,
+    /// The bytes that the socket has accepted. The count wraps.
+    sent_bytes: u32,
     connection: Connection,
     cluster: Option<Arc<str>>,
 }
@@ -343,6 +349,8 @@ impl Session {
         let connection = ServerConnection::new(config);
         let connection = connection.expect("the configuration was used to load the certificate");
         Self {
+            partial_bytes: 0,
+            sent_bytes: 0,
             connection: connection.into(),
             cluster,
         }
@@ -358,15 +366,19 @@ impl Session {
             match self.connection.reader().read(to) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
-                read => return read,
+                read => {
+                    self.partial_bytes = 0;
+                    return read;
+                }
             }
             // The other side may be waiting for this.
             match self.flush(socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 flushed => flushed?,
             }
-            if self.connection.read_tls(&mut Io(socket))? == 0 {
-                return Ok(0);
+            match self.connection.read_tls(&mut Io(socket))? {
+                0 => return Ok(0),
+                count => self.partial_bytes = self.partial_bytes.saturating_add(count),
             }
             if let Err(error) = self.connection.process_new_packets() {
                 let _ = self.flush(socket); // Tells the other side why.
@@ -397,9 +409,18 @@ impl Session {
     /// Writes all encrypted bytes.
     pub(crate) fn flush<S: AsFd>(&mut self, socket: &S) -> io::Result<()> {
         while self.connection.wants_write() {
-            self.connection.write_tls(&mut Io(socket))?;
+            let count = self.connection.write_tls(&mut Io(socket))?;
+            self.sent_bytes = self.sent_bytes.wrapping_add(count as u32);
         }
         Ok(())
+    }
+
+    pub(crate) fn partial_bytes(&self) -> usize {
+        self.partial_bytes
+    }
+
+    pub(crate) fn sent_bytes(&self) -> u32 {
+        self.sent_bytes
     }
 
     pub(crate) fn has_unsent(&self) -> bool {

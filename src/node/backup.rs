@@ -20,6 +20,9 @@ use crate::util::clock::Clock;
 
 /// How often a writer is flushed while the snapshot is taken.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest write of a backup. A rate limit on either side pauses after each, and the other side
+/// must not take that pause for a stall.
+const MAX_WRITE_BYTES: usize = 64 << 10;
 /// The pause before another caller's snapshot is awaited again.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -103,8 +106,10 @@ impl WeakNode {
             let Some(piece) = piece else {
                 return Ok(id.index);
             };
-            to.write_all(piece).map_err(failed)?;
-            pace.wait(piece.len() as u64, || shared.is_stopping());
+            for part in piece.chunks(MAX_WRITE_BYTES) {
+                to.write_all(part).map_err(failed)?;
+                pace.wait(part.len() as u64, || shared.is_stopping());
+            }
         }
     }
 

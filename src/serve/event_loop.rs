@@ -79,6 +79,8 @@ struct Connection {
     /// The connection has finished its handshake, and counts against the limit.
     is_client: bool,
     is_due: bool,
+    /// The client has received a part of a long answer since the last visit.
+    has_delivered: bool,
     /// The feeder reads nothing for the connection.
     is_paused: bool,
 }
@@ -385,8 +387,10 @@ impl EventLoop {
             in_flight,
             is_client,
             is_paused,
+            has_delivered,
             ..
         } = &mut self.connections.all[number];
+        let has_delivered = mem::take(has_delivered);
         let Some(Link {
             channel,
             deadline_us,
@@ -427,7 +431,7 @@ impl EventLoop {
             })?;
         }
         // The socket of a lost client takes a short write too, but makes no room for a long one.
-        if has_received || has_sent && channel.outbox.unsent_bytes() > 0 {
+        if has_received || has_delivered || has_sent && channel.outbox.unsent_bytes() > 0 {
             self.requests.keep_alive(Sender {
                 connection: number,
                 in_flight,
@@ -463,7 +467,7 @@ impl EventLoop {
         if mem::replace(is_paused, is_behind) != is_behind {
             self.requests.feeder.pause(number, is_behind);
         }
-        if (has_sent || has_received) && *is_client {
+        if (has_sent || has_received || has_delivered) && *is_client {
             *deadline_us = self
                 .now_us
                 .saturating_add(micros(self.options.idle_timeout));
@@ -477,15 +481,16 @@ impl EventLoop {
     fn tick(&mut self) {
         self.may_accept |= mem::take(&mut self.is_exhausted);
         for number in 0..self.connections.all.len() {
-            match &mut self.connections.all[number].link {
-                Some(link) if self.now_us >= link.deadline_us => {
-                    self.close(
-                        number,
-                        &ChannelError::Lost("timed out: the client neither sends nor reads".into()),
-                    );
-                }
-                Some(link) => link.channel.trim(),
-                None => {}
+            let Some(link) = &mut self.connections.all[number].link else {
+                continue;
+            };
+            let has_delivered = link.channel.is_open() && link.channel.has_delivered();
+            link.channel.trim();
+            if has_delivered {
+                self.connections.touch(number).has_delivered = true;
+            } else if self.now_us >= link.deadline_us {
+                let why = "timed out: the client neither sends nor reads";
+                self.close(number, &ChannelError::Lost(why.into()));
             }
         }
     }

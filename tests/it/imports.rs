@@ -87,7 +87,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
-            "frame gather keepalive listener secrets tls_check",
+            "frame gather keepalive listener secrets tls_check unacknowledged",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",
             "tls waker",

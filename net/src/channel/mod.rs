@@ -135,6 +135,7 @@ impl Channel {
     }
 
     fn read(&mut self) -> Result<bool, Reason> {
+        let partial_bytes = self.stream.partial_bytes();
         while self.is_readable {
             let spare = self.buffer.spare();
             match self.stream.read(spare) {
@@ -155,7 +156,7 @@ impl Channel {
                 Err(error) => return Err(Reason::io("read", &error)),
             }
         }
-        Ok(false)
+        Ok(self.is_open() && partial_bytes < self.stream.partial_bytes())
     }
 
     /// The error for an end of the connection. A client with another guard is told so, outside of
@@ -195,6 +196,14 @@ impl Channel {
         let count = before - self.outbox.unsent_bytes();
         self.moved_bytes = self.moved_bytes.saturating_add(count);
         Ok(count > 0)
+    }
+
+    /// Whether a part of a long write has reached the other side since the last call. Call it
+    /// before each [`trim`](Channel::trim). An idle channel makes no system call for this.
+    #[doc(hidden)]
+    pub fn has_delivered(&mut self) -> bool {
+        let is_busy = self.moved_bytes > IDLE_BYTES || self.stream.unacknowledged.remain();
+        is_busy && self.stream.has_delivered()
     }
 
     /// Releases the memory of the buffers if the channel has been idle since the last call.

@@ -635,3 +635,46 @@ fn the_listed_address_is_dialed_while_a_contested_process_elsewhere_is_connected
         assert!(!world.node(1).net.peers[0].is_sought());
     }
 }
+
+/// At 4 KB/s, a socket stays full and a record of TLS incomplete for longer than the timeout.
+#[test]
+fn a_slow_link_is_neither_stalled_nor_silent() {
+    let (authority, files) = (Authority::new(), Files::new());
+    let protected = ["node-1.test", "node-2.test"].map(|name| tls(&authority, &files, name));
+    for [one, two] in [[Guard::default(), Guard::default()], protected] {
+        let (mut world, proxy) = (nodes(&one, &two), listener());
+        world.frozen = true;
+        let shrunk = socket2::SockRef::from(&proxy).set_recv_buffer_size(2048);
+        shrunk.expect("a socket");
+        world
+            .node(1)
+            .net
+            .set_peers(&[(2, proxy.local_addr().expect("bound"))]);
+        let near = Raw::accept(&proxy, &mut world);
+        let far = Raw::connect(world.node(2).addr);
+        let carry = |from: &Raw, to: &Raw, most: usize| {
+            let mut bytes = vec![0; most];
+            let count = (&from.stream).read(&mut bytes).unwrap_or(0);
+            to.stream.set_nodelay(true).expect("a socket");
+            (&to.stream).write_all(&bytes[..count]).expect("room");
+            count
+        };
+        world.until("they are connected", |world| {
+            carry(&near, &far, 4000);
+            carry(&far, &near, 4000);
+            world.node(1).net.connected(2) && world.node(2).net.connected(1)
+        });
+        world.node(1).bulk(2, 1, 1 << 20).expect("room");
+        for _ in 0..12 {
+            let mut left = 4000;
+            world.until("the bytes of a second have passed", |_| {
+                carry(&far, &near, 4000);
+                left -= carry(&near, &far, left);
+                left == 0
+            });
+            world.pass(Duration::from_secs(1));
+            assert_eq!(world.node(1).downs(2), []);
+            assert_eq!(world.node(2).downs(1), []);
+        }
+    }
+}

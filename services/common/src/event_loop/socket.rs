@@ -78,6 +78,12 @@ impl Socket {
         self.out.len() - self.written
     }
 
+    /// Whether the client has received bytes that the socket held at the last call.
+    #[doc(hidden)]
+    pub fn has_delivered(&mut self) -> bool {
+        self.stream.has_delivered()
+    }
+
     /// Whether TLS protects the connection.
     pub fn has_tls(&self) -> bool {
         !self.stream.reads_all()

@@ -74,6 +74,11 @@ impl Server {
     /// `maxClientCnxns`.
     pub(super) fn close_silent(&mut self) {
         let (now, limit) = (Instant::now(), self.settings.silence);
+        for connection in self.clients.slots.connections_mut() {
+            if connection.awaits_client() && connection.socket.has_delivered() {
+                connection.active = now;
+            }
+        }
         let count = self
             .clients
             .cut_all("it has no session, and is silent", |connection| {

@@ -36,6 +36,25 @@ fn a_command_may_take_longer_on_the_link_than_a_ping_is_given() {
 }
 
 #[test]
+fn a_client_that_receives_a_long_reply_is_not_idle() {
+    let idle_timeout = Duration::from_secs(3);
+    let options = ServeOptions::new().idle_timeout(idle_timeout);
+    let service = Service::start(1, &options, Echo::default, |it| it);
+    let link = SlowLink::to(service.addresses[0], RATE / 4, Duration::ZERO);
+    let client = Client::new([link.addr], &Options::new()).expect("a client");
+    until("it is connected", || client.node().is_some());
+    let pending = client.read(b"3000000", Consistency::Stale).expect("room");
+    assert!(
+        pending.wait_timeout(2 * idle_timeout).is_err(),
+        "it takes 12 s"
+    );
+    assert_eq!(
+        (service.servers[0].connections(), link.connections()),
+        (1, 1)
+    );
+}
+
+#[test]
 fn a_move_to_the_leader_waits_for_a_command_on_its_way() {
     let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
     let links = [1, 0].map(|at| SlowLink::to(service.addresses[at], LOW_RATE, ROUND_TRIP));
