@@ -1,4 +1,5 @@
-//! The settings for distant servers and slow links: the election timeout and the rate of snapshots.
+//! The settings for distant servers and slow links: the election timeout, the rate of snapshots,
+//! and the log that is kept while a follower gets one.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,18 +14,37 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const ELECTION_TIMEOUTS_MS: RangeInclusive<u64> = 100..=3_600_000;
 /// A smaller number was probably meant as megabytes, and no snapshot would end.
 const MIN_SNAPSHOT_BYTES_PER_SECOND: u64 = 10_000;
+/// A smaller number was probably meant as megabytes.
+const MIN_CATCH_UP_BYTES: u64 = 1_000_000;
 /// With a longer timeout, pings would be too rare for a peer that has the default.
 const MAX_CONNECTION_TIMEOUT: Duration = Duration::from_secs(9);
 /// With rarer heartbeats, a follower that still has the default election timeout would campaign.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The election timeout and the rate of snapshots of a server.
+/// The election timeout of a server, and its limits for snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
     /// `None`: the library's default.
     pub election_timeout: Option<Duration>,
     /// The rate limit for writing and for sending snapshots. `None`: no limit.
     pub snapshot_bytes_per_second: Option<u64>,
+    /// See [`Builder::catch_up_bytes`]. `None`: the library's default.
+    pub catch_up_bytes: Option<u64>,
+}
+
+/// Reads the text of a setting for [`Timing::catch_up_bytes`]. It refuses 0, which means no limit
+/// in other settings and would keep nothing here.
+///
+/// # Errors
+/// The text is no number of bytes, or is out of range.
+pub fn parse_catch_up_bytes(text: &str) -> Result<u64, String> {
+    match text.parse() {
+        Ok(bytes @ MIN_CATCH_UP_BYTES..) => Ok(bytes),
+        _ => Err(format!(
+            "{text:?} is no size of the log for a catch-up. Write at least {MIN_CATCH_UP_BYTES} \
+             bytes, in digits alone"
+        )),
+    }
 }
 
 impl Timing {
@@ -65,8 +85,11 @@ impl Timing {
         Ok(())
     }
 
-    /// Sets both options of a node, and the timeouts that depend on them.
-    pub fn apply(self, node: Builder) -> Builder {
+    /// Sets the options of a node, and the timeouts that depend on them.
+    pub fn apply(self, mut node: Builder) -> Builder {
+        if let Some(bytes) = self.catch_up_bytes {
+            node = node.catch_up_bytes(bytes);
+        }
         let election = self.election();
         node.election_timeout(election)
             .heartbeat((election / 10 > MAX_HEARTBEAT_INTERVAL).then_some(MAX_HEARTBEAT_INTERVAL))
@@ -85,14 +108,17 @@ impl Timing {
         self.election_timeout.unwrap_or(ELECTION_TIMEOUT)
     }
 
-    /// Logs both options.
+    /// Logs the options.
     pub fn log(self) {
         let election = self.election();
         let rate = match self.snapshot_bytes_per_second {
             Some(bytes) => format!("{bytes} bytes per second"),
             None => "unlimited".into(),
         };
-        tracing::info!("election timeout: {election:?}; rate of snapshots: {rate}");
+        let kept = self.catch_up_bytes.map_or_else(String::new, |bytes| {
+            format!("; log for a catch-up: {bytes} bytes")
+        });
+        tracing::info!("election timeout: {election:?}; rate of snapshots: {rate}{kept}");
     }
 }
 
@@ -154,6 +180,17 @@ mod tests {
         for text in ["5", "5s", "10MB", "-1", "50,000", "50.000", "5e4", ""] {
             assert!(Timing::default().set_election_timeout(text).is_err());
             assert!(Timing::default().set_snapshot_rate(text).is_err());
+            assert!(parse_catch_up_bytes(text).is_err());
         }
+    }
+
+    #[test]
+    fn the_node_gets_the_size_of_the_log_for_a_catch_up() {
+        let timing = Timing {
+            catch_up_bytes: parse_catch_up_bytes("8000000000").ok(),
+            ..Timing::default()
+        };
+        assert_applies_as(timing, node().catch_up_bytes(8_000_000_000));
+        assert!(parse_catch_up_bytes("0").is_err());
     }
 }

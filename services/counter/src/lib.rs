@@ -54,7 +54,7 @@ use common::pod::{Pod, PodOptions};
 use common::process;
 use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
-use common::timing::Timing;
+use common::timing::{Timing, parse_catch_up_bytes};
 use ringraft::session::{SessionLimits, Sessions};
 use ringraft::{Builder, Flush, Guard, Lease, Member, Node, NodeId, StartError, Threads};
 use tracing::Level;
@@ -175,6 +175,10 @@ struct ServeArgs {
     /// size is also bounded by --snapshot-every-bytes.
     #[arg(long, visible_alias = "log-tail-entries", value_name = "COUNT", default_value_t = 64 << 10)]
     trailing_entries: u64,
+    /// The most further log that a leader keeps for a follower that gets a snapshot. Default:
+    /// 4 GiB.
+    #[arg(long, value_name = "BYTES", value_parser = parse_catch_up_bytes)]
+    catch_up_bytes: Option<u64>,
     /// Interval between full reads of log and snapshots, which detect corruption on disk. 0: never.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_time)]
     scrub_every: Duration,
@@ -233,6 +237,7 @@ impl ServeArgs {
             election_timeout: Some(self.election_timeout),
             snapshot_bytes_per_second: Some(self.snapshot_bytes_per_second)
                 .filter(|rate| *rate > 0),
+            catch_up_bytes: self.catch_up_bytes,
         }
     }
 

@@ -49,8 +49,9 @@ pub struct Program {
     pub arguments: fn(&Places) -> Vec<String>,
     /// Bytes for which the server ends a connection, and a part of the reason that it logs.
     pub bad_request: (&'static [u8], &'static str),
-    /// Sets the election timeout in milliseconds, and the rate of snapshots in bytes per second.
-    pub set_timing: fn(&mut Command, u64, u64),
+    /// Sets the election timeout in milliseconds, the rate of snapshots in bytes per second, and
+    /// the bytes of log for a catch-up.
+    pub set_timing: fn(&mut Command, u64, u64, u64),
 }
 
 /// Files and loopback ports for a server.
@@ -395,8 +396,9 @@ pub fn the_election_timeout_and_the_rate_of_snapshots_can_be_set(program: &Progr
     server.stop(Signal::TERM);
 
     // The library refuses this election timeout with the default timeout of requests.
-    (program.set_timing)(&mut command, 12_000, 2_000_000);
+    (program.set_timing)(&mut command, 12_000, 2_000_000, 5_000_000);
     server.processes.start(0, &mut command);
     server.until_logged("election timeout: 12s; rate of snapshots: 2000000 bytes per second");
+    server.until_logged("log for a catch-up: 5000000 bytes");
     server.until_ready();
 }

@@ -3,8 +3,8 @@
 //! The servers answer commands (`counter`, `handshake`, `ordinary`, `reads`), are killed, paused
 //! and starved of disk (`faults`), lose their directories (`rejoin`) or single bits (`corruption`),
 //! meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`), join and leave
-//! (`members`), and are administered (`admin`, `monitoring`, `runbook`). `cluster` and `load` are
-//! the tools for that. This file runs the suite that every server passes.
+//! (`members`), and are administered (`admin`, `patience`, `monitoring`, `alarms`, `runbook`).
+//! `cluster` and `load` are the tools for that. This file runs the suite that every server passes.
 
 mod admin;
 mod cluster;
@@ -32,9 +32,10 @@ test_support::server_suite!(Program {
     executable: COUNTER,
     arguments,
     bad_request: (b"*x\r\n", "client disconnected: protocol error"),
-    set_timing: |command, ms, bytes| {
+    set_timing: |command, ms, bytes, kept| {
         command.arg(format!("--election-timeout={ms}ms"));
         command.arg(format!("--snapshot-bytes-per-second={bytes}"));
+        command.arg(format!("--catch-up-bytes={kept}"));
     },
 });
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use common::timing::Timing;
+use common::timing::{Timing, parse_catch_up_bytes};
 
 use super::settings::{context_path, is_plain_path, server_ip};
 use super::sources::{Setting, Sources, environment};
@@ -11,6 +11,8 @@ use super::{OWN_HOST_KEYS, Options};
 pub(super) const ELECTION_TIMEOUT: &str = "nacos.core.protocol.raft.data.election_timeout_ms";
 /// This server's own option: Nacos does not limit the rate.
 pub(super) const SNAPSHOT_RATE: &str = "nacos.core.protocol.raft.data.snapshot_bytes_per_second";
+/// This server's own option too.
+pub(super) const CATCH_UP_BYTES: &str = "nacos.core.protocol.raft.data.catch_up_bytes";
 
 const CONSOLE_PORT: &str = "nacos.console.port";
 const CONSOLE_PATH: &str = "nacos.console.contextPath";
@@ -85,6 +87,12 @@ impl Options {
         }
         if let Some(setting) = self.take_setting(SNAPSHOT_RATE, sources) {
             parse(setting, sources, |text| timing.set_snapshot_rate(text))?;
+        }
+        if let Some(setting) = self.take_setting(CATCH_UP_BYTES, sources) {
+            parse(setting, sources, |text| {
+                timing.catch_up_bytes = Some(parse_catch_up_bytes(text)?);
+                Ok(())
+            })?;
         }
         Ok(timing)
     }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use common::timing::Timing;
 
-use super::extras::{ELECTION_TIMEOUT, SNAPSHOT_RATE};
+use super::extras::{CATCH_UP_BYTES, ELECTION_TIMEOUT, SNAPSHOT_RATE};
 use super::protection::LOGIN;
 use super::*;
 
@@ -617,6 +617,15 @@ fn a_file_sets_the_election_timeout_and_the_rate_of_snapshots() {
 
     let error = with_timing(&format!("{SNAPSHOT_RATE}=10MB")).expect_err("a unit");
     assert!(error.contains("line 1: \"10MB\" is no rate"), "{error}");
+}
+
+#[test]
+fn a_file_sets_the_log_for_a_catch_up() {
+    let (options, timing) = with_timing(&format!("{CATCH_UP_BYTES}=5000000")).expect("valid");
+    assert_eq!(timing.catch_up_bytes, Some(5_000_000));
+    assert!(options.ignored.is_empty(), "{:?}", options.ignored);
+    let error = with_timing(&format!("{CATCH_UP_BYTES}=1GB")).expect_err("a unit");
+    assert!(error.contains("line 1: \"1GB\" is no size"), "{error}");
 }
 
 #[test]

@@ -12,10 +12,11 @@ test_support::server_suite!(Program {
     executable: env!("CARGO_BIN_EXE_ringraft-nacos"),
     arguments,
     bad_request: (b"\0\0\0\0\r\n\r\n", "it has sent what is no request"),
-    set_timing: |command, ms, bytes| {
+    set_timing: |command, ms, bytes, kept| {
         let name = |end| format!("NACOS_CORE_PROTOCOL_RAFT_DATA_{end}");
         command.env(name("ELECTION_TIMEOUT_MS"), ms.to_string());
         command.env(name("SNAPSHOT_BYTES_PER_SECOND"), bytes.to_string());
+        command.env(name("CATCH_UP_BYTES"), kept.to_string());
     },
 });
 

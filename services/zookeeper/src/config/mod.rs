@@ -118,7 +118,9 @@ pub(crate) struct Settings {
     pub(crate) prefers_ipv4: bool,
     /// `initLimit` and `syncLimit`, which only the word `conf` shows.
     pub(crate) limits: [i32; 2],
-    /// `electionTimeoutMs` and `snapshotBytesPerSecond`. The timeout is not `syncLimit` ticks,
+    /// `electionTimeoutMs`, `snapshotBytesPerSecond` and `catchUpBytes`.
+    ///
+    /// The timeout is not `syncLimit` ticks,
     /// because the files of distributions would then make a failover many times slower.
     pub(crate) timing: Timing,
     /// How long a container stays that never had a child

@@ -326,6 +326,10 @@ impl Settings {
             let set = self.timing.set_snapshot_rate(&text);
             set.map_err(|why| format!("snapshotBytesPerSecond: {why}"))?;
         }
+        if let Some(text) = options.take("catchUpBytes") {
+            let bytes = common::timing::parse_catch_up_bytes(&text);
+            self.timing.catch_up_bytes = Some(bytes.map_err(|why| format!("catchUpBytes: {why}"))?);
+        }
         let admin = &mut self.admin;
         let prefix = options.take("admin.commandURL");
         admin.prefix = prefix.map(|prefix| prefix.trim_end_matches('/').to_owned());

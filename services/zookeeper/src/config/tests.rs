@@ -723,16 +723,22 @@ fn only_their_own_options_set_the_election_timeout_and_the_rate_of_snapshots() {
     let stock = load_with("tickTime=3000\ninitLimit=10\nsyncLimit=5", "", &[]);
     assert_eq!(stock.expect("valid").settings.timing, Timing::default());
 
-    let lines = "electionTimeoutMs = 2500 \r\nsnapshotBytesPerSecond: 1000000";
+    let lines =
+        "electionTimeoutMs = 2500 \r\nsnapshotBytesPerSecond: 1000000\ncatchUpBytes=5000000";
     let setup = load_with(lines, "", &[]).expect("valid");
     let expected = Timing {
         election_timeout: Some(Duration::from_millis(2500)),
         snapshot_bytes_per_second: Some(1_000_000),
+        catch_up_bytes: Some(5_000_000),
     };
     assert_eq!(setup.settings.timing, expected);
     assert!(setup.config.ignored.is_empty());
 
-    for key in ["electionTimeoutMs", "snapshotBytesPerSecond"] {
+    for key in [
+        "electionTimeoutMs",
+        "snapshotBytesPerSecond",
+        "catchUpBytes",
+    ] {
         let error = load_with(&format!("{key}=5k"), "", &[]).expect_err("a unit");
         assert!(
             error.contains(&format!("zoo.cfg: {key}: \"5k\"")),

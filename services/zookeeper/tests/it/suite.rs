@@ -8,9 +8,10 @@ test_support::server_suite!(Program {
     executable: env!("CARGO_BIN_EXE_ringraft-zookeeper"),
     arguments,
     bad_request: (&[1, 0, 0, 0], "longer than jute.maxbuffer"),
-    set_timing: |command, ms, bytes| {
+    set_timing: |command, ms, bytes, kept| {
         command.arg(format!("-Dzookeeper.electionTimeoutMs={ms}"));
         command.arg(format!("-Dzookeeper.snapshotBytesPerSecond={bytes}"));
+        command.arg(format!("-Dzookeeper.catchUpBytes={kept}"));
     },
 });
 
