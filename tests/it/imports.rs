@@ -131,7 +131,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients fairness monitor outbox peer pod properties queue secrets service_links start timing",
+            "budget clients fairness memory monitor outbox peer pod properties queue secrets service_links start timing",
             "event_loop java log process",
         ],
         exceptions: &[],

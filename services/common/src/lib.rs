@@ -11,7 +11,8 @@
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
 //! - [`start`]: opens the port for them, and waits for the server's own names.
-//! - `timing`: the election timeout and the rate of snapshots.
+//! - `timing`: the election timeout and the limits for snapshots.
+//! - `memory`: returns the memory of a replaced state to the system.
 //! - `peer`: finds out whether a certain server runs at an address.
 //! - [`pod`]: the id and the list of a server that is a pod of a StatefulSet.
 //! - `service_links`: recognises the variables that Kubernetes sets for services.
@@ -26,6 +27,8 @@ pub mod event_loop;
 pub mod fairness;
 pub mod java;
 pub mod log;
+#[doc(hidden)]
+pub mod memory;
 pub mod monitor;
 pub mod outbox;
 #[doc(hidden)]

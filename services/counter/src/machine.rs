@@ -313,6 +313,7 @@ impl StateMachine for Counters {
         };
         self.values = Store::read(&mut from)?;
         self.servers = servers;
+        common::memory::release();
         Ok(())
     }
 }

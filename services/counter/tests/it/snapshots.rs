@@ -387,3 +387,42 @@ fn disk_use_is_bounded() {
     assert_eq!(cluster.get(2, &long_key(last % 20)), last as i64);
     assert_same_state(&cluster);
 }
+
+#[test]
+fn a_follower_releases_the_memory_of_replaced_states() {
+    if !cfg!(target_os = "linux") {
+        return test_support::skip::skip("the memory of a process is read from /proc");
+    }
+    let cluster =
+        Cluster::start_with_args(2, &["--trailing-entries=0", "--learners=2", "--no-sync"]);
+    let memory_kib = |id| -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id)));
+        let status = status.expect("it runs");
+        let mut words = status.split_whitespace().skip_while(|it| *it != "RssAnon:");
+        words.nth(1).and_then(|it| it.parse().ok()).expect("a size")
+    };
+    fill(&cluster, 1, 500, 500);
+    cluster.until_caught_up();
+    for restored in 1..=2 {
+        cluster.pause(2);
+        fill(&cluster, 1, 1, 200); // More than its connection holds.
+        let missed = cluster.info(1).expect("it answers").number("last");
+        fill(&cluster, 1, 1, 75); // Completes the segment.
+        until(
+            "the leader has dropped an entry that the follower lacks",
+            || {
+                cluster.incr(1, "a");
+                let _: RedisResult<Value> = redis::cmd("BGSAVE").query(&mut cluster.client(1));
+                missed < snapshot_number(&cluster, 1, "log_first")
+            },
+        );
+        cluster.resume(2);
+        until("the follower has restored a snapshot", || {
+            restored <= snapshot_number(&cluster, 2, "snapshot_restored")
+        });
+        cluster.until_caught_up();
+    }
+    until("the follower needs as much memory as its peer", || {
+        2 * memory_kib(2) <= 3 * memory_kib(1)
+    });
+}

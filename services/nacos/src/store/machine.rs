@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Change;
 use super::conditional::DataKeys;
+use super::config::interning::with_interning;
 use super::feed::Feed;
 use super::version::Version;
 use super::{access, config, locks, naming, raftcore, servers};
@@ -214,7 +215,7 @@ fn read<T>(
 ) -> io::Result<T> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes)?;
-    decode(&bytes).map_err(io::Error::other)
+    with_interning(|| decode(&bytes)).map_err(io::Error::other)
 }
 
 fn write(answer: &impl Serialize, reply: &mut Vec<u8>) -> io::Result<()> {
@@ -273,5 +274,24 @@ impl StateMachine for Machine {
             name: "nacos",
             version: 2,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_contents_of_a_snapshot_share_their_memory() {
+        use crate::store::config::content::Content;
+        let written = ["a", "b", "a"].map(Content::new);
+        let bytes = postcard::to_stdvec(&written).expect("memory takes it");
+        let restored: [Content; 3] =
+            read(&mut &*bytes, |it| postcard::from_bytes(it)).expect("valid");
+        assert_eq!(restored, written);
+        assert_eq!(
+            restored.each_ref().map(|it| Arc::strong_count(&it.text)),
+            [2, 1, 2]
+        );
     }
 }

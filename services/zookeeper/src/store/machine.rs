@@ -143,7 +143,10 @@ impl Machine {
                 Err(why) => reply.extend(why.into_bytes()),
             },
             Ok(Command::Restore { attempt, step }) => match self.state.restore(attempt, step) {
-                Ok(true) => self.announce(),
+                Ok(true) => {
+                    common::memory::release();
+                    self.announce();
+                }
                 Ok(false) => {}
                 Err(why) => reply.extend(why.into_bytes()),
             },
@@ -409,6 +412,7 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         self.state = State::read(from)?;
+        common::memory::release();
         self.announce();
         self.shared.tell(0, &mut self.news);
         self.publish();

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::interning::intern;
+
 /// A text with its MD5 digest, by which clients compare it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Content {
@@ -27,7 +29,7 @@ impl Content {
 
 /// Reads a text into the memory where it stays. By itself, serde makes a `String` first.
 pub(super) fn shared_text<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
-    <&str>::deserialize(from).map(Arc::from)
+    <&str>::deserialize(from).map(intern)
 }
 
 /// An MD5 digest. Its text has hexadecimal digits.

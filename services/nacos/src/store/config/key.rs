@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::interning::intern;
+
 /// Names a configuration, in the order of tenant, group and data id. The default tenant is empty.
 ///
 /// The three are one text with a NUL behind the first two: a comparison reads one place in memory
@@ -28,7 +30,7 @@ impl Key {
         let group_at = tenant.len() + 1;
         let data_id_at = group_at + group.len() + 1;
         Self {
-            names: [tenant, "\0", group, "\0", data_id].concat().into(),
+            names: intern(&[tenant, "\0", group, "\0", data_id].concat()),
             // A request has less than 4 GiB.
             group_at: group_at as u32,
             data_id_at: data_id_at as u32,

@@ -4,6 +4,7 @@
 pub(crate) mod content;
 pub(crate) mod history;
 pub(crate) mod index;
+pub(super) mod interning;
 pub(crate) mod key;
 pub(crate) mod listeners;
 #[cfg(test)]
