@@ -1,7 +1,7 @@
 //! `backup` and `restore`: the state of a group in a file, and new clusters that begin with one.
 
 use std::fmt::Display;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -23,6 +23,8 @@ use crate::{CliError, Verdict, target};
 
 /// The file name that stands for standard output or input.
 pub(crate) const STREAM: &str = "-";
+/// How often a backup to a file begins anew after its node has failed halfway.
+const MAX_RESTARTS: u32 = 2;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").args(["peers", "data"]).required(true))]
@@ -38,7 +40,7 @@ pub(crate) struct BackupArgs {
     /// The highest rate at which the backup is received
     #[arg(long, value_name = "BYTES", requires = "peers", value_parser = clap::value_parser!(u64).range(1..))]
     bytes_per_second: Option<u64>,
-    /// Give up when the node has shown no sign of life for this long
+    /// Give up when no node has begun the backup, or its node is silent, for this long
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     timeout: u64,
     /// In place of --peers: the data directory of a stopped node, or a copy of one
@@ -137,7 +139,7 @@ fn stream(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, CliError> {
             "standard output is a terminal, which would damage the backup. Redirect it to a file, and give `kubectl exec` or `docker exec` no -t",
         );
     }
-    let (node, last) = match copy(args, &mut stdout) {
+    let (node, last) = match copy(args, &mut hosts(args)?, &mut stdout) {
         Ok(made) => made,
         Err(admin::Failure::Output(error)) => return Err(error),
         Err(admin::Failure::Admin(error)) => return admin::report(&error, false, out),
@@ -160,7 +162,18 @@ fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
         move |error: io::Error| CliError::Message(format!("{text}: {error}"))
     };
     let new = NewFile::create(&args.file).map_err(cannot("create", &args.file))?;
-    let (node, _) = copy(args, &mut &new.file)?;
+    let mut hosts = hosts(args)?;
+    let (mut file, mut restarts) = (&new.file, 0);
+    let (node, _) = loop {
+        let copied = copy(args, &mut hosts, &mut file);
+        let has_begun = file.stream_position().is_ok_and(|at| at > 0);
+        match copied {
+            Err(admin::Failure::Admin(_)) if has_begun && restarts < MAX_RESTARTS => restarts += 1,
+            copied => break copied?,
+        }
+        let emptied = file.set_len(0).and_then(|()| file.rewind());
+        emptied.map_err(cannot("truncate", &args.file))?;
+    };
     new.file.sync_all().map_err(cannot("flush", &args.file))?;
     let mut backup = Backup::open(&new.path).map_err(CliError::from)?;
     let published = new.publish(&args.file);
@@ -170,11 +183,15 @@ fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
 }
 
 /// Returns the node that the backup is from, if that runs, and its last index.
-fn copy(args: &BackupArgs, to: &mut dyn Write) -> Result<(Option<u32>, u64), admin::Failure> {
+fn copy(
+    args: &BackupArgs,
+    hosts: &mut Hosts,
+    to: &mut dyn Write,
+) -> Result<(Option<u32>, u64), admin::Failure> {
     let mut to = Paced {
         to,
         bytes_per_second: args.bytes_per_second,
-        begin: Instant::now(),
+        begin: None,
         written: 0,
         failure: None,
     };
@@ -182,7 +199,7 @@ fn copy(args: &BackupArgs, to: &mut dyn Write) -> Result<(Option<u32>, u64), adm
         Some(data) => of_directory(data, args, &mut to)
             .map(|last| (None, last))
             .map_err(Into::into),
-        None => of_cluster(args, &mut to).map(|(node, last)| (Some(node), last)),
+        None => of_cluster(args, hosts, &mut to).map(|(node, last)| (Some(node), last)),
     };
     copied.map_err(|error| match to.failure {
         Some(cause) => not_written(args, &cause).into(),
@@ -199,10 +216,21 @@ fn not_written(args: &BackupArgs, error: &impl Display) -> CliError {
     CliError::Message(format!("cannot write the backup to {place}: {error}"))
 }
 
-fn of_cluster(args: &BackupArgs, to: &mut Paced<'_>) -> Result<(u32, u64), admin::Failure> {
+fn hosts(args: &BackupArgs) -> Result<Hosts, CliError> {
     let patience = Duration::from_secs(args.timeout);
-    let mut hosts = Hosts::new(args.cluster.peers(), args.cluster.guard()?, patience);
-    let group = admin::one_group(&mut hosts, args.group)?;
+    Ok(Hosts::new(
+        args.cluster.peers(),
+        args.cluster.guard()?,
+        patience,
+    ))
+}
+
+fn of_cluster(
+    args: &BackupArgs,
+    hosts: &mut Hosts,
+    to: &mut Paced<'_>,
+) -> Result<(u32, u64), admin::Failure> {
+    let group = admin::one_group(&admin::retry::open_groups(hosts)?, args.group)?;
     Ok(hosts.back_up(group, args.node, to)?)
 }
 
@@ -348,7 +376,8 @@ fn as_json(backup: &Backup) -> Value {
 struct Paced<'a> {
     to: &'a mut dyn Write,
     bytes_per_second: Option<u64>,
-    begin: Instant,
+    /// The time of the first write: the wait for a node earns no burst.
+    begin: Option<Instant>,
     written: u64,
     /// Why `to` has failed. The source reports that like a failure of its own.
     failure: Option<String>,
@@ -368,7 +397,8 @@ impl Write for Paced<'_> {
         self.written += taken as u64;
         if let Some(rate) = self.bytes_per_second {
             let due = Duration::from_secs_f64(self.written as f64 / rate as f64);
-            std::thread::sleep(due.saturating_sub(self.begin.elapsed()));
+            let begin = self.begin.get_or_insert_with(Instant::now);
+            std::thread::sleep(due.saturating_sub(begin.elapsed()));
         }
         Ok(taken)
     }

@@ -112,8 +112,11 @@ impl Change<'_> {
     fn step(&mut self, hosts: &mut Hosts) -> Result<Step, AdminError> {
         let (group, patience) = (self.group, hosts.patience);
         let waits = |why: &str| Ok(Step::Waits(patience, AdminError::TimedOut(why.into())));
-        let Some((leader, report)) = hosts.leader(group)? else {
-            return waits(&format!("group {group} has no leader"));
+        let (leader, report) = match hosts.leader(group) {
+            Ok(Some(found)) => found,
+            Ok(None) => return waits(&format!("group {group} has no leader")),
+            Err(error) if hosts.may_pass(&error) => return Ok(Step::Waits(patience, error)),
+            Err(error) => return Err(error),
         };
         let members = &report.members;
         if members.changing || members.index > report.committed {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, Write};
+use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,8 @@ use crate::admin::report::{GroupReport, HostReport, MemberReport};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before something is tried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
+/// The pauses of [`Hosts::retry`] double up to this one: each attempt may connect to all hosts.
+const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// Why an operator's request was not executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,9 +75,11 @@ pub struct Hosts {
     found: Vec<String>,
     guard: Guard,
     /// Connections by node id.
-    open: BTreeMap<u32, Client>,
+    pub(super) open: BTreeMap<u32, Client>,
     /// The host that led a group last, and the identity of that group.
     leader: Option<(u32, String)>,
+    /// The last survey has failed for a reason that lasts, such as a wrong key.
+    is_hopeless: bool,
     /// How long to try without progress.
     pub(super) patience: Duration,
 }
@@ -178,7 +182,7 @@ impl Survey {
         addrs
     }
 
-    fn why_silent(&self) -> String {
+    pub(super) fn why_silent(&self) -> String {
         let silent = self.silent.iter();
         let silent: Vec<String> = silent.map(|(addr, why)| format!("{addr}: {why}")).collect();
         silent.join("; ")
@@ -195,6 +199,7 @@ impl Hosts {
             guard,
             open: BTreeMap::new(),
             leader: None,
+            is_hopeless: false,
             patience,
         }
     }
@@ -209,6 +214,8 @@ impl Hosts {
         let mut survey = Survey::default();
         let mut addrs = self.named.clone();
         let mut asked = Vec::new();
+        // A host that is stopping may seem to refuse a tool that it has served before.
+        self.is_hopeless = self.found.is_empty();
         while !addrs.is_empty() {
             self.ask_all(&addrs, detail, &mut survey)?;
             asked.append(&mut addrs);
@@ -223,6 +230,7 @@ impl Hosts {
             let why = survey.why_silent();
             return Err(AdminError::Unreachable(format!("no node answers: {why}")));
         }
+        self.is_hopeless = false;
         self.found = survey.addresses(|_| true);
         self.found
             .extend(survey.moved().map(|line| line.addr.clone()));
@@ -259,6 +267,7 @@ impl Hosts {
                         client.node()
                     );
                     if self.named.contains(addr) {
+                        self.is_hopeless = true;
                         return Err(AdminError::Unreachable(format!(
                             "the addresses lead to nodes of different clusters: {addr}: {why}"
                         )));
@@ -271,6 +280,7 @@ impl Hosts {
                     self.open.insert(client.node().0, client);
                 }
                 Err(error) => {
+                    self.is_hopeless &= is_lasting(&error);
                     survey.silent.insert(addr.clone(), error.to_string());
                 }
             }
@@ -356,68 +366,6 @@ impl Hosts {
         }
     }
 
-    /// Writes a backup of a group to `to`
-    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
-    /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
-    /// node to ask; `None` for a follower, so that the leader has less to do.
-    ///
-    /// A node that is named also answers without a leader, with what it has.
-    ///
-    /// # Errors
-    /// `Refused` and `TimedOut` as the node says, `Unknown` if it is lost, or if `to` fails. What
-    /// was written is of no use then.
-    pub fn back_up(
-        &mut self,
-        group: u32,
-        from: Option<u32>,
-        to: &mut dyn Write,
-    ) -> Result<(u32, u64), AdminError> {
-        let survey = self.survey(false)?;
-        let leader = survey
-            .leader(group)
-            .map(|(node, report)| (node, &report.founding));
-        let node = match (from, leader) {
-            (Some(node), _) => node,
-            (None, None) => {
-                let why = format!(
-                    "group {group} has no leader: name a node, for a backup with what it has"
-                );
-                return Err(AdminError::TimedOut(why));
-            }
-            (None, Some((leader, founding))) => {
-                let others = survey.group(group).filter(|(node, report)| {
-                    let follows = report.leader == Some(leader) && report.founding == *founding;
-                    *node != leader && follows && !report.healing && report.problems.is_empty()
-                });
-                let ahead = others.max_by_key(|(_, report)| report.applied);
-                ahead.map_or(leader, |(node, _)| node)
-            }
-        };
-        let stale = leader.is_none();
-        let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
-        request.limit_ms = self.patience.as_millis() as u64;
-        let Some(client) = self.open.get_mut(&node) else {
-            let why = format!("node {node} does not answer: {}", survey.why_silent());
-            return Err(AdminError::Unreachable(why));
-        };
-        let answer = client.export_snapshot(&request, to).map_err(|error| {
-            self.open.remove(&node);
-            AdminError::Unknown(format!(
-                "node {node} did not send the whole backup: {error}"
-            ))
-        })?;
-        match (AdminError::of(&answer), answer) {
-            (Some(error), _) => Err(error),
-            (
-                None,
-                Answer::Done {
-                    index: Some(index), ..
-                },
-            ) => Ok((node, index)),
-            (None, other) => Err(AdminError::Unknown(format!("unexpected answer: {other:?}"))),
-        }
-    }
-
     /// Sends a request to the leader of a group, again until it is executed or refused, and blocks
     /// meanwhile.
     ///
@@ -425,25 +373,53 @@ impl Hosts {
     /// `Refused` and `Unknown` as the leader says; `TimedOut` if there is none, or it cannot
     /// execute the request yet.
     pub fn ask_leader(&mut self, group: u32, command: &Command) -> Result<Answer, AdminError> {
-        let begin = Instant::now();
-        loop {
-            let error = match self.leader(group)? {
-                None => AdminError::TimedOut(format!("group {group} has no leader")),
-                Some((leader, _)) => {
-                    let answer = self.ask(leader, group, command.clone())?;
-                    match AdminError::of(&answer) {
-                        None => return Ok(answer),
-                        Some(error) => error,
-                    }
-                }
+        self.retry(|hosts| {
+            let Some((leader, _)) = hosts.leader(group)? else {
+                return Err(AdminError::TimedOut(format!("group {group} has no leader")));
             };
-            let may_pass = matches!(error, AdminError::TimedOut(_));
-            if !may_pass || begin.elapsed() > self.patience {
-                return Err(error);
+            let answer = hosts.ask(leader, group, command.clone())?;
+            AdminError::of(&answer).map_or(Ok(answer), Err)
+        })
+    }
+
+    /// Repeats `attempt` while its error may pass, and the `patience` given to `new` lasts. These
+    /// errors are `TimedOut`, and `Unreachable` unless the addresses or the guard are wrong.
+    ///
+    /// # Errors
+    /// That of the last attempt.
+    #[doc(hidden)]
+    pub fn retry<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
+        let (begin, mut pause) = (Instant::now(), PAUSE);
+        loop {
+            match attempt(self) {
+                Err(error) if self.may_pass(&error) && begin.elapsed() < self.patience => {}
+                outcome => return outcome,
             }
-            thread::sleep(PAUSE);
+            thread::sleep(pause);
+            pause = MAX_PAUSE.min(2 * pause);
         }
     }
+
+    pub(super) fn may_pass(&self, error: &AdminError) -> bool {
+        match error {
+            AdminError::TimedOut(_) => true,
+            AdminError::Unreachable(_) => !self.is_hopeless,
+            AdminError::Unfit(_) | AdminError::Refused(_) | AdminError::Unknown(_) => false,
+        }
+    }
+}
+
+/// Whether an address is malformed, or the program there has refused the tool or is no host.
+fn is_lasting(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, InvalidData, InvalidInput, Other};
+    error.raw_os_error().is_none()
+        && matches!(
+            error.kind(),
+            ConnectionRefused | InvalidData | InvalidInput | Other
+        )
 }
 
 fn ask_one(addr: &str, guard: &Guard, detail: bool) -> io::Result<(Client, HostReport)> {

@@ -179,15 +179,15 @@ impl From<ChangeError> for Answer {
                 leader: leader.map(|leader| leader.0),
             },
             ChangeError::NotCaughtUp { node } => Self::NotCaughtUp { node: node.0 },
-            ChangeError::InProgress | ChangeError::Outdated { .. } | ChangeError::Busy => {
-                Self::TryAgain { why }
-            }
+            ChangeError::InProgress
+            | ChangeError::Outdated { .. }
+            | ChangeError::Busy
+            | ChangeError::Stopped => Self::TryAgain { why },
             ChangeError::Unknown | ChangeError::WouldDeadlock => Self::Unknown { why },
             ChangeError::Invalid(_)
             | ChangeError::TooOld { .. }
             | ChangeError::TakenBack
-            | ChangeError::NothingToTakeBack
-            | ChangeError::Stopped => Self::Refused { why },
+            | ChangeError::NothingToTakeBack => Self::Refused { why },
         }
     }
 }
@@ -199,13 +199,14 @@ impl From<TransferError> for Answer {
             TransferError::NotLeader { leader } => Self::NotLeader {
                 leader: leader.map(|leader| leader.0),
             },
-            TransferError::InProgress | TransferError::Busy => Self::TryAgain { why },
+            TransferError::InProgress | TransferError::Busy | TransferError::Stopped => {
+                Self::TryAgain { why }
+            }
             TransferError::Unknown | TransferError::WouldDeadlock => Self::Unknown { why },
             TransferError::NotVoter { .. }
             | TransferError::Unreachable { .. }
             | TransferError::Stalled { .. }
-            | TransferError::NotElected
-            | TransferError::Stopped => Self::Refused { why },
+            | TransferError::NotElected => Self::Refused { why },
         }
     }
 }

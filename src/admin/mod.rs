@@ -27,6 +27,7 @@
 //! `docs/wire_format.md`. A field that one side does not know is ignored, and one that is missing
 //! has its default.
 
+mod backup;
 mod change;
 mod client;
 mod hosts;

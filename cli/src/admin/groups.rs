@@ -2,9 +2,10 @@
 
 use clap::{Args, Subcommand};
 use ringraft::Member;
-use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request};
+use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request, Survey};
 use serde_json::json;
 
+use super::retry::{ask, survey_until};
 use super::{AdminArgs, Failure, parse_member};
 use crate::out::Output;
 
@@ -55,7 +56,7 @@ pub(super) fn run(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let survey = hosts.survey(false)?;
+    let survey = survey_for(hosts, command)?;
     for (addr, why) in &survey.silent {
         eprintln!("ringraft: {addr} does not answer, and is left out: {why}");
     }
@@ -107,7 +108,7 @@ pub(super) fn run(
     }
     let mut answers = Vec::new();
     for node in nodes {
-        let answer = ask(hosts, node, request.clone())?;
+        let answer = ask(hosts, node, &request)?;
         match &answer {
             _ if args.json => answers.push(json!({ "node": node, "answer": answer })),
             Answer::Groups { stored, open } => out.line(format_args!(
@@ -128,6 +129,26 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Waits for the silent members that the command may need. After the timeout it does without them.
+fn survey_for(hosts: &mut Hosts, command: &HostCommand) -> Result<Survey, AdminError> {
+    let complete = survey_until(hosts, |survey| {
+        let lacks = |node| !survey.hosts.contains_key(&node);
+        let waits = match command {
+            HostCommand::Groups | HostCommand::Spread { .. } => false,
+            HostCommand::DeleteGroup { node, .. } => node.is_none_or(lacks),
+            HostCommand::RestoreGroup(RestoreArgs {
+                node: Some(node), ..
+            }) => lacks(*node),
+            HostCommand::RestoreGroup(restore) => restore.members.iter().any(|it| lacks(it.id.0)),
+        };
+        match survey.silent.keys().next().filter(|_| waits) {
+            Some(addr) => Err(AdminError::Unreachable(format!("{addr} does not answer"))),
+            None => Ok(survey),
+        }
+    });
+    complete.or_else(|_| hosts.survey(false))
+}
+
 /// The `wanted` nodes, or all that answer.
 fn answering(wanted: Option<Vec<u32>>, all: Vec<u32>) -> Result<Vec<u32>, AdminError> {
     match wanted.iter().flatten().find(|node| !all.contains(node)) {
@@ -141,7 +162,7 @@ fn answering(wanted: Option<Vec<u32>>, all: Vec<u32>) -> Result<Vec<u32>, AdminE
 /// Refuses before anything is restored if one of the nodes has the group.
 fn check_absent(hosts: &mut Hosts, group: u32, nodes: &[u32]) -> Result<(), AdminError> {
     for &node in nodes {
-        if let Answer::Groups { stored, .. } = ask(hosts, node, Request::new(Command::ListGroups))?
+        if let Answer::Groups { stored, .. } = ask(hosts, node, &Request::new(Command::ListGroups))?
             && stored.contains(&group)
         {
             return Err(AdminError::Refused(format!(
@@ -169,7 +190,7 @@ fn replicas(
     let mut replicas = Vec::new();
     for &node in nodes {
         if let Answer::Groups { stored, open } =
-            ask(hosts, node, Request::new(Command::ListGroups))?
+            ask(hosts, node, &Request::new(Command::ListGroups))?
         {
             if !close && open.contains(&group) {
                 let why = format!(
@@ -186,13 +207,5 @@ fn replicas(
         )))
     } else {
         Ok(replicas)
-    }
-}
-
-fn ask(hosts: &mut Hosts, node: u32, request: Request) -> Result<Answer, AdminError> {
-    match hosts.request(node, request)? {
-        Answer::Refused { why } => Err(AdminError::Refused(format!("node {node}: {why}"))),
-        Answer::Unknown { why } => Err(AdminError::Unknown(format!("node {node}: {why}"))),
-        answer => Ok(answer),
     }
 }

@@ -2,6 +2,7 @@
 
 mod groups;
 mod members;
+pub(crate) mod retry;
 mod slow;
 mod status;
 mod transfer;
@@ -21,7 +22,8 @@ use crate::out::Output;
 
 const HELP: &str = "\
 The tool finds the other members and the leader by itself. A change that was interrupted continues when it
-is asked for again.
+is asked for again. `status`, `slow` and `members` ask once. The other commands wait for elections, restarts
+and busy nodes, within --timeout.
 
 Exit codes:
   0  done
@@ -282,11 +284,16 @@ fn execute_for_groups(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
+    let groups = match args.command {
+        Command::Members => hosts.survey(false)?.groups(),
+        _ if args.all => retry::survey_until(hosts, Ok)?.groups(),
+        _ => retry::open_groups(hosts)?,
+    };
     if !args.all {
-        let group = one_group(hosts, args.group)?;
+        let group = one_group(&groups, args.group)?;
         return execute_for(hosts, group, args, out);
     }
-    for group in hosts.survey(false)?.groups() {
+    for group in groups {
         if !args.json {
             out.line(format_args!("group {group}:"))?;
             out.flush()?; // One group may take a while.
@@ -361,9 +368,8 @@ fn change_of(command: &Command) -> Option<(MemberChange, Option<u64>)> {
 }
 
 /// The group of the command line, or the only one that there is.
-pub(crate) fn one_group(hosts: &mut Hosts, group: Option<u32>) -> Result<u32, AdminError> {
-    let groups = hosts.survey(false)?.groups();
-    let problem = match (group, &groups[..]) {
+pub(crate) fn one_group(groups: &[u32], group: Option<u32>) -> Result<u32, AdminError> {
+    let problem = match (group, groups) {
         (Some(group), _) if groups.contains(&group) => return Ok(group),
         (None, [group]) => return Ok(*group),
         (None, []) => "the nodes have no open group".into(),

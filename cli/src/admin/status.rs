@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringraft::admin::{AdminError, Answer, Command, GroupReport, Hosts, Survey};
+use ringraft::admin::{AdminError, Answer, Command, GroupReport, Hosts, Request, Survey};
 use serde_json::json;
 
-use super::{AdminArgs, Failure};
+use super::{AdminArgs, Failure, retry};
 use crate::out::Output;
 use crate::table::Table;
 
@@ -222,7 +222,12 @@ pub(super) fn snapshot(
 ) -> Result<(), Failure> {
     let survey = hosts.survey(false)?;
     let mut nodes: Vec<u32> = survey.group(group).map(|(node, _)| node).collect();
-    nodes.retain(|one| node.is_none_or(|node| node == *one));
+    if let Some(node) = node {
+        // A member that does not answer may be restarting.
+        let mut members = survey.group(group).flat_map(|(_, it)| &it.members.list);
+        let is_known = nodes.contains(&node) || members.any(|member| member.id == node);
+        nodes = Vec::from_iter(is_known.then_some(node));
+    }
     if nodes.is_empty() {
         return Err(
             AdminError::Unreachable(format!("no such node answers for group {group}")).into(),
@@ -230,11 +235,12 @@ pub(super) fn snapshot(
     }
     let mut taken = Vec::new();
     for node in nodes {
-        match hosts.ask(node, group, Command::Snapshot)? {
+        match retry::ask(
+            hosts,
+            node,
+            &Request::new(Command::Snapshot).of_group(group),
+        )? {
             Answer::Done { index, .. } => taken.push((node, index.unwrap_or(0))),
-            Answer::Refused { why } | Answer::TryAgain { why } => {
-                return Err(AdminError::Refused(format!("node {node}: {why}")).into());
-            }
             other => return Err(AdminError::Unknown(format!("node {node}: {other:?}")).into()),
         }
     }

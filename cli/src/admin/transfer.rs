@@ -14,14 +14,26 @@ pub(super) fn run(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let leader = hosts.leader(group)?.map(|(node, _)| node);
-    let leader = match to.filter(|to| Some(*to) == leader) {
-        Some(leader) => leader,
-        None => match hosts.ask_leader(group, &Command::TransferLeadership { to })? {
-            Answer::Done { leader, .. } => leader.unwrap_or(0),
-            other => unreachable!("{other:?} is no answer to a transfer"),
-        },
-    };
+    let mut unknown = None;
+    let transferred = hosts.retry(|hosts| {
+        let Some((leader, _)) = hosts.leader(group)? else {
+            return Err(AdminError::TimedOut(format!("group {group} has no leader")));
+        };
+        if to == Some(leader) {
+            return Ok(leader);
+        }
+        match hosts.ask_leader(group, &Command::TransferLeadership { to }) {
+            Ok(Answer::Done { leader, .. }) => Ok(leader.unwrap_or(0)),
+            Ok(other) => Err(AdminError::Unknown(format!("unexpected answer: {other:?}"))),
+            // Without a target, a second transfer could give the leadership back.
+            Err(AdminError::Unknown(why)) if to.is_some() => {
+                unknown = Some(AdminError::Unknown(why.clone()));
+                Err(AdminError::TimedOut(why))
+            }
+            Err(error) => Err(error),
+        }
+    });
+    let leader = transferred.map_err(|error| unknown.unwrap_or(error))?;
     if args.json {
         out.json(&json!({ "group": group, "leader": leader }))?;
     } else {
@@ -36,7 +48,21 @@ pub(super) fn rebalance(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let Rebalanced { moved, stuck, .. } = hosts.rebalance()?;
+    let Rebalanced {
+        mut moved,
+        mut stuck,
+        ..
+    } = Rebalanced::default();
+    let outcome = hosts.retry(|hosts| {
+        let round = hosts.rebalance()?;
+        moved.extend(round.moved);
+        stuck = round.stuck;
+        let why = stuck.values().next().cloned();
+        why.map_or(Ok(()), |why| Err(AdminError::TimedOut(why)))
+    });
+    if stuck.is_empty() {
+        outcome?;
+    }
     if args.json {
         let moves = moved
             .iter()

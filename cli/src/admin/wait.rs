@@ -45,8 +45,9 @@ fn look(
     args: &AdminArgs,
     goal: &mut Option<Goal>,
 ) -> Result<String, AdminError> {
-    let group = one_group(hosts, args.group)?;
-    check(&hosts.survey(false)?, group, what, goal).map_err(AdminError::TimedOut)
+    let survey = hosts.survey(false)?;
+    let group = one_group(&survey.groups(), args.group)?;
+    check(&survey, group, what, goal).map_err(AdminError::TimedOut)
 }
 
 /// Describes the state that was reached, or what is missing.

@@ -131,6 +131,7 @@ fn the_tool_spreads_leaders_only_to_members_that_are_ready() {
     only_ready_members_lead(|hosts, can_be_even| {
         let mut command = Command::new(ringraft());
         command.args(["admin", "--peers", &hosts.members[0].addr, "rebalance"]);
+        command.args((!can_be_even).then_some("--timeout=3"));
         let output = command.output().expect("it runs");
         assert_eq!(
             output.status.code(),

@@ -13,7 +13,7 @@ use crate::load::Load;
 use crate::until;
 
 /// Runs `ringraft admin` with this command line, and returns its exit code and output.
-fn admin(cluster: &Cluster, via: usize, line: &str) -> (i32, String) {
+pub(crate) fn admin(cluster: &Cluster, via: usize, line: &str) -> (i32, String) {
     let peers = format!("127.0.0.1:{}", cluster.raft_port(via));
     let mut command = Command::new(ringraft());
     command.args(["admin", "--peers", &peers]);
@@ -32,7 +32,7 @@ fn top(cluster: &Cluster, via: usize) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-fn done(cluster: &Cluster, via: usize, line: &str) -> String {
+pub(crate) fn done(cluster: &Cluster, via: usize, line: &str) -> String {
     let (code, text) = admin(cluster, via, line);
     assert_eq!(code, 0, "{line}: {text}");
     text

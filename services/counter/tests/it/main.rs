@@ -17,6 +17,7 @@ mod load;
 mod members;
 mod monitoring;
 mod ordinary;
+mod patience;
 mod reads;
 mod rejoin;
 mod runbook;

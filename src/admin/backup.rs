@@ -1,0 +1,142 @@
+//! Fetches a backup for an operator, from the first node that can give one.
+
+use std::cmp::Reverse;
+use std::io::{self, Write};
+use std::time::Instant;
+
+use crate::admin::hosts::{AdminError, Hosts, Survey};
+use crate::admin::message::{Answer, Command, Request};
+
+/// The destination of a backup.
+struct Destination<'a> {
+    to: &'a mut dyn Write,
+    /// A write was attempted, so no other backup can follow.
+    is_used: bool,
+}
+
+impl Hosts {
+    /// Writes a backup of a group to `to`
+    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
+    /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
+    /// node to ask; `None` for the followers in turn, and the leader last. Until the first byte
+    /// arrives, it waits for elections, restarts and other backups, within the `patience` given to
+    /// `new`.
+    ///
+    /// A node that is named also answers without a leader, with what it has: at once if no majority
+    /// of the voters answers, otherwise after half of the `patience`.
+    ///
+    /// # Errors
+    /// `Refused` and `TimedOut` as the node says, `Unreachable` if it does not answer, `Unknown` if
+    /// it is lost during the backup, or if `to` fails. What was written is of no use then.
+    pub fn back_up(
+        &mut self,
+        group: u32,
+        from: Option<u32>,
+        to: &mut dyn Write,
+    ) -> Result<(u32, u64), AdminError> {
+        let (begin, mut to) = (Instant::now(), Destination { to, is_used: false });
+        self.retry(|hosts| {
+            let survey = hosts.survey(false)?;
+            let stale = survey.leader(group).is_none();
+            let awaits_leader = stale && begin.elapsed() < hosts.patience / 2;
+            let nodes = match from {
+                None => sources(&survey, group),
+                Some(node) if !survey.group(group).any(|(id, _)| id == node) => {
+                    let why = format!("node {node} does not answer for group {group}");
+                    return Err(AdminError::Unreachable(match &*survey.why_silent() {
+                        "" => why,
+                        silent => format!("{why}: {silent}"),
+                    }));
+                }
+                Some(node) if awaits_leader && may_elect(&survey, group, node) => Vec::new(),
+                Some(node) => vec![node],
+            };
+            let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
+            request.limit_ms = hosts.patience.as_millis() as u64;
+            let mut failure = None;
+            for node in nodes {
+                match hosts.export(node, &request, &mut to) {
+                    Ok(index) => return Ok((node, index)),
+                    Err(error) if to.is_used => return Err(error),
+                    // One node's refusal does not end the wait for another.
+                    Err(error) => failure = failure.filter(|it| hosts.may_pass(it)).or(Some(error)),
+                }
+            }
+            Err(failure.unwrap_or_else(|| {
+                AdminError::TimedOut(format!(
+                    "group {group} has no leader: name a node, for a backup with what it has"
+                ))
+            }))
+        })
+    }
+
+    /// Asks a node that has answered the last survey. Once `to` is used, no error may pass.
+    fn export(
+        &mut self,
+        node: u32,
+        request: &Request,
+        to: &mut Destination<'_>,
+    ) -> Result<u64, AdminError> {
+        let client = self
+            .open
+            .get_mut(&node)
+            .ok_or(io::Error::from(io::ErrorKind::NotConnected));
+        let why = match client.and_then(|client| client.export_snapshot(request, to)) {
+            Ok(Answer::Done {
+                index: Some(index), ..
+            }) => return Ok(index),
+            Ok(Answer::TryAgain { why }) => format!("node {node}: {why}"),
+            Ok(other) => {
+                let error = AdminError::of(&other).filter(|error| !self.may_pass(error));
+                let unexpected = || AdminError::Unknown(format!("unexpected answer: {other:?}"));
+                return Err(error.unwrap_or_else(unexpected));
+            }
+            Err(error) => {
+                self.open.remove(&node);
+                format!("node {node} did not send the whole backup: {error}")
+            }
+        };
+        Err(if to.is_used {
+            AdminError::Unknown(why)
+        } else {
+            AdminError::TimedOut(why)
+        })
+    }
+}
+
+/// The sound followers, the most advanced first, and then their leader. Empty without a leader.
+fn sources(survey: &Survey, group: u32) -> Vec<u32> {
+    let Some((leader, leaders_report)) = survey.leader(group) else {
+        return Vec::new();
+    };
+    let mut followers = Vec::from_iter(survey.group(group).filter(|(node, report)| {
+        let follows = report.leader == Some(leader) && report.founding == leaders_report.founding;
+        *node != leader && follows && !report.healing && report.problems.is_empty()
+    }));
+    followers.sort_by_key(|(node, report)| Reverse((report.applied, *node)));
+    followers
+        .iter()
+        .map(|(node, _)| *node)
+        .chain([leader])
+        .collect()
+}
+
+/// Whether a majority of the voters that `node` knows answers, and takes part in the group.
+fn may_elect(survey: &Survey, group: u32, node: u32) -> bool {
+    let report = |id: u32| survey.hosts.get(&id)?.group(group);
+    let members = report(node).into_iter().flat_map(|own| &own.members.list);
+    let voters = members.filter(|member| member.votes);
+    let reports = voters.clone().filter_map(|voter| report(voter.id));
+    voters.count() < 2 * reports.filter(|it| it.is_member != Some(false)).count()
+}
+
+impl Write for Destination<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.is_used = true;
+        self.to.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
