@@ -326,7 +326,7 @@ pub struct SnapshotStatus {
     /// The last failures to take, receive, send or remove a snapshot. Each ends when the same kind
     /// of work succeeds, or is not needed any more.
     pub error: Option<String>,
-    /// Damage in the log or in a snapshot that is not repaired yet.
+    /// Damage in the log or in a snapshot that is neither repaired nor removed yet.
     pub damage: Option<String>,
 }
 

@@ -22,6 +22,7 @@ use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
 use storage::{Dir, SnapshotId, Snapshots, StorageError};
 
 use crate::config::Config;
+use crate::flow::background::damage::Findings;
 use crate::flow::handoff::repair_request::{RepairRequest, Wanted};
 use crate::flow::shared::Shared;
 use crate::types::Index;
@@ -74,8 +75,8 @@ pub(super) struct Scrubber<D: Dir> {
     log: Scrub<D>,
     repair: Option<Box<Repair<D>>>,
     repair_request: Arc<RepairRequest>,
-    /// The last repair of this pass. Found damaged again, it is not repeated.
-    last_repair: Option<Box<(String, Index)>>,
+    /// `None` while there are none.
+    findings: Option<Box<Findings>>,
     snapshots: Snapshots<D>,
     /// `None` while the pass reads the log.
     unread: Option<Box<Unread>>,
@@ -101,7 +102,7 @@ impl<D: Dir> Scrubber<D> {
             log,
             repair: None,
             repair_request,
-            last_repair: None,
+            findings: None,
             snapshots,
             unread: None,
             every_us,
@@ -131,8 +132,37 @@ impl<D: Dir> Scrubber<D> {
         self.repair.is_some() && self.repair_request.is_answered()
     }
 
+    /// Shows the damage that remains in the status.
+    pub(super) fn report_damage(&mut self, shared: &Shared) {
+        let Some(findings) = &mut self.findings else {
+            return;
+        };
+        let snapshot = self.snapshots.newest().map_or(0, |id| id.index);
+        let remaining = findings.remaining(shared.watermarks.first.get(), snapshot);
+        shared.report.snapshots().damage = remaining.cloned();
+        self.findings.take_if(|it| **it == Findings::default());
+    }
+
+    /// Reports a damaged snapshot, after the attempt to set it aside.
+    pub(super) fn report_bad_snapshot(&mut self, id: SnapshotId, what: &str, shared: &Shared) {
+        let is_listed = self.snapshots.list().contains(&id);
+        self.findings()
+            .add_snapshot(id.index + u64::from(is_listed), what);
+        self.report_damage(shared);
+    }
+
+    fn findings(&mut self) -> &mut Findings {
+        self.findings.get_or_insert_default()
+    }
+
     /// Reads on, or continues a repair.
     pub(super) fn step(&mut self, now_us: u64, shared: &Shared) -> Option<ScrubEvent> {
+        let event = self.advance(now_us, shared);
+        self.report_damage(shared);
+        event
+    }
+
+    fn advance(&mut self, now_us: u64, shared: &Shared) -> Option<ScrubEvent> {
         if let Some(repair) = self.repair.take() {
             return self.continue_repair(now_us, shared, *repair);
         }
@@ -170,7 +200,9 @@ impl<D: Dir> Scrubber<D> {
                 snapshots: self.snapshots.list(),
                 notes: NotesCheck::begin(&shared.subscribers.notes),
             }));
-            self.last_repair = None;
+            if let Some(findings) = &mut self.findings {
+                findings.end_pass();
+            }
         }
         let bad = step.damage?;
         shared.report.repairs().found += 1;
@@ -178,6 +210,7 @@ impl<D: Dir> Scrubber<D> {
             upto: bad.index.unwrap_or(step.upto),
             what: bad.to_string(),
         };
+        self.findings().add_record(damage.upto, &damage.what);
         self.begin_repair(now_us, shared, damage)
     }
 
@@ -185,7 +218,7 @@ impl<D: Dir> Scrubber<D> {
         let Some(records) = self.log.start_repair(shared.watermarks.certain()) else {
             return Some(ScrubEvent::Damaged(damage));
         };
-        if self.last_repair.as_deref() == Some(&(records.file(), records.index())) {
+        if self.findings().last_repair == Some((records.file(), records.index())) {
             return Some(ScrubEvent::Damaged(damage)); // The disk does not keep it.
         }
         let mut repair = Repair {
@@ -197,7 +230,7 @@ impl<D: Dir> Scrubber<D> {
         if repair.records.next_fetch().is_none() {
             return match repair.records.write(&[]) {
                 Ok(_) => Some(self.end_repair(repair, "its header was rewritten")),
-                Err(error) => Some(give_up(repair, &error)),
+                Err(error) => Some(self.give_up(repair, &error)),
             };
         }
         if !shared.report.has_peers() {
@@ -233,7 +266,7 @@ impl<D: Dir> Scrubber<D> {
         self.due_us = now_us;
         let (from, records) = match answer {
             Ok(answer) => answer,
-            Err(why) => return Some(give_up(repair, &why)),
+            Err(why) => return Some(self.give_up(repair, &why)),
         };
         match repair.records.write(&records) {
             Ok(RepairedRecords::Done(count)) => {
@@ -251,8 +284,8 @@ impl<D: Dir> Scrubber<D> {
                 repair.not_from.push(from);
             }
             Ok(RepairedRecords::More) if repair.requests < MAX_REQUESTS => {}
-            Ok(RepairedRecords::More) => return Some(give_up(repair, &"too much is damaged")),
-            Err(error) => return Some(give_up(repair, &error)),
+            Ok(RepairedRecords::More) => return Some(self.give_up(repair, &"too much is damaged")),
+            Err(error) => return Some(self.give_up(repair, &error)),
         }
         self.request(now_us, repair);
         None
@@ -261,8 +294,16 @@ impl<D: Dir> Scrubber<D> {
     fn end_repair(&mut self, repair: Repair<D>, how: &str) -> ScrubEvent {
         let (file, index) = (repair.records.file(), repair.records.index());
         self.log.recheck(index);
-        self.last_repair = Some(Box::new((file, index)));
+        self.findings().last_repair = Some((file, index));
+        self.findings().remove_record(repair.damage.upto);
         ScrubEvent::Repaired(format!("{}; {how}", repair.damage.what))
+    }
+
+    fn give_up(&mut self, repair: Repair<D>, why: &dyn fmt::Display) -> ScrubEvent {
+        let Damage { upto, what } = repair.damage;
+        let what = format!("{what}; it could not be repaired: {why}");
+        self.findings().add_record(upto, &what);
+        ScrubEvent::Damaged(Damage { upto, what })
     }
 
     /// Reads a piece of the notes. The pass ends with their last one.
@@ -309,9 +350,11 @@ impl<D: Dir> Scrubber<D> {
         }
         let set_aside = self.snapshots.reject(id);
         let and = set_aside.err().map(|error| format!("; {error}"));
+        let what = format!("{error}{}", and.unwrap_or_default());
+        self.report_bad_snapshot(id, &what, shared);
         Some(Damage {
             upto: id.index,
-            what: format!("{error}{}", and.unwrap_or_default()),
+            what,
         })
     }
 }
@@ -331,10 +374,4 @@ pub(super) fn verify<D: Dir>(
         }
         on_read(bytes);
     })
-}
-
-fn give_up<D: Dir>(repair: Repair<D>, why: &dyn fmt::Display) -> ScrubEvent {
-    let Damage { upto, what } = repair.damage;
-    let what = format!("{what}; it could not be repaired: {why}");
-    ScrubEvent::Damaged(Damage { upto, what })
 }

@@ -83,6 +83,7 @@ impl<D: Dir> BackgroundWorker<D> {
     pub(crate) fn maintain(&mut self, now_us: u64) -> usize {
         self.check_directory(now_us);
         self.remove_old_notes();
+        self.scrubber.report_damage(&self.shared);
         if self.scrubber.reads_snapshot(now_us) {
             0
         } else {
@@ -118,11 +119,9 @@ impl<D: Dir> BackgroundWorker<D> {
                     group,
                     "damage found, fetching the records from the peers: {what}"
                 );
-                report.snapshots().damage = Some(what);
             }
             Some(ScrubEvent::Repaired(what)) => {
                 tracing::warn!(node, group, "repaired: {what}");
-                report.snapshots().damage = None;
                 let mut repairs = report.repairs();
                 repairs.repaired += 1;
                 repairs.last = Some(format!("repaired: {what}"));
@@ -134,8 +133,7 @@ impl<D: Dir> BackgroundWorker<D> {
                     "damage found, a snapshot will supersede it: {what}. If snapshots are unsupported: {}",
                     report.advice_on_damage()
                 );
-                report.repairs().last = Some(what.clone());
-                report.snapshots().damage = Some(what);
+                report.repairs().last = Some(what);
                 if !self.space.supersede_damage(upto) {
                     self.shared.handoff.want();
                 }
@@ -203,7 +201,7 @@ impl<D: Dir> BackgroundWorker<D> {
         repairs.found += 1;
         repairs.last = Some(what.clone());
         drop(repairs);
-        self.shared.report.snapshots().damage = Some(what);
+        self.scrubber.report_bad_snapshot(id, &what, &self.shared);
         self.space.note_change();
         self.shared.handoff.want();
     }

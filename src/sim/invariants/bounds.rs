@@ -66,7 +66,8 @@ pub(crate) fn positions(
 /// suffices.
 fn check_compaction(compact: u64, process: &Process, was_full: bool) -> Result<(), String> {
     let snapshots = process.stages.append.log().snapshots().list();
-    let had_rot = process.shared.report.snapshots().damage.is_some();
+    let repairs = process.shared.report.repairs();
+    let had_rot = repairs.repaired < repairs.found;
     let allowed = match &*snapshots {
         [.., newest] if had_rot || was_full => newest.index,
         [.., older, _] => older.index,

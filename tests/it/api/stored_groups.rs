@@ -235,4 +235,17 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     });
     admin("status --group 2", 0, "GENERATION");
     admin("--json status --group 2", 0, "\"generation\": 1");
+
+    admin(
+        "delete-group --group 2 --close --node 3",
+        0,
+        "node 3: deleted",
+    );
+    admin("status --group 2", 1, "has not opened the group");
+    admin("remove 3 --group 2", 0, "members of entry");
+    until("the alarm has ended", || {
+        let mut command = Command::new(ringraft());
+        command.args(["admin", "--peers", &hosts.members[0].addr, "status"]);
+        command.output().expect("it runs").status.success()
+    });
 }

@@ -16,7 +16,7 @@ use crate::snapshots::{assert_same_state, fill, snapshot_number};
 use crate::until;
 
 /// Snapshots on request only and no compaction, so that every kind of file exists.
-const KEEP: [&str; 4] = [
+pub(crate) const KEEP: [&str; 4] = [
     "--snapshot-every-bytes",
     "0",
     "--trailing-entries",
@@ -32,17 +32,17 @@ const EIGHT_SEGMENTS: Writes = [90, 90, 150];
 const FEW: Writes = [10, 10, 10];
 
 /// A byte to flip.
-struct Damage {
+pub(crate) struct Damage {
     file: PathBuf,
     offset: u64,
 }
 
 impl Damage {
-    fn at(file: PathBuf, offset: u64) -> Self {
+    pub(crate) fn at(file: PathBuf, offset: u64) -> Self {
         Self { file, offset }
     }
 
-    fn inject(&self) {
+    pub(crate) fn inject(&self) {
         let file = OpenOptions::new().read(true).write(true).open(&self.file);
         let file = file.unwrap_or_else(|error| panic!("{}: {error}", self.file.display()));
         let mut byte = [0];
@@ -53,7 +53,7 @@ impl Damage {
     }
 
     /// The place as the tool and the node report it.
-    fn place(&self) -> String {
+    pub(crate) fn place(&self) -> String {
         let name = self.file.file_name().expect("a file has a name");
         name.to_string_lossy().into_owned()
     }
@@ -70,7 +70,7 @@ enum Recovery {
     Scrubbed,
 }
 
-fn files(dir: PathBuf, extension: &str) -> Vec<PathBuf> {
+pub(crate) fn files(dir: PathBuf, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut paths: Vec<PathBuf> = entries
         .map(|entry| entry.expect("a directory entry").path())
@@ -81,7 +81,7 @@ fn files(dir: PathBuf, extension: &str) -> Vec<PathBuf> {
 }
 
 /// The segments that contain records: at least `least`.
-fn segments(group: &Path, least: usize) -> Vec<PathBuf> {
+pub(crate) fn segments(group: &Path, least: usize) -> Vec<PathBuf> {
     let has_records = |path: &PathBuf| {
         let mut word = [0; 8];
         let file = File::open(path).expect("a segment can be read");
@@ -213,8 +213,15 @@ fn assert_reported(cluster: &Cluster, victim: usize, recovery: Recovery, damage:
     if recovery == Recovery::Scrubbed {
         until("the scrubber reports the damage", || {
             let section = cluster.section(victim, "snapshot");
-            section.is_some_and(|section| section.text("damage").contains(&damage.place()))
+            section.is_some_and(|section| section.text("last_repair").contains(&damage.place()))
         });
+        assert_eq!(snapshot_number(cluster, victim, "damage_found"), 1);
+        let section = cluster.section(victim, "snapshot").expect("it answers");
+        assert_eq!(
+            section.find("damage"),
+            None,
+            "the newer snapshot replaces it"
+        );
         return;
     }
     let count = |field: &str| snapshot_number(cluster, victim, field);
@@ -263,6 +270,7 @@ fn check_online_repair(find: impl FnOnce(&Path) -> Damage) {
     let section = cluster
         .section(victim, "snapshot")
         .expect("the server answers");
+    assert_eq!(section.find("damage"), None);
     let last = section.text("last_repair").to_owned();
     assert!(
         last.starts_with("repaired:") && last.contains(&damage.place()),

@@ -7,6 +7,7 @@
 //! `cluster` and `load` are the tools for that. This file runs the suite that every server passes.
 
 mod admin;
+mod alarms;
 mod cluster;
 mod corruption;
 mod counter;

@@ -15,8 +15,8 @@ use crate::cluster::Cluster;
 use crate::{DEADLINE, until, until_some};
 
 /// A cluster whose servers have an endpoint each.
-struct Monitored {
-    cluster: Cluster,
+pub(crate) struct Monitored {
+    pub(crate) cluster: Cluster,
     ports: Vec<u16>,
     _claim: Ports,
 }
@@ -29,7 +29,7 @@ impl Monitored {
         Self::start_with(count, &[])
     }
 
-    fn start_with(count: usize, args: &[&str]) -> Self {
+    pub(crate) fn start_with(count: usize, args: &[&str]) -> Self {
         let mut claim = Ports::claim();
         let mut monitored = Self {
             cluster: Cluster::prepare(count),
@@ -41,13 +41,13 @@ impl Monitored {
         monitored
     }
 
-    fn start_node(&mut self, id: usize, args: &[&str]) {
+    pub(crate) fn start_node(&mut self, id: usize, args: &[&str]) {
         let addr = format!("127.0.0.1:{}", self.ports[id - 1]);
         let args = [&["--metrics", &addr], args].concat();
         self.cluster.start_with_more(id, &args);
     }
 
-    fn get(&self, id: usize, path: &str) -> io::Result<Answer> {
+    pub(crate) fn get(&self, id: usize, path: &str) -> io::Result<Answer> {
         send(
             self.ports[id - 1],
             &format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n"),
