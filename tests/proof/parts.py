@@ -78,6 +78,8 @@ cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --se
     links = f"""{OPTIMISED}
 cargo build --config .ci/optimised.toml --workspace --locked --example links-host
 tests/links/run --counter {COUNTER} --host target/optimised/debug/examples/links-host"""
+    soak = f"""{OPTIMISED}
+tests/proof/soak/run --counter {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
     zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
@@ -91,6 +93,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("tests-future", FUTURE, PROGRAM_PASSED),
         Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
+        Part("soak", soak, r"^([1-9]\d* rounds .*): passed$", 900),
         histories("zookeeper"),
         histories("nacos"),
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),

@@ -11,6 +11,7 @@ sys.dont_write_bytecode = True
 
 import parts
 from results import judge
+from soak import curves
 
 HERE = Path(__file__).resolve().parent
 PARTS = """
@@ -96,6 +97,14 @@ class Parts(unittest.TestCase):
             self.assertEqual(judge(every[name], 0, output), expected)
         for part in every.values():
             subprocess.run(["bash", "-n", "-c", part.script], check=True)
+
+
+class Soak(unittest.TestCase):
+    def test_only_a_leak_counts_as_a_rise(self) -> None:
+        # A sawtooth, a constant, a warm-up, and a leak on node 2.
+        samples = [curves.Sample(at, node, [at % 10, 50, min(at, 90), at // 40 * (node == 2)])
+                   for at in range(400) for node in (1, 2, 3)]
+        self.assertEqual(curves.rises(samples), ["node 2: descriptors: from 3 to 8"])
 
 
 if __name__ == "__main__":
