@@ -89,8 +89,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// All checksums were verified before. May run on another thread than `apply`, but never
     /// concurrently with another method. If the node is shut down meanwhile, reading fails: return
-    /// the error; the state machine is not used again. So drop the old state before you read the new
-    /// one, and the node needs no memory for both.
+    /// the error; the state machine is not used again. So drop the old state before you read the
+    /// new one, and the node needs no memory for both.
     ///
     /// # Errors
     /// Stops the node, or prevents its start.
