@@ -51,8 +51,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         let is_meant = hello.target == self.config.node_id
             && hello.node != self.config.node_id
             && dialed.is_none_or(|dialed| dialed == hello.node);
-        let is_proven =
-            hello.guard == conn.guard.kind() && self.is_certified(conn, hello.node, &hello.address);
+        let is_proven = hello.guard == conn.guard.kind()
+            && self.is_certified(conn, hello.node, &hello.address) == Some(true);
         if hello.note.is_empty() || !is_meant || !is_proven {
             return false;
         }

@@ -143,7 +143,9 @@ impl<B: AsRef<[u8]>> Net<B> {
             return Ok(());
         }
         let id = if is_client { 0 } else { hello.node };
-        if !self.is_certified(conn, id, &hello.address) {
+        // The poll cannot wait for a lookup. The node dials again.
+        let is_certified = self.is_certified(conn, id, &hello.address);
+        if !is_certified.ok_or(Reason::Unresolved)? {
             let (ours, theirs) = (self.config.node_id, id);
             self.refuse(key, conn, id, Refusal::Name { ours, theirs });
             return Ok(());

@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -17,6 +17,11 @@ use crate::waker::Waker;
 
 /// Minimum interval between lookups of one name, however often the peer is dialed.
 pub(crate) const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most declared names that are kept, and so the most threads that look them up.
+const MAX_DECLARED_NAMES: usize = 32;
+/// The addresses of a declared name count for this time, which outlasts the pause between dials.
+const DECLARED_NAME_LIFETIME: Duration = Duration::from_secs(60);
 
 type LookupResult = io::Result<Vec<SocketAddr>>;
 
@@ -172,6 +177,34 @@ impl PeerAddress {
             .get(self.dial_count.checked_rem(self.addrs.len())?)?;
         self.dial_count = self.dial_count.wrapping_add(1);
         Some(addr)
+    }
+}
+
+/// The addresses that unlisted nodes have declared, each with the time of its first lookup.
+#[derive(Debug, Default)]
+pub(crate) struct DeclaredNames(Vec<(PeerAddress, Instant)>);
+
+impl DeclaredNames {
+    /// Whether `name` resolves to `ip`. `None` until its first lookup has ended.
+    pub(crate) fn resolves_to(
+        &mut self,
+        name: &str,
+        ip: IpAddr,
+        resolver: &Resolver,
+        waker: Waker,
+        now: Instant,
+    ) -> Option<bool> {
+        self.0.retain_mut(|(address, since)| {
+            address.take_result();
+            address.is_lookup_pending() || now < *since + DECLARED_NAME_LIFETIME
+        });
+        if self.0.len() < MAX_DECLARED_NAMES && self.0.iter().all(|it| it.0.name != name) {
+            self.0.push((PeerAddress::new(name), now));
+        }
+        let (address, _) = self.0.iter_mut().find(|it| it.0.name == name)?;
+        address.start_lookup(resolver, waker, now);
+        let has_result = !address.addrs.is_empty() || address.last_error.is_some();
+        has_result.then(|| address.addrs.iter().any(|it| it.ip().to_canonical() == ip))
     }
 }
 

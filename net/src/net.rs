@@ -22,6 +22,7 @@ use crate::event::{Foreign, Reason, SendError, Stats};
 use crate::frame::{FIRST_RESERVED_KIND, Label, MAX_HEAD_BYTES, frame_bytes};
 use crate::hello::Refusal;
 use crate::listener::Listener;
+use crate::names::DeclaredNames;
 use crate::names::PeerAddress;
 use crate::peer::{LogLimiter, Peer, Random};
 use crate::send_queue::{Body, Full, Lane, MAX_SMALL_FRAME_BYTES};
@@ -81,6 +82,7 @@ pub struct Net<B> {
     pub(crate) note: Vec<u8>,
     /// Contacts with nodes of other clusters that the owner has not taken yet.
     pub(crate) foreign: VecDeque<Foreign>,
+    pub(crate) declared_names: DeclaredNames,
     /// The latest time known; never decreases.
     pub(crate) now: Instant,
     /// No timer is due before this.
@@ -144,6 +146,7 @@ impl<B: AsRef<[u8]>> Net<B> {
             clients: VecDeque::new(),
             note: Vec::new(),
             foreign: VecDeque::new(),
+            declared_names: DeclaredNames::default(),
             now: Instant::now(),
             wake_at: None,
             first_served: 0,

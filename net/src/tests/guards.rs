@@ -561,11 +561,16 @@ fn with_host_name_verification_a_certificate_names_the_listed_host() {
             config.guard = guards[config.node_id as usize - 1].clone();
             config.max_client_message_bytes = 1000;
             config.max_unlisted = 1;
-            config.address = "declared.test:1".into();
+            let declared = ["elsewhere.test", "nowhere.test"]
+                .into_iter()
+                .find(|it| *it == names[0]);
+            config.address = format!("{}:1", declared.unwrap_or("declared.test"));
             config.resolver = Resolver::new(|name| {
-                Ok(Vec::from_iter(
-                    name.replace("two.test", "127.0.0.1").parse(),
-                ))
+                let name = name
+                    .replace("two.test", "127.0.0.1")
+                    .replace("declared.test", "127.0.0.1")
+                    .replace("elsewhere.test", "127.0.0.2");
+                Ok(Vec::from_iter(name.parse()))
             });
         });
         let two = format!("two.test:{}", world.node(2).addr.port());
@@ -588,6 +593,8 @@ fn with_host_name_verification_a_certificate_names_the_listed_host() {
         (["other.test", "two.test"], false, true, None),
         (["declared.test", "two.test"], true, false, None),
         (["other.test", "two.test"], true, false, by_two),
+        (["elsewhere.test", "two.test"], true, false, by_two),
+        (["nowhere.test", "two.test"], true, false, by_two),
     ] {
         world(names, includes_accepted, is_listed).until(&format!("{names:?}"), |world| {
             let stats = world.node(1).net.stats(2).expect("a peer");
