@@ -15,6 +15,11 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Unanswered probes that end the connection, a minute after the client's last packet.
 const PROBE_COUNT: u32 = 3;
+/// The silence after which the probes end a connection. A shorter `TCP_USER_TIMEOUT` would
+/// override their count, so that one lost probe could end it.
+#[doc(hidden)]
+pub const KEEPALIVE_TIMEOUT: Duration =
+    IDLE_TIME.saturating_add(PROBE_INTERVAL.saturating_mul(PROBE_COUNT));
 
 /// Sets the options of a connection with a client: TCP keepalive, and no delay for short messages.
 pub fn set_client_options(socket: &impl AsFd) -> io::Result<()> {

@@ -126,7 +126,7 @@ pub use crate::guard::HostCheck;
 pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
 #[doc(hidden)]
-pub use crate::keepalive::set_client_options;
+pub use crate::keepalive::{KEEPALIVE_TIMEOUT, set_client_options};
 #[doc(hidden)]
 pub use crate::listener::Listener;
 pub use crate::local::{all_addresses, wait_for_own_address};

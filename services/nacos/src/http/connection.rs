@@ -38,8 +38,6 @@ use crate::app::cost;
 /// How long a client may take to begin with TLS, and for the head of a request, and stay idle
 /// between two.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a client may leave an answer unread, or be gone without a word.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may go on sending a request that is answered already.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,7 +46,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
     net::set_client_options(stream)?;
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE_TIMEOUT))?;
+    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(net::KEEPALIVE_TIMEOUT))?;
     Ok(Peer(stream.peer_addr()?.ip()))
 }
 
@@ -270,5 +268,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_timeout_of_a_connection_outlasts_all_its_probes() -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let stream = TcpStream::connect(listener.local_addr()?).await?;
+        prepare(&stream)?;
+        let socket = socket2::SockRef::from(&stream);
+        let probes = socket.tcp_keepalive_interval()? * socket.tcp_keepalive_retries()?;
+        assert!(socket.tcp_user_timeout()? >= Some(socket.tcp_keepalive_time()? + probes));
+        Ok(())
     }
 }
