@@ -58,6 +58,7 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
             kind,
             wire::digest::encode_outputs(message).as_ref().to_vec(),
         ),
+        Frame::MemberMessage => (kind, Vec::new()),
         Frame::Refused { limit } => (kind, wire::forward(0, limit).as_ref().to_vec()),
     };
     Some(Reread { kind, head, text })

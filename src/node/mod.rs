@@ -51,6 +51,7 @@ use crate::types::{Index, Member, Members, NewLeader, NodeId};
 use crate::unfit::Unfit;
 use crate::util::clock::{deadline, micros, time_left};
 use crate::wire::MAX_ATTACHED;
+use crate::wire::level::Level;
 
 /// The writes that a read must see. Only [`Log`](Consistency::Log) appends an entry to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -515,8 +516,40 @@ impl Node {
         }
     }
 
-    /// Takes the next message of [`message_leader`](Node::message_leader), and the node that has
-    /// sent it; `None` if there is none. Up to 1,024 wait, and then the oldest are lost.
+    /// Sends a message of up to 32 KiB to a member, which may be this node: it takes it with
+    /// [`next_message`](Node::next_message). The message travels with the heartbeats, so it waits
+    /// for no command and no disk. It is lost without a connection, or if 256 KiB wait for that
+    /// member.
+    ///
+    /// Returns `false`, and sends nothing, if the member runs a release before 0.1.3 or has never
+    /// connected to this process.
+    ///
+    /// # Errors
+    /// `TooLarge` and `Stopped`: the message was not sent.
+    pub fn message_member(&self, to: NodeId, message: &[u8]) -> Result<bool, ProposeError> {
+        /// An eighth of the small lane, so that heartbeats find room.
+        const MAX_BYTES: usize = 32 << 10;
+        let shared = &self.inner.shared;
+        if message.len() > MAX_BYTES {
+            return Err(ProposeError::TooLarge { max: MAX_BYTES });
+        }
+        if shared.is_stopping() {
+            return Err(ProposeError::Stopped);
+        }
+        if to == shared.id {
+            shared.messages.push(to.0, message);
+        } else if shared.levels.of(to.0.into()) < Level::MEMBER_MESSAGES {
+            return Ok(false);
+        } else {
+            shared.messages.send(to.0, message);
+            shared.wake_all();
+        }
+        Ok(true)
+    }
+
+    /// Takes the next message of [`message_leader`](Node::message_leader) or
+    /// [`message_member`](Node::message_member), and the node that has sent it; `None` if there is
+    /// none. Up to 1,024 wait, and then the oldest are lost.
     pub fn next_message(&self) -> Option<(NodeId, Box<[u8]>)> {
         let (from, message) = self.inner.shared.messages.next()?;
         Some((NodeId(from), message))
@@ -560,6 +593,34 @@ impl Node {
     #[doc(alias = "health")]
     pub fn fitness(&self) -> Result<(), Unfit> {
         self.inner.shared.fitness()
+    }
+
+    /// Returns the age and the index of the last round of reads that a majority has confirmed. That
+    /// long ago, nothing beyond the index was committed, and no later leader was elected. So a node
+    /// that has [`applied`](Node::applied) the index is behind by that age at most.
+    ///
+    /// Takes no lock. The age grows also while the node's threads hang.
+    pub fn commit_bound(&self) -> Option<(Duration, Index)> {
+        let shared = &self.inner.shared;
+        let (when_us, index) = shared.commit_bound.get()?;
+        let age_us = shared.clock.now_us().saturating_sub(when_us);
+        Some((Duration::from_micros(age_us), index))
+    }
+
+    /// Begins a round that renews [`commit_bound`](Node::commit_bound), and wakes a quiescent
+    /// group. Unlike a read, it works while commands take all room for requests. The round may fail
+    /// without notice, so repeat the call while the bound is too old.
+    pub fn renew_commit_bound(&self) {
+        let _ = self.inner.ingress.read.try_send(|slot| {
+            slot.level = ReadLevel::Round;
+            slot.max_wait = u64::MAX;
+            slot.token = 0;
+        });
+    }
+
+    /// Returns the index of the last entry that this node has applied. Takes no lock.
+    pub fn applied(&self) -> Index {
+        self.inner.shared.watermarks.applied.get()
     }
 
     /// Returns the leader, as far as this node knows. Takes no lock.

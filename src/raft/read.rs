@@ -201,6 +201,11 @@ impl Core {
         (now_us <= when_us.saturating_add(max_age_us)).then_some(index)
     }
 
+    /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
+    pub(crate) fn commit_bound(&self) -> Option<(u64, u64)> {
+        self.reads.commit_bound
+    }
+
     /// Sends the request for the reads that have none, if it is due.
     fn forward_reads(&mut self) {
         let Some(leader) = self.leader else {

@@ -43,8 +43,10 @@ impl Level {
     pub(crate) const WALL_CLOCKS: Self = Self(6);
     /// The entries of claims, and session tables with keys.
     pub(crate) const CLAIMS: Self = Self(6);
+    /// The embedder's messages from member to member.
+    pub(crate) const MEMBER_MESSAGES: Self = Self(7);
     /// The level that this build reads.
-    pub(crate) const OWN: Self = Self::FITNESS;
+    pub(crate) const OWN: Self = Self::MEMBER_MESSAGES;
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 5;

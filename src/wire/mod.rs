@@ -48,6 +48,8 @@ const LEASE_REQUEST: u8 = 20;
 const LEASE_GRANT: u8 = 21;
 /// From [`level::Level::REQUESTED_LEADERS`] on.
 const TIMEOUT_NOW_BY_REQUEST: u8 = 22;
+/// A message of the embedder, from [`level::Level::MEMBER_MESSAGES`] on.
+pub(crate) const MEMBER_MESSAGE: u8 = 48;
 /// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a heal request
 /// or its reply. The core's request ids are below it.
 const HEALING: u64 = 1 << 63;
@@ -279,6 +281,7 @@ pub(crate) enum Frame<'a> {
     Time(TimeMessage),
     Ready(ReadyMessage),
     Delays(Delays),
+    MemberMessage,
 }
 
 /// Why a head cannot be decoded.
@@ -341,6 +344,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         delays::DELAYS => delays::decode(head).map(Frame::Delays),
         READY => ready::decode(head).map(Frame::Ready),
         TIME => time::decode(head).map(Frame::Time),
+        MEMBER_MESSAGE => exactly(kind, head).map(|[]| Frame::MemberMessage),
         _ => Err(HeadError::Kind(kind)),
     }
 }

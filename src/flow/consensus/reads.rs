@@ -76,12 +76,14 @@ impl Engine {
             return 0;
         }
         let waited = self.unconfirmed.len();
+        let mut wants_round = false;
         let taken = ring.drain_while(8 * TURN, |slot| {
             let committed = self.publisher.committed;
             match slot.level {
                 _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}
                 ReadLevel::Linearizable => self.confirm(slot, 0, true),
                 ReadLevel::CaughtUp => self.confirm(slot, 0, false),
+                ReadLevel::Round => wants_round = !self.is_out(),
                 ReadLevel::Stale if self.core.is_excluded() => self.refuse(Token(slot.token)),
                 ReadLevel::Stale => self.answer_at(0, slot.token),
                 ReadLevel::Applied { index } => self.send_to_apply(
@@ -124,7 +126,7 @@ impl Engine {
             }
             self.timed = timed;
         }
-        if self.unconfirmed.len() > waited || self.can_repeat_reads() {
+        if wants_round || self.unconfirmed.len() > waited || self.can_repeat_reads() {
             self.reads_wait = false;
             self.begin_round(now_us);
         }
@@ -174,6 +176,9 @@ impl Engine {
                 return self.shared.fail(Fault::ForeignState { applied });
             }
             self.state_ahead = None;
+        }
+        if let Some((when_us, index)) = self.core.commit_bound() {
+            self.shared.commit_bound.set(when_us, index);
         }
         while let Some(read) = self.next_of(request) {
             let index = index.saturating_sub(read.max_lag);

@@ -200,6 +200,9 @@ impl Network {
                 sent += 1;
             }
         }
+        if self.shared.messages.has_outgoing() {
+            sent += self.outbound.member_messages(link);
+        }
         for order in self.outbound.take_orders() {
             self.inbound.obey(order);
         }
@@ -273,6 +276,7 @@ impl Network {
             || self.outbound.has_work()
             || self.inbound.has_work()
             || self.shared.readiness.has_outgoing()
+            || self.shared.messages.has_outgoing()
             || self.inbound.digests.has_work(&self.shared)
     }
 }

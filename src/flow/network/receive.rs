@@ -304,6 +304,7 @@ impl Inbound {
                 let is_ready = |index| self.shared.is_ready_to_lead(index);
                 self.shared.readiness.receive(peer, message, is_ready);
             }
+            Ok(wire::Frame::MemberMessage) => self.shared.messages.push(peer as u32, body),
             Ok(wire::Frame::Delays(delays)) => {
                 self.backlog.small(peer, PeerEvent::Delays(delays), &[])
             }

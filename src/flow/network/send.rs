@@ -167,6 +167,25 @@ impl Outbound {
         rings.visit(bit::SEND_BULK, bulk, |ring| ring.drain_while(TURN, send))
     }
 
+    /// Sends the embedder's messages. The embedder repeats one that is lost.
+    #[cold]
+    pub(super) fn member_messages(&self, link: &mut impl Link) -> usize {
+        let messages = std::iter::from_fn(|| self.shared.messages.next_outgoing());
+        let mut count = 0;
+        for (to, message) in messages.take(TURN) {
+            let _ = link.send(Outgoing {
+                to: to.into(),
+                group: self.group,
+                lane: Lane::Small,
+                kind: wire::MEMBER_MESSAGE,
+                head: &[],
+                body: Some(Body::Pooled(Pooled::copy_of(&message, &self.pool))),
+            });
+            count += 1;
+        }
+        count
+    }
+
     pub(super) fn take_orders(&mut self) -> Vec<Order> {
         std::mem::take(&mut self.orders)
     }

@@ -2,12 +2,13 @@
 //! that the stages publish, and the order to stop.
 
 pub(crate) mod ack_metadata;
+mod commit_bound;
 pub(crate) mod digests;
 pub(crate) mod exports;
 pub(crate) mod failures;
 pub(crate) mod fitness;
 pub(crate) mod intake;
-pub(crate) mod leader_inbox;
+pub(crate) mod messages;
 pub(crate) mod peer_levels;
 pub(crate) mod readiness;
 pub(crate) mod refusals;
@@ -35,12 +36,13 @@ use crate::flow::handoff::Handoff;
 use crate::flow::handoff::space_signals::{SpaceNews, SpaceSignals};
 use crate::flow::life_cycle::published::LifeCycle;
 use crate::flow::shared::ack_metadata::AckMetadata;
+use crate::flow::shared::commit_bound::CommitBound;
 use crate::flow::shared::digests::Digests;
 use crate::flow::shared::exports::Exports;
 use crate::flow::shared::failures::Work;
 use crate::flow::shared::fitness::PublishedFitness;
 use crate::flow::shared::intake::Intake;
-use crate::flow::shared::leader_inbox::Messages;
+use crate::flow::shared::messages::Messages;
 use crate::flow::shared::peer_levels::PeerLevels;
 use crate::flow::shared::readiness::Readiness;
 use crate::flow::shared::report::Report;
@@ -106,6 +108,7 @@ pub(crate) struct Shared {
     pub(crate) ack_metadata: AckMetadata,
     pub(crate) digests: Digests,
     pub(crate) readiness: Readiness,
+    pub(crate) commit_bound: CommitBound,
     pub(crate) published_fitness: PublishedFitness,
     pub(crate) levels: PeerLevels,
     pub(crate) versions: Versions,
@@ -203,6 +206,7 @@ impl Shared {
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
             readiness: Readiness::default(),
+            commit_bound: CommitBound::default(),
             published_fitness: PublishedFitness::new(&context.config.group),
             levels: PeerLevels::default(),
             versions: Versions::new(machine, context.options.max_version),

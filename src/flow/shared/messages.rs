@@ -1,0 +1,107 @@
+//! The embedder's messages between members, which are neither replicated nor stored. Received ones
+//! wait here for the embedder, and outgoing ones for the network stage.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use crate::lazy_deque::LazyDeque;
+
+/// Most messages that wait.
+const MAX_MESSAGES: usize = 1024;
+/// Most bytes of those together, unless there is only one.
+const MAX_BYTES: usize = 4 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Messages {
+    /// Made on first use: most groups have no messages.
+    queues: Mutex<Option<Box<Queues>>>,
+    has_outgoing: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Queues {
+    received: Waiting,
+    outgoing: Waiting,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    messages: LazyDeque<(u32, Box<[u8]>)>,
+    bytes: usize,
+}
+
+impl Messages {
+    fn with<T>(&self, run: impl FnOnce(&mut Queues) -> T) -> T {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        run(queues.get_or_insert_default())
+    }
+
+    /// Adds a message of node `from`.
+    pub(crate) fn push(&self, from: u32, message: &[u8]) {
+        let message = message.into();
+        self.with(|queues| queues.received.add(from, message));
+    }
+
+    pub(crate) fn next(&self) -> Option<(u32, Box<[u8]>)> {
+        self.with(|queues| queues.received.take())
+    }
+
+    /// Adds a message for node `to`. The caller wakes the network stage.
+    pub(crate) fn send(&self, to: u32, message: &[u8]) {
+        let message = message.into();
+        self.with(|queues| {
+            queues.outgoing.add(to, message);
+            self.has_outgoing.store(true, Ordering::Release);
+        });
+    }
+
+    #[inline]
+    pub(crate) fn has_outgoing(&self) -> bool {
+        self.has_outgoing.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn next_outgoing(&self) -> Option<(u32, Box<[u8]>)> {
+        self.with(|queues| {
+            let next = queues.outgoing.take();
+            self.has_outgoing.store(next.is_some(), Ordering::Release);
+            next
+        })
+    }
+}
+
+impl Waiting {
+    /// The oldest messages are lost if there are too many.
+    fn add(&mut self, peer: u32, message: Box<[u8]>) {
+        self.bytes += message.len();
+        self.messages.push_back((peer, message));
+        while self.messages.len() > 1
+            && (self.messages.len() > MAX_MESSAGES || self.bytes > MAX_BYTES)
+        {
+            self.take();
+        }
+    }
+
+    fn take(&mut self) -> Option<(u32, Box<[u8]>)> {
+        let (from, message) = self.messages.pop_front()?;
+        self.bytes -= message.len();
+        Some((from, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_are_lost_when_nobody_takes_them() {
+        let messages = Messages::default();
+        for count in 0..MAX_MESSAGES as u32 + 2 {
+            messages.push(count, b"");
+        }
+        assert_eq!(messages.next(), Some((2, [].into())));
+        messages.push(6, b"!");
+        messages.push(7, &vec![0; MAX_BYTES]);
+        assert_eq!(messages.next().map(|(from, _)| from), Some(7));
+        assert_eq!(messages.next(), None);
+    }
+}
