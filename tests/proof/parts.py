@@ -56,10 +56,13 @@ def releases(root: Path) -> list[str]:
     return re.findall(r"^(\w+) all$", (root / "tests/released/commits").read_text(), re.MULTILINE)
 
 
-def histories(server: str) -> Part:
+def histories(server: str, stalls: bool = False) -> Part:
+    faults = "--stalls" if stalls else '--seconds "$DURATION"'
     find = f"""grep -F '"src_path":"'"$PWD"'/services/{server}/tests/histories/main.rs"' | sed 's/.*"executable":"\\([^"]*\\)".*/\\1/'"""
     script = f"""program=$(cargo test --workspace --locked --no-run --test histories --message-format json-render-diagnostics | {find})
-"$program" --seconds "$DURATION" --seed "$SEED\""""
+"$program" {faults} --seed "$SEED\""""
+    if stalls:
+        return Part(f"stalls-{server}", script, r"^(\d.*): passed$")
     return Part(f"histories-{server}", script, r"^(\d.*): passed$", 300)
 
 
@@ -96,6 +99,8 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("soak", soak, r"^([1-9]\d* rounds .*): passed$", 900),
         histories("zookeeper"),
         histories("nacos"),
+        histories("zookeeper", stalls=True),
+        histories("nacos", stalls=True),
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
         Part("bugs-simulated", f"{DEBUG}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
         Part("bugs-tested", f"{DEBUG}\n{MUTANTS} --caught-by tests", CAUGHT),

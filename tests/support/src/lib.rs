@@ -4,9 +4,9 @@
 //!   `processes`, a `wait` for a condition, the corpus of a fuzz target (`replay`), a client for
 //!   `zookeeper`, a counting `allocator`, and a way to `skip` a test.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their
-//!   `tools`, `error` and `rng`.
+//!   `tools`, `error` and `rng`; a `volume` that freezes, and other `hangs`.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the
-//!   clients' `history`.
+//!   clients' `history` and of the promises during `stalls`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
 
 #![expect(
@@ -20,6 +20,7 @@
 pub mod allocator;
 pub mod authority;
 pub mod error;
+pub mod hangs;
 #[cfg(feature = "histories")]
 pub mod history;
 pub mod network;
@@ -32,10 +33,13 @@ pub mod sandbox;
 #[cfg(feature = "histories")]
 pub mod servers;
 pub mod skip;
+#[cfg(feature = "histories")]
+pub mod stalls;
 #[cfg(feature = "suite")]
 pub mod suite;
 pub mod tools;
 #[cfg(feature = "histories")]
 pub mod trial;
+pub mod volume;
 pub mod wait;
 pub mod zookeeper;

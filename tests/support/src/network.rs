@@ -23,6 +23,8 @@ pub enum Fault {
     Cut,
     /// Drops this percentage of packets.
     Loss(u32),
+    /// Drops the packets beyond so many kilobytes per second.
+    Thin(u32),
     /// Answers every packet with a TCP reset.
     Reset,
     /// Redirects new connections to this port of the hub.
@@ -138,6 +140,10 @@ fn script(faults: &BTreeMap<(usize, usize), Fault>, host: usize) -> String {
             Fault::Cut if to == host => input += &format!("ip saddr {source} drop\n"),
             Fault::Loss(percent) if to == host => {
                 input += &format!("ip saddr {source} numgen random mod 100 < {percent} drop\n");
+            }
+            Fault::Thin(rate) if to == host => {
+                let limit = format!("limit rate over {rate} kbytes/second burst 64 kbytes");
+                input += &format!("ip saddr {source} {limit} drop\n");
             }
             Fault::Reset if to == host => {
                 input += &format!("ip saddr {source} meta l4proto tcp reject with tcp reset\n");

@@ -7,7 +7,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 
 use crate::tools;
 
@@ -35,6 +35,11 @@ pub fn server() -> PathBuf {
 
 /// Replaces this process with a copy of itself inside the sandbox. Returns only on failure.
 pub fn enter(server: Option<&Path>) -> ExitCode {
+    enter_with(server, Stdio::inherit())
+}
+
+/// [`enter`] with this standard input.
+pub fn enter_with(server: Option<&Path>, stdin: Stdio) -> ExitCode {
     let needed = ["unshare", "nsenter", "ip"];
     let allowed = || {
         let mut try_it = Command::new("unshare");
@@ -69,7 +74,7 @@ pub fn enter(server: Option<&Path>) -> ExitCode {
         .arg("--")
         .arg(own)
         .args(std::env::args_os().skip(1));
-    let error = inside.env(SERVER_VAR, server).exec();
+    let error = inside.env(SERVER_VAR, server).stdin(stdin).exec();
     eprintln!("unshare: {error}");
     ExitCode::FAILURE
 }

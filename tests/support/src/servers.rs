@@ -7,14 +7,17 @@ use std::thread;
 
 use crate::error::{Error, Fallible};
 use crate::network::{self, Fault, Network, between};
-use crate::processes::Processes;
+use crate::processes::{Processes, Signal};
 use crate::rng::Rng;
-use crate::{sandbox, tools};
+use crate::volume::Volume;
+use crate::{hangs, sandbox};
 
 pub const SERVERS: usize = 3;
 
 pub struct Servers {
-    processes: Processes,
+    /// One for each server, if they can stall. They are unmounted before their folder is removed.
+    pub(crate) volumes: Vec<Volume>,
+    pub(crate) processes: Processes,
     /// The command-line arguments of each server.
     arguments: Vec<Vec<OsString>>,
 }
@@ -22,11 +25,22 @@ pub struct Servers {
 impl Servers {
     /// Starts all servers. `prepare` gets a directory and the id of a server, and returns the
     /// arguments of its command line.
-    pub fn start(prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>) -> Fallible<Self> {
+    pub fn start(
+        can_stall: bool,
+        prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>,
+    ) -> Fallible<Self> {
         let processes = Processes::new();
-        let arguments = (1..=SERVERS).map(|id| prepare(&processes.path(""), id));
-        let arguments = arguments.collect::<io::Result<_>>()?;
+        let (mut volumes, mut arguments) = (Vec::new(), Vec::new());
+        for id in 1..=SERVERS {
+            let dir = processes.path(format!("volume-{id}"));
+            std::fs::create_dir(&dir)?;
+            if can_stall {
+                volumes.push(Volume::mount(&dir)?);
+            }
+            arguments.push(prepare(&dir, id)?);
+        }
         let mut servers = Self {
+            volumes,
             processes,
             arguments,
         };
@@ -39,6 +53,9 @@ impl Servers {
     pub fn start_one(&mut self, id: usize) -> Fallible<()> {
         let mut command = network::on(id);
         command.arg(sandbox::server()).args(&self.arguments[id - 1]);
+        if !self.volumes.is_empty() {
+            hangs::preload(&self.processes, id, &mut command);
+        }
         self.processes.start_with_own_log(id, &mut command);
         Ok(())
     }
@@ -47,13 +64,6 @@ impl Servers {
     pub fn kill(&mut self, id: usize) -> Fallible<()> {
         self.processes.kill(id);
         Ok(())
-    }
-
-    pub fn signal(&self, id: usize, signal: &str) -> Fallible<()> {
-        let Some(process) = self.processes.running.get(&id) else {
-            return Ok(());
-        };
-        tools::run(&["kill", signal, &process.id().to_string()]).map(drop)
     }
 
     /// Kills, pauses or cuts off a server for a while, or kills all.
@@ -69,9 +79,9 @@ impl Servers {
                 self.start_one(victim)?;
             }
             1 => {
-                self.signal(victim, "-STOP")?;
+                self.processes.signal(victim, Signal::STOP);
                 thread::sleep(span);
-                self.signal(victim, "-CONT")?;
+                self.processes.signal(victim, Signal::CONT);
             }
             2 => {
                 network.set(between(&[victim], &others, Fault::Cut))?;

@@ -8,6 +8,8 @@
 //! acknowledged and none that was refused. No server shows an earlier state than before
 //! (`order.rs`), and none loses the instance of a living client of gRPC (`provider.rs`).
 //!
+//! With `--stalls`, the faults leave the process answering (`witnesses.rs`).
+//!
 //! The servers are processes in network namespaces of their own, as in `tests/chaos` of the
 //! repository.
 
@@ -15,6 +17,7 @@ mod grpc_client;
 mod order;
 mod player;
 mod provider;
+mod witnesses;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -37,7 +40,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options, seed: u64) -> Fallible<String> {
     let mut network = Network::create(SERVERS)?;
-    let mut servers = Servers::start(|dir, id| Ok(arguments(dir, id)))?;
+    let mut servers = Servers::start(options.stalls.is_some(), |dir, id| Ok(arguments(dir, id)))?;
     let addresses = (1..=SERVERS).map(|id| format!("{}:{CLIENT_PORT}", addr(id)));
     let game = Arc::new(Game::new(addresses.collect(), options.clients));
     let grpc_addresses = (1..=SERVERS).map(|id| format!("{}:{}", addr(id), CLIENT_PORT + 1_000));
@@ -50,7 +53,8 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
         let provider =
             scope.spawn(|| provider::stay_registered(&grpc_addresses, &game.is_over, &lists));
         let has_ended = || players.iter().any(|one| one.is_finished());
-        let faults = options.inject(seed, &mut servers, &mut network, has_ended);
+        let faults =
+            options.inject::<witnesses::Consumer>(seed, &mut servers, &mut network, has_ended);
         game.is_over.store(true, Ordering::Relaxed);
         let played = players.into_iter().map(|player| {
             let ended = player.join();

@@ -9,10 +9,13 @@
 //! client sees it otherwise. In the end all servers have the same nodes, and no ephemeral node
 //! outlives its session.
 //!
+//! With `--stalls`, the faults leave the process answering (`witnesses.rs`).
+//!
 //! The servers are processes in network namespaces of their own, as in `tests/chaos` of the
 //! repository.
 
 mod player;
+mod witnesses;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -34,7 +37,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options, seed: u64) -> Fallible<String> {
     let mut network = Network::create(SERVERS)?;
-    let mut servers = Servers::start(configure)?;
+    let mut servers = Servers::start(options.stalls.is_some(), configure)?;
     player::prepare()?;
     let stop = AtomicBool::new(false);
     let (faults, players) = thread::scope(|scope| {
@@ -44,7 +47,8 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
         });
         let clients: Vec<_> = clients.collect();
         let has_ended = || clients.iter().any(|one| one.is_finished());
-        let faults = options.inject(seed, &mut servers, &mut network, has_ended);
+        let faults =
+            options.inject::<witnesses::Rival>(seed, &mut servers, &mut network, has_ended);
         stop.store(true, Ordering::Relaxed);
         let players = clients.into_iter().map(|client| {
             let ended = client.join();
@@ -77,7 +81,7 @@ fn configure(dir: &Path, id: usize) -> io::Result<Vec<OsString>> {
     let line = |id| format!("server.{id}={}:{RAFT_PORT}:1\n", addr(id));
     let lines: String = (1..=SERVERS).map(line).collect();
     let config = format!(
-        "tickTime=300\nmaxClientCnxns=0\nadmin.enableServer=false\nclientPort={CLIENT_PORT}\ndataDir={}\n{lines}",
+        "tickTime=300\nmaxSessionTimeout=120000\nmaxClientCnxns=0\nadmin.enableServer=false\nclientPort={CLIENT_PORT}\ndataDir={}\n{lines}",
         data.display()
     );
     fs::write(&file, config)?;
