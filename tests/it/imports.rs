@@ -131,8 +131,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients fairness memory monitor outbox peer pod properties queue secrets service_links start timing",
-            "event_loop java log process",
+            "budget clients fairness health memory outbox peer pod properties queue secrets service_links start timing",
+            "event_loop java log monitor process signs",
         ],
         exceptions: &[],
     },

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+import sessions
 from network import Machine, Network
 from servers import (
     HUNG,
@@ -256,6 +257,9 @@ CASES = [
     Case("election-slow", partial(election_ends, 1.1, ms=1)),
     Case("election-slow-far", partial(election_ends, 2, ms=300)),
     Case("election-100groups", partial(many_elections_end, 100, 0.05), weight=2),
+    Case("sessions-far", partial(sessions.nobody_moves, ms=300, flush_seconds=0)),
+    Case("sessions-slow", partial(sessions.nobody_moves, ms=1, flush_seconds=1)),
+    Case("sessions-failover", partial(sessions.survive_failovers_and_restarts, ms=150)),
     Case("successor", near_node_succeeds),
     Case("status-isolated", partial(status_reports, cut=[3], hung=[])),
     Case("status-hung-follower", partial(status_reports, cut=[], hung=[3])),

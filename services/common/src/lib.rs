@@ -9,6 +9,8 @@
 //! - [`outbox`]: proposes the commands of one turn of the loop with few calls.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
+//! - `signs`: reports the clients' signs of life to the leader, which confirms them.
+//! - `health`: whether a server works.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
 //! - [`start`]: opens the port for them, and waits for the server's own names.
 //! - `timing`: the election timeout and the limits for snapshots.
@@ -25,6 +27,8 @@ pub mod budget;
 pub mod clients;
 pub mod event_loop;
 pub mod fairness;
+#[doc(hidden)]
+pub mod health;
 pub mod java;
 pub mod log;
 #[doc(hidden)]
@@ -40,6 +44,8 @@ mod queue;
 pub mod secrets;
 #[doc(hidden)]
 pub mod service_links;
+#[doc(hidden)]
+pub mod signs;
 pub mod start;
 #[doc(hidden)]
 pub mod timing;

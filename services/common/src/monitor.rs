@@ -10,6 +10,8 @@ use net::TlsServer;
 use ringraft::{Guard, Node};
 use x509_parser::parse_x509_certificate;
 
+use crate::health::Health;
+
 /// Segments lie this deep in a data directory at most.
 const SEGMENT_DEPTH: usize = 4;
 
@@ -44,6 +46,7 @@ pub struct Monitor {
     guard: Guard,
     client_tls: Option<TlsServer>,
     cluster_name: Option<String>,
+    health: Option<Health>,
 }
 
 impl Monitor {
@@ -60,6 +63,7 @@ impl Monitor {
             guard: guard.clone(),
             client_tls: client_tls.cloned(),
             cluster_name: None,
+            health: None,
         }
     }
 
@@ -70,6 +74,14 @@ impl Monitor {
         self
     }
 
+    /// The server is ready only while it also has this health.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_health(mut self, health: &Health) -> Self {
+        self.health = Some(health.clone());
+        self
+    }
+
     /// Lets the endpoint answer for the node.
     pub fn report(&self, endpoint: &Endpoint) {
         self.report_with(endpoint, |_| {});
@@ -77,9 +89,9 @@ impl Monitor {
 
     /// [`report`](Self::report), with the metrics that `register` adds.
     pub fn report_with(&self, endpoint: &Endpoint, register: impl FnOnce(&mut Registry)) {
-        let (mut registry, node) = (self.registry(), self.node.clone());
+        let (mut registry, server) = (self.registry(), self.clone());
         register(&mut registry);
-        endpoint.report(registry, move || readiness(&node));
+        endpoint.report(registry, move || server.readiness());
     }
 
     /// [`report`](Self::report) for a server that is ready only while `check` succeeds, too.
@@ -88,9 +100,9 @@ impl Monitor {
         endpoint: &Endpoint,
         check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        let node = self.node.clone();
+        let server = self.clone();
         endpoint.report(self.registry(), move || {
-            check().and_then(|()| readiness(&node))
+            check().and_then(|()| server.readiness())
         });
     }
 
@@ -102,6 +114,12 @@ impl Monitor {
         let mut text = String::new();
         monitoring::encode(&mut text, &self.registry())?;
         Ok(text)
+    }
+
+    fn readiness(&self) -> Result<(), String> {
+        readiness(&self.node)?;
+        let health = self.health.as_ref().map_or(Ok(()), Health::check);
+        health.map_err(|why| why.to_string())
     }
 
     fn registry(&self) -> Registry {

@@ -12,6 +12,7 @@ use axum::middleware;
 use common::monitor::{self, Endpoint, Monitor};
 use common::pod::{Pod, PodOptions};
 use common::secrets::Secrets;
+use common::signs::Reporter;
 use common::start::open_endpoint;
 use common::timing::Timing;
 use common::{clients, process};
@@ -252,9 +253,11 @@ fn run(
         &options.guard,
         options.client_tls.as_ref(),
     );
+    let reporter = Reporter::new(&node, setup.timing);
     let budgets = Budgets::default();
     let app = App {
-        monitor,
+        monitor: monitor.with_health(reporter.health()),
+        health: reporter.health().clone(),
         node: node.clone(),
         shared,
         options,
@@ -269,6 +272,7 @@ fn run(
         readiness: Default::default(),
     };
     let app = Arc::new(app);
+    runtime.spawn(tasks::signs::report(app.clone(), reporter));
     if let Some(endpoint) = metrics {
         let running = Arc::downgrade(&app);
         app.monitor.report_if(endpoint, move || {

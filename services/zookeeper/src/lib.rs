@@ -35,6 +35,7 @@ use common::event_loop::{EventLoop, Exit};
 use common::monitor::{Endpoint, Monitor};
 use common::process;
 use common::secrets::Secrets;
+use common::signs::Reporter;
 use common::start::open_endpoint;
 use prometheus_client::registry::Registry;
 
@@ -122,9 +123,11 @@ fn run(
         None => None,
     };
     let (listeners, admin_listener) = ports.listen()?;
+    let reporter = Reporter::new(&node, setup.settings.timing);
     let published = metrics.as_ref().map(|endpoint| {
         let published = Published::new(node.clone(), shared.clone());
         let monitor = Monitor::new(&node, &setup.config.node_dir(), &guard, ports.client_tls());
+        let monitor = monitor.with_health(reporter.health());
         let register = |all: &mut Registry| all.register_collector(Box::new(published.clone()));
         (monitor.named(&setup.cluster_name)).report_with(endpoint, register);
         published
@@ -132,6 +135,7 @@ fn run(
     let mut event_loop = EventLoop::new(listeners).map_err(|error| error.to_string())?;
     let parts = Parts {
         shared,
+        reporter,
         guard,
         sasl,
         admin_listener,

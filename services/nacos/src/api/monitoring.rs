@@ -90,7 +90,7 @@ async fn is_ready(app: &App) -> bool {
         let has_caught_up = matches!(timeout(PROBE_TIMEOUT, app.read_barrier()).await, Ok(Ok(())));
         readiness_after_round(&app.node, has_caught_up).is_ok()
     };
-    app.is_serving() && app.serves_grpc() && is_ready.await
+    app.is_serving() && app.serves_grpc() && is_ready.await && app.is_up()
 }
 
 /// As in Nacos, the status is always 200.

@@ -1,67 +1,66 @@
-//! The beats that this server takes, and the message that reports them to the leader
-//! (`tasks/leases.rs`).
+//! The signs of life on their way from this server's clients to the leader's leases
+//! (`tasks/signs.rs`).
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use ringraft::Node;
+use tokio::sync::watch;
+use tokio::time::timeout_at;
 
-/// Most leases in one message or change.
-pub(crate) const MAX_LEASES: usize = 4096;
-/// The first byte of a message with registrations of eight bytes each.
-const BEATS: u8 = 1;
+use crate::store::naming::connection_registrations::Incarnation;
 
-/// The beats that this server has taken, and not yet reported.
-#[derive(Debug, Default)]
+/// A server whose last confirmed report is older refuses all beats. It outlasts an election.
+const MAX_UNCONFIRMED: Duration = Duration::from_secs(3);
+/// The part of an instance's timeout in which its beats may go unconfirmed. With three beats per
+/// timeout, a refused one then reaches another server in time.
+const UNCONFIRMED_FRACTION: u32 = 5;
+
+#[derive(Debug)]
 pub(crate) struct Beats {
+    /// The registrations whose beats this server has not reported yet.
     taken: Mutex<HashSet<u64>>,
-    pub(crate) is_alone: AtomicBool,
+    /// The beats up to this time count.
+    pub(crate) confirmed: watch::Sender<Instant>,
+    heard: Mutex<Heard>,
+}
+
+/// The signs of life that the leader has confirmed since it last checked the leases.
+#[derive(Debug, Default)]
+pub(crate) struct Heard {
+    pub(crate) registrations: HashSet<u64>,
+    pub(crate) incarnations: HashSet<Incarnation>,
 }
 
 impl Beats {
-    /// Takes a beat of an instance. `false`: no leader would hear of it.
-    pub(crate) fn take(&self, registration: u64) -> bool {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.insert(registration);
-        !self.is_alone.load(Ordering::Relaxed)
-    }
-
-    /// Reports all beats. If there is no room, the next beats come soon.
-    pub(crate) fn report(&self, node: &Node) {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken: Vec<u64> = taken.drain().collect();
-        for part in taken.chunks(MAX_LEASES) {
-            let _ = node.message_leader(&encode(part));
+    pub(crate) fn new() -> Self {
+        Self {
+            taken: Mutex::default(),
+            confirmed: watch::Sender::new(Instant::now()),
+            heard: Mutex::default(),
         }
     }
-}
 
-fn encode(registrations: &[u64]) -> Vec<u8> {
-    let mut message = vec![BEATS];
-    message.extend(registrations.iter().flat_map(|one| one.to_le_bytes()));
-    message
-}
-
-/// The registrations in a message; none if it is of another kind.
-pub(crate) fn decode(message: &[u8]) -> impl Iterator<Item = u64> {
-    let registrations = message.strip_prefix(&[BEATS]).unwrap_or_default();
-    let (registrations, _) = registrations.as_chunks();
-    registrations.iter().copied().map(u64::from_le_bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_message_has_the_registrations() {
-        assert_eq!(
-            decode(&encode(&[1, u64::MAX])).collect::<Vec<_>>(),
-            [1, u64::MAX]
-        );
-        for other in [&b""[..], b"\x02aaaaaaaa", b"\x01a"] {
-            assert_eq!(decode(other).count(), 0);
+    /// Takes a beat of an instance with this timeout. `false`: the leader may not hear of it.
+    pub(crate) async fn take(&self, registration: u64, timeout: Duration) -> bool {
+        self.taken().insert(registration);
+        let (now, confirmed) = (Instant::now(), *self.confirmed.borrow());
+        if now < confirmed + MAX_UNCONFIRMED.min(timeout / UNCONFIRMED_FRACTION) {
+            return true;
         }
+        // With a very short timeout, the beat waits for its own confirmation.
+        let end = (confirmed + MAX_UNCONFIRMED).min(now + timeout / 3);
+        let mut later = self.confirmed.subscribe();
+        timeout_at(end.into(), later.wait_for(|it| now <= *it))
+            .await
+            .is_ok()
+    }
+
+    pub(crate) fn taken(&self) -> MutexGuard<'_, HashSet<u64>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn heard(&self) -> MutexGuard<'_, Heard> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,18 +1,13 @@
 //! Brings the instances that a connection wants into the log
-//! (`store/naming/connection_registrations.rs`), and reports this server's incarnation to the
-//! leader.
+//! (`store/naming/connection_registrations.rs`).
 
 use super::App;
 use super::connections::connection::Connection;
 use crate::error::Refusal;
-use crate::store::naming::connection_registrations::{
-    ConnectionId, ConnectionRegistration, Incarnation,
-};
+use crate::store::naming::connection_registrations::{ConnectionId, ConnectionRegistration};
 use crate::store::naming::service::ServiceKey;
 use crate::store::naming::state::{Answer, Change};
 
-/// The first byte of a message with an incarnation. That of beats is 1 (`app/beats.rs`).
-const INCARNATION: u8 = 2;
 /// Most proposals for one request. Each further one needs a concurrent deregistration on the same
 /// connection.
 const MAX_TRIES: usize = 16;
@@ -61,17 +56,6 @@ impl App {
         }
         Err(Refusal::down())
     }
-
-    /// Renews the lease of this server's incarnation (`tasks/incarnations.rs`). If the message is
-    /// lost, the next one comes soon.
-    pub(crate) fn report_incarnation(&self) {
-        let message = [
-            &[INCARNATION][..],
-            &self.connections.incarnation.to_le_bytes(),
-        ]
-        .concat();
-        let _ = self.node.message_leader(&message);
-    }
 }
 
 /// Counts a proposal as in flight. On drop it asks `tasks/connection_registrations.rs` to check the
@@ -84,10 +68,4 @@ impl Drop for InFlight<'_> {
         self.1.wanted().in_flight -= 1;
         self.0.connections.report_proposal(self.1.number);
     }
-}
-
-/// The incarnation in a message; none if it is of another kind.
-pub(crate) fn reported_incarnation(message: &[u8]) -> Option<Incarnation> {
-    let bytes = message.strip_prefix(&[INCARNATION])?;
-    Some(Incarnation::from_le_bytes(bytes.try_into().ok()?))
 }

@@ -1,9 +1,8 @@
-//! Finds the members that are down. The leader hears from all members; another server has to ask
-//! them.
+//! Finds the other members that are up, by asking them.
 
 use std::time::{Duration, Instant};
 
-use ringraft::{NodeId, Role, Status};
+use ringraft::NodeId;
 use tokio::sync::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -23,17 +22,14 @@ struct Survey {
     /// The questions in flight. They outlive a request that is given up, so that the next one takes
     /// their answers.
     questions: JoinSet<Option<NodeId>>,
-    silent: Vec<NodeId>,
+    fit: Vec<NodeId>,
     begun: Option<Instant>,
 }
 
 impl App {
-    /// The other members that do not answer.
-    pub(crate) async fn silent_members(&self, status: &Status) -> Vec<NodeId> {
-        if status.role == Role::Leader {
-            let silent = status.peers.iter().filter(|peer| !peer.active);
-            return silent.map(|peer| peer.id).collect();
-        }
+    /// The other members that answer, and whose nodes are fit.
+    pub(crate) async fn fit_peers(&self) -> Vec<NodeId> {
+        let status = self.node.status();
         let survey = &mut *self.liveness.0.lock().await;
         if survey
             .begun
@@ -49,15 +45,18 @@ impl App {
                     self.addresses(member).raft,
                     self.options.guard.clone(),
                 );
-                let answers = spawn_blocking(move || ask(&addr, &guard).is_ok());
+                let answers = spawn_blocking(move || {
+                    ask(&addr, &guard)
+                        .is_ok_and(|(_, it)| it.leader.is_some() && it.unfit.is_none())
+                });
                 survey.questions.spawn(async move {
-                    (!matches!(timeout(PEER_TIMEOUT, answers).await, Ok(Ok(true)))).then_some(id)
+                    matches!(timeout(PEER_TIMEOUT, answers).await, Ok(Ok(true))).then_some(id)
                 });
             }
         }
-        while let Some(silent) = survey.questions.join_next().await {
-            survey.silent.extend(silent.ok().flatten());
+        while let Some(fit) = survey.questions.join_next().await {
+            survey.fit.extend(fit.ok().flatten());
         }
-        survey.silent.clone()
+        survey.fit.clone()
     }
 }

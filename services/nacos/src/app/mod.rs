@@ -23,6 +23,7 @@ pub(crate) mod yaml;
 use std::sync::Arc;
 use std::time::Duration;
 
+use common::health::Health;
 use common::monitor::Monitor;
 use ringraft::Node;
 
@@ -43,6 +44,7 @@ use crate::store::naming::service::ServiceKey;
 pub(crate) struct App {
     pub(crate) node: Node,
     pub(crate) monitor: Monitor,
+    pub(crate) health: Health,
     pub(crate) shared: Arc<Shared>,
     /// With the ids that the servers of the list really have.
     pub(crate) options: Options,
@@ -69,7 +71,7 @@ pub(crate) struct Local {
 impl Local {
     pub(crate) fn new(budgets: &Budgets) -> Self {
         Self {
-            beats: Beats::default(),
+            beats: Beats::new(),
             subscribers: Subscribers::new(budgets.waiting.clone()),
         }
     }

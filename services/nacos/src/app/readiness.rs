@@ -3,7 +3,8 @@
 //! A server that has just started has applied only a part of the changes that it and others had
 //! acknowledged before. Until it has caught up it does not answer from its state: clients would
 //! take a configuration for removed, or forget the instances of a service. The same holds while it
-//! is not a member: it waits to join, was removed, or is excluded.
+//! is not a member: it waits to join, was removed, or is excluded. It also holds for a stale server
+//! while another one is fit (`tasks/staleness.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,6 +21,8 @@ use crate::error::Refusal;
 pub(crate) struct Readiness {
     pub(crate) is_ready: AtomicBool,
     pub(crate) has_caught_up: Notify,
+    /// Known only while this server is stale.
+    pub(crate) has_fit_peer: AtomicBool,
     /// Whether the port for gRPC is open. Without it the server answers by HTTP, and tells probes
     /// that it is not ready.
     pub(crate) serves_grpc: AtomicBool,
@@ -31,7 +34,27 @@ impl App {
     }
 
     pub(crate) fn is_serving(&self) -> bool {
-        self.readiness.is_ready.load(Ordering::Acquire) && self.node.is_member()
+        self.readiness.is_ready.load(Ordering::Acquire)
+            && self.node.is_member()
+            && !self.is_superseded()
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.readiness.has_fit_peer.load(Ordering::Relaxed) && self.health.is_stale()
+    }
+
+    /// Whether this server may call itself "up".
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_serving() && self.health.check().is_ok()
+    }
+
+    /// Refuses a client that waits for changes, if this server may not hear of them.
+    pub(crate) fn as_current(&self) -> Result<(), Refusal> {
+        self.as_member()?;
+        if self.health.is_stale() {
+            return Err(Refusal::down());
+        }
+        Ok(())
     }
 
     /// Refuses what a server may answer only while it is a member.

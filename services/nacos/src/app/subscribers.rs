@@ -220,6 +220,15 @@ impl Subscribers {
         true
     }
 
+    /// Ends a subscription. Returns whether there was one.
+    pub(crate) fn unsubscribe(&self, service: &ServiceKey, subscriber: &Subscriber) -> bool {
+        let mut all = self.lock();
+        let watched = all.services.get_mut(service);
+        let was_known = watched.is_some_and(|of| of.subscribers.remove(subscriber).is_some());
+        all.count -= usize::from(was_known);
+        was_known
+    }
+
     /// A client has got a push.
     pub(crate) fn acknowledge(&self, from: SocketAddr, number: u64) {
         let mut all = self.lock();

@@ -9,7 +9,7 @@ const ROLES = { leader: t`Leader`, follower: t`Follower`, candidate: t`Candidate
 /** What a cluster can do now: it needs a leader for changes, and all servers to survive as many failures as it should. */
 export function summary(source) {
   const servers = source.data?.servers ?? [];
-  const up = servers.filter((server) => server.role).length;
+  const up = servers.filter((server) => server.isUp).length;
   const leader = servers.find((server) => server.role === "leader");
   const isOut = source.data?.notMember;
   const state = !source.data ? "none" : isOut || !leader ? "bad" : up < servers.length ? "some" : "good";

@@ -32,6 +32,7 @@ struct Server {
     address: Arc<str>,
     votes: bool,
     is_asked: bool,
+    is_up: bool,
     #[serde(flatten)]
     state: Option<ServerState>,
     /// A problem that needs an operator's attention.
@@ -53,6 +54,7 @@ struct ServerState {
 
 impl Server {
     fn is(&mut self, report: GroupReport) {
+        self.is_up = report.leader.is_some() && report.unfit.is_none();
         let healing = "It has lost a part of its log, and fetches it from the others.";
         let mut problems = report.problems.into_iter();
         self.problem = problems
@@ -80,11 +82,13 @@ pub(super) async fn read(State(app): State<Arc<App>>) -> Result<Response, Refusa
             address: addresses.clients,
             votes: member.votes,
             is_asked: member.id == status.id,
+            is_up: false,
             state: None,
             problem: None,
         };
         if server.is_asked {
             server.is(GroupReport::new(GROUP, &status));
+            server.is_up = app.is_up();
             asked.spawn(async { server });
             continue;
         }

@@ -17,7 +17,10 @@ fn is_about_server(path: &str) -> bool {
             | "/v1/console/health/liveness"
             | "/v1/console/health/readiness"
             | "/v1/console/server/state"
+            | "/v1/core/cluster/health"
             | "/v1/core/cluster/nodes"
+            | "/v1/core/cluster/self"
+            | "/v1/cs/health"
             | "/v1/ns/health/server"
             | "/v1/ns/operator/metrics"
             | "/v1/ns/operator/servers"
@@ -27,8 +30,11 @@ fn is_about_server(path: &str) -> bool {
             | "/v2/console/health/liveness"
             | "/v2/console/health/readiness"
             | "/v2/core/cluster/node/list"
+            | "/v2/core/cluster/node/self"
+            | "/v2/core/cluster/node/self/health"
             | "/v2/ns/operator/metrics"
             | "/v3/admin/core/cluster/node/list"
+            | "/v3/admin/core/cluster/node/self"
             | "/v3/admin/core/state"
             | "/v3/admin/core/state/liveness"
             | "/v3/admin/core/state/readiness"
@@ -47,14 +53,16 @@ pub(crate) async fn refusal(app: &App, path: &str) -> Option<Response> {
         return None;
     }
     let has_caught_up = app.readiness.has_caught_up.notified();
-    if app.node.is_member() && !app.is_serving() {
+    if app.node.is_member() && !app.is_serving() && !app.is_superseded() {
         drop(timeout(REQUEST_TIMEOUT, has_caught_up).await);
     }
     if app.is_serving() {
         return None;
     }
-    let Err(refusal) = app.as_member() else {
-        return Some(Refusal::starting().into_response());
+    let refusal = match app.as_member() {
+        Err(refusal) => refusal,
+        Ok(()) if app.is_superseded() => Refusal::down(),
+        Ok(()) => return Some(Refusal::starting().into_response()),
     };
     // So that the client turns to another server.
     let close = [(header::CONNECTION, HeaderValue::from_static("close"))];

@@ -8,12 +8,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use imbl::ordmap::DiffItem;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::incarnations::GRACE_PERIOD;
 use crate::app::App;
@@ -23,13 +22,10 @@ use crate::store::naming::connection_registrations::{Connections, RegisteredServ
 use crate::store::naming::service::ServiceKey;
 use crate::store::naming::state::Change;
 
-/// The incarnation is reported, and the registrations are compared, so often.
+/// The registrations are compared so often.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Clients may give up a server that has not run, or had no leader, for this time.
 const MIN_STALL_TIME: Duration = Duration::from_secs(3);
-/// After this time without a leader, connections with instances are closed, so that they move
-/// before the incarnation expires.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most connections in one release, and most repairs in flight.
 const MAX_BATCH: usize = 4096;
 
@@ -76,7 +72,6 @@ impl Suspects {
                 .values_mut()
                 .for_each(|end| *end = now + GRACE_PERIOD);
         }
-        // A server that was paused has its full time to find the leader.
         if has_leader || self.looked + MIN_STALL_TIME < now {
             self.had_leader = now;
         }
@@ -99,11 +94,6 @@ impl Suspects {
         self.numbers.extend(over.map(|(number, _)| number));
     }
 
-    /// Whether the clients with instances have to move.
-    fn is_cut_off(&self) -> bool {
-        self.had_leader + LEADERLESS_TIMEOUT < self.looked
-    }
-
     fn take(&mut self) -> Vec<u64> {
         let numbers = std::mem::take(&mut self.numbers).into_iter();
         numbers.filter(|it| !self.graces.contains_key(it)).collect()
@@ -112,18 +102,15 @@ impl Suspects {
 
 /// Runs as long as the server.
 pub(crate) async fn keep(app: Arc<App>) {
-    let (connections, watch) = (&app.connections, app.node.watch());
+    let connections = &app.connections;
     let mut suspects = Suspects::new(Instant::now());
-    let mut reported = suspects.looked;
     let (mut repairs, mut in_repair) = (JoinSet::new(), HashSet::new());
-    let is_heard = Arc::new(AtomicBool::new(true));
-    tokio::spawn(probe(app.clone(), is_heard.clone()));
     loop {
         let _ = timeout(PERIOD, connections.owner_ended.notified()).await;
         // The clock is read last, so that a pause before a notice is seen with it.
         let notices = connections.take_notices();
         let now = Instant::now();
-        let has_leader = watch.state().leader.is_some() && is_heard.load(Ordering::Relaxed);
+        let has_leader = app.health.check().is_ok();
         let registered = app
             .shared
             .state()
@@ -133,14 +120,7 @@ pub(crate) async fn keep(app: Arc<App>) {
             .get(&connections.incarnation)
             .cloned();
         suspects.look(registered.unwrap_or_default(), &notices, has_leader, now);
-        if !suspects.known.is_empty() && reported + PERIOD / 2 <= now {
-            app.report_incarnation();
-            reported = now;
-        }
         if !has_leader {
-            if suspects.is_cut_off() {
-                send_owners_away(&app, now);
-            }
             continue;
         }
         while let Some(repaired) = repairs.try_join_next() {
@@ -176,40 +156,6 @@ pub(crate) async fn keep(app: Arc<App>) {
         }
         for batch in closed.chunks(MAX_BATCH) {
             tokio::spawn(release(app.clone(), batch.to_vec()));
-        }
-    }
-}
-
-/// Finds out whether the leader hears this server, while that has registrations. A server may know
-/// a leader that gets none of its reports.
-async fn probe(app: Arc<App>, is_heard: Arc<AtomicBool>) {
-    loop {
-        sleep(PERIOD).await;
-        let has_registrations = (app
-            .shared
-            .state()
-            .naming
-            .connection_registrations
-            .incarnations)
-            .contains_key(&app.connections.incarnation);
-        let is_well = !has_registrations
-            || matches!(
-                timeout(MIN_STALL_TIME, app.read_barrier()).await,
-                Ok(Ok(()))
-            );
-        is_heard.store(is_well, Ordering::Relaxed);
-    }
-}
-
-fn send_owners_away(app: &App, now: Instant) {
-    for connection in app.connections.all() {
-        if connection.opened + LEADERLESS_TIMEOUT < now && !connection.wanted().services.is_empty()
-        {
-            common::clients::cut_off(
-                connection.peer,
-                "it has instances, and this server has no leader",
-            );
-            connection.end(Ending::SentAway);
         }
     }
 }
@@ -328,16 +274,5 @@ mod tests {
             server.seconds_until_release(),
             Some(GRACE_PERIOD.as_secs() + 1)
         );
-    }
-
-    #[test]
-    fn a_server_that_was_paused_keeps_its_connections_while_it_looks_for_the_leader() {
-        let mut server = Server::new();
-        server.1 += 60;
-        let seconds = (0..100).find(|_| {
-            server.second(None, false);
-            server.0.is_cut_off()
-        });
-        assert_eq!(seconds, Some(LEADERLESS_TIMEOUT.as_secs() + 1));
     }
 }

@@ -9,7 +9,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use imbl::OrdMap;
@@ -19,19 +18,19 @@ use tokio::time::{sleep, timeout};
 
 use super::incarnations::Incarnations;
 use crate::app::App;
-use crate::app::beats::{MAX_LEASES, decode};
-use crate::app::connection_registrations::reported_incarnation;
+use crate::app::beats::Heard;
 use crate::app::running_clock::RunningClock;
 use crate::options::REQUEST_TIMEOUT;
 use crate::store::command;
 use crate::store::naming::state::{Change, InstanceAddress, State};
 
-/// Beats are reported, and leases checked, so often.
+/// Most leases in one change.
+const MAX_LEASES: usize = 4096;
+/// Leases are checked so often.
 const PERIOD: Duration = Duration::from_millis(500);
 /// A leader that did not run for this time has missed beats.
 const MIN_STALL_TIME: Duration = Duration::from_secs(3);
-/// Without a leader for this time, a server sends its clients to the others.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// When the leader has last heard of each instance.
 #[derive(Debug, Default)]
 struct Leases {
@@ -137,7 +136,7 @@ impl Expiry {
     }
 
     /// Takes the reports of the servers, and returns the decisions.
-    fn check(&mut self, state: &State, messages: &[Box<[u8]>], now: Instant) -> Vec<Change> {
+    fn check(&mut self, state: &State, heard: Heard, now: Instant) -> Vec<Change> {
         // Measured from check to check, because a pause may also begin while a decision is in
         // flight.
         if now.duration_since(self.checked) > MIN_STALL_TIME {
@@ -145,38 +144,30 @@ impl Expiry {
         }
         self.checked = now;
         let now = self.clock.read(now);
-        let beats: Vec<u64> = messages.iter().flat_map(|it| decode(it)).collect();
-        let reported: Vec<_> = messages
-            .iter()
-            .filter_map(|it| reported_incarnation(it))
-            .collect();
+        let beats = Vec::from_iter(heard.registrations);
+        let reported = Vec::from_iter(heard.incarnations);
         let mut changes = self.leases.check(state, &beats, now);
         changes.extend(self.incarnations.check(state, &reported, now));
         changes
     }
 }
 
-/// Reports beats, and watches over the leases while this server leads. Runs as long as the server.
+/// Watches over the leases while this server leads. Runs as long as the server.
 pub(crate) async fn keep(app: Arc<App>) {
     let mut expiry: Option<Expiry> = None;
-    let mut had_leader = Instant::now();
     let watch = app.node.watch();
     loop {
         sleep(PERIOD).await;
         let now = Instant::now();
         let role = watch.state();
-        if role.leader.is_some() {
-            had_leader = now;
-            app.naming.beats.report(&app.node);
-        }
-        let is_alone = now.duration_since(had_leader) > LEADERLESS_TIMEOUT;
-        app.naming.beats.is_alone.store(is_alone, Ordering::Relaxed);
-        let messages: Vec<_> = std::iter::from_fn(|| Some(app.node.next_message()?.1)).collect();
-        expiry.take_if(|it| role.role != Role::Leader || it.term != role.term);
-        if role.role == Role::Leader {
+        let heard = std::mem::take(&mut *app.naming.beats.heard());
+        // While the leader does not work, clients may find no server that takes their beats.
+        let works = role.role == Role::Leader && app.health.check().is_ok();
+        expiry.take_if(|it| !works || it.term != role.term);
+        if works {
             let state = app.shared.state().naming.clone();
             let expiry = expiry.get_or_insert_with(|| Expiry::new(role.term, now));
-            for change in expiry.check(&state, &messages, now) {
+            for change in expiry.check(&state, heard, now) {
                 decide(&app.node, role.term, change).await;
             }
         }
@@ -329,10 +320,13 @@ mod tests {
             Leader::new(1, &[("preserved.heart.beat.timeout", "2000")]);
         for pause_ms in [2_500, 60_000] {
             let mut expiry = Expiry::new(1, begin);
-            assert_eq!(expiry.check(&state, &[], begin), []);
+            assert_eq!(expiry.check(&state, Heard::default(), begin), []);
             let resumed = begin + Duration::from_millis(pause_ms);
-            let first =
-                (0..9).find(|at| !expiry.check(&state, &[], resumed + PERIOD * *at).is_empty());
+            let first = (0..9).find(|at| {
+                !expiry
+                    .check(&state, Heard::default(), resumed + PERIOD * *at)
+                    .is_empty()
+            });
             assert!(first.expect("real silence counts") > 2, "{pause_ms}");
         }
     }

@@ -12,6 +12,8 @@ pub(crate) mod moved;
 mod push;
 pub(crate) mod readiness;
 pub(crate) mod settings;
+pub(crate) mod signs;
+mod staleness;
 mod upgrade;
 
 use std::sync::Arc;
@@ -27,5 +29,6 @@ pub(crate) async fn run(app: Arc<App>) {
     tokio::spawn(health::keep(app.clone()));
     tokio::spawn(empty_services::keep(app.clone()));
     tokio::spawn(encodings::run(app.clone()));
+    tokio::spawn(staleness::send_away(app.clone()));
     leases::keep(app).await;
 }

@@ -35,5 +35,6 @@ mod revocation;
 mod rights;
 mod servers;
 mod settings;
+mod stalls;
 mod tls;
 mod tools;

@@ -12,7 +12,7 @@ use ureq::http::{HeaderMap, Request, Response};
 use ureq::{Agent, Body};
 
 pub(crate) struct Servers {
-    processes: Processes,
+    pub(crate) processes: Processes,
     /// For `--servers`.
     list: Vec<String>,
     ports: Vec<u16>,

@@ -34,6 +34,7 @@ pub(crate) struct Context<'a> {
     pub(crate) figures: &'a Figures,
     pub(crate) clients: &'a Clients,
     pub(crate) status: Status,
+    pub(crate) is_healthy: bool,
     pub(crate) received: u64,
     pub(crate) started: Instant,
 }
@@ -53,8 +54,7 @@ pub(crate) fn answer(first: &[u8], context: &Context<'_>) -> Option<String> {
 
 impl Context<'_> {
     pub(crate) fn is_serving(&self) -> bool {
-        let is_stalled = self.status.unfit.is_some_and(ringraft::Unfit::is_stall);
-        self.status.is_member && self.status.leader.is_some() && !is_stalled
+        self.is_healthy && self.status.leader.is_some()
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

@@ -14,6 +14,7 @@ use crate::auth::Login;
 use crate::clients::lane::Lane;
 use crate::clients::latency::{Answered, Latency};
 use crate::clients::memory::{Account, Use};
+use crate::clients::signs::Signs;
 use crate::protocol::jute::frame;
 use crate::protocol::records::{Code, Id, Ids, OwnedIds, op};
 use crate::store::cost::{Cost, Excess};
@@ -129,6 +130,9 @@ pub(crate) struct Connection {
     pub(crate) is_cut: bool,
     /// The client has sent or read something since the server has looked.
     pub(crate) is_alive: bool,
+    pub(crate) signs: Signs,
+    /// The session that moves here, until the entry of that is applied (`server/sessions.rs`).
+    pub(crate) moving: Option<i64>,
     pub(crate) since: Instant,
     /// Packets.
     pub(crate) received: u64,
@@ -189,6 +193,8 @@ impl Connection {
             is_closing: false,
             is_cut: false,
             is_alive: false,
+            signs: Signs::new(Instant::now()),
+            moving: None,
             since: Instant::now(),
             received: 0,
             packets_sent: 0,
@@ -203,6 +209,12 @@ impl Connection {
             Phase::Up(attached) => Some(attached),
             _ => None,
         }
+    }
+
+    /// The session that the client's signs of life renew.
+    pub(crate) fn session(&self) -> Option<i64> {
+        let attached = self.attached().filter(|_| !self.is_read_only);
+        attached.map(|it| it.session).or(self.moving)
     }
 
     /// Returns the id that the client's certificate proves.

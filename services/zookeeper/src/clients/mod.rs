@@ -1,6 +1,7 @@
 //! The connections of all clients, and the delivery of replies, events and the ends of sessions to
 //! them.
 
+mod attempts;
 pub(crate) mod connection;
 pub(crate) mod counters;
 pub(crate) mod held;
@@ -8,6 +9,7 @@ pub(crate) mod lane;
 pub(crate) mod latency;
 pub(crate) mod memory;
 mod session_tracker;
+mod signs;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -21,12 +23,14 @@ use common::event_loop::Slots;
 use common::fairness::{LightRequests, Pace};
 use ringraft::{Index, RequestError};
 
+use crate::clients::attempts::Attempts;
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::clients::counters::Counters;
 use crate::clients::held::HeldReply;
 use crate::clients::latency::Latency;
 use crate::clients::memory::Memory;
 use crate::clients::session_tracker::Leases;
+use crate::clients::signs::Signs;
 use crate::protocol::jute::{Input, Output};
 use crate::protocol::reconfiguration::Configured;
 use crate::protocol::records::Ids;
@@ -46,6 +50,7 @@ pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 const PASSWORD: usize = 16;
 /// Reasons for ending a connection.
 const WATCH_REFUSED: &str = "a limit has refused its watch";
+const MOVED: &str = "its session has another connection";
 const EXPIRED: &str = "its session has expired";
 /// After this many checks, about three seconds, a connection that waits for memory gets that of
 /// another one.
@@ -72,6 +77,11 @@ pub(crate) struct Clients {
     pub(crate) heard: Vec<usize>,
     /// Sessions whose clients have asked to reconnect since that call.
     reconnecting: HashSet<i64>,
+    attempts: Attempts,
+    /// Connections with signs of life that the leader has not confirmed.
+    pub(crate) unconfirmed: HashSet<ConnectionId>,
+    /// The replies to come are of entries that were committed after this time.
+    pub(crate) current: Option<Instant>,
     /// Connections from each address.
     by_ip: HashMap<IpAddr, usize>,
     /// Packets sent to connections that have ended, less those before the statistics were reset.
@@ -145,23 +155,36 @@ impl Clients {
         self.iter().map(|connection| connection.pending.len()).sum()
     }
 
-    /// Sessions from which something was received since the last call.
-    pub(crate) fn take_alive(&mut self) -> Vec<i64> {
-        let heard = std::mem::take(&mut self.heard);
-        let alive = heard.iter().filter_map(|at| {
-            let connection = self.slots.get_mut(*at)?;
+    /// Sessions from which something was received since the last call, for the report of `now`.
+    pub(crate) fn take_alive(&mut self, now: Instant) -> Vec<i64> {
+        let mut alive = Vec::from_iter(self.reconnecting.drain());
+        for at in std::mem::take(&mut self.heard) {
+            let Some(connection) = self.slots.get_mut(at) else {
+                continue;
+            };
             connection.is_alive = false;
-            Some(connection.attached()?.session)
-        });
-        alive.chain(self.reconnecting.drain()).collect()
+            if let Some(session) = connection.session() {
+                connection.signs.report(now);
+                alive.push(session);
+                self.unconfirmed.insert(self.id(at));
+            }
+        }
+        alive
     }
 
-    /// Records a request to reconnect as a sign of life, if it has the session's password. An
-    /// overloaded leader may refuse the request's entry for longer than the session's timeout.
-    pub(crate) fn note_reconnect(&mut self, session: i64, password: &[u8]) {
-        if self.leases.has_password(session, password) {
+    /// Records a request to reconnect as a sign of life, if it has the session's password: an
+    /// overloaded leader may refuse the request's entry. Returns false if such requests have failed
+    /// for too long.
+    pub(crate) fn note_reconnect(&mut self, session: i64, password: &[u8], now: Instant) -> bool {
+        if let Some(timeout) = self.leases.timeout(session)
+            && self.leases.has_password(session, password)
+        {
+            if !self.attempts.admit(session, timeout, now) {
+                return false;
+            }
             self.reconnecting.insert(session);
         }
+        true
     }
 
     /// Records a sign of life of the connection that is being served.
@@ -261,6 +284,7 @@ impl Clients {
     /// Releases spare memory. Also writes to full sockets: the system reports room in one only when
     /// there is much, and a client that reads slowly would seem dead until then.
     pub(crate) fn sweep(&mut self) {
+        self.attempts.sweep(Instant::now());
         for connection in self.slots.connections_mut() {
             connection.trim();
             connection.checked_id_bytes = 0;
@@ -383,7 +407,7 @@ impl Clients {
             // The reply to the new connection comes afterwards.
             News::Connected { session, .. } => {
                 if let Some(earlier) = self.by_session.remove(&session) {
-                    self.cut(earlier, "its session has another connection");
+                    self.cut(earlier, MOVED);
                 }
             }
             News::Ended { session } => {
@@ -465,6 +489,82 @@ impl Clients {
         Some(asked)
     }
 
+    /// Answers the handshake of a moving session before its entry is applied.
+    pub(crate) fn resume(&mut self, id: ConnectionId, session: i64, now: Instant, zxid: i64) {
+        if let Some(timeout) = self.leases.timeout(session)
+            && self.take_answered(id, now, zxid).is_some()
+        {
+            self.end_handshake(id, session, timeout.as_millis() as i32);
+        }
+    }
+
+    /// Tells a client its session. The client relies on that as on the answer to a ping.
+    fn end_handshake(&mut self, id: ConnectionId, session: i64, timeout: i32) {
+        let Some((at, connection)) = self.get(id) else {
+            return;
+        };
+        connected(connection, session, timeout);
+        connection.phase = Phase::Up(Attached {
+            session,
+            connection: 0,
+            updates: 0,
+        });
+        if !connection.socket.has_ended() {
+            self.attempts.succeed(session);
+        }
+        self.heard.push(at);
+        self.slots.mark_ready(at);
+        if let Some(earlier) = self.by_session.remove(&session) {
+            self.cut(earlier, MOVED);
+        }
+    }
+
+    /// The entry that gives a session this connection was applied.
+    fn attach(&mut self, id: ConnectionId, session: i64, number: u32) {
+        let Some((at, connection)) = self.get(id) else {
+            return;
+        };
+        connection.moving = None;
+        connection.phase = Phase::Up(Attached {
+            session,
+            connection: number,
+            updates: 0,
+        });
+        self.slots.mark_ready(at);
+        if let Some(earlier) = self.by_session.insert(session, id) {
+            self.cut(earlier, MOVED);
+        }
+        if !self.leases.has(session) {
+            // It has ended meanwhile.
+            self.cut(id, EXPIRED);
+        }
+    }
+
+    /// Takes the outcome of a command or a `sync`.
+    pub(crate) fn complete_command(
+        &mut self,
+        id: ConnectionId,
+        result: Result<Index, RequestError>,
+        reply: &[u8],
+        now: Instant,
+        zxid: i64,
+    ) {
+        let is_resumed = |it: &Connection| it.moving.is_some() && it.attached().is_some();
+        if !self
+            .get(id)
+            .is_some_and(|(_, it)| is_resumed(it) && !it.is_cut)
+        {
+            return self.complete(id, result, reply, now, zxid);
+        }
+        if let (Ok(_), Some((Reply::Connected, fields))) = (result, Reply::read(reply))
+            && let Some((session, number, _)) = read_connected(fields)
+        {
+            self.attach(id, session, number);
+        } else {
+            self.cut(id, "the move of its session has failed");
+        }
+    }
+
     /// Takes the answer to the oldest request of a connection.
     pub(crate) fn complete(
         &mut self,
@@ -505,6 +605,7 @@ impl Clients {
             .len()
             .saturating_sub(usize::from(asked.kind == Pending::Update));
         self.counters.replies.add(len as u64);
+        let current = self.current;
         let Some((at, connection)) = self.get(id) else {
             return;
         };
@@ -528,25 +629,14 @@ impl Clients {
                 connection.is_closing = true;
             }
             Some((Reply::Connected, fields)) => {
-                let input = &mut Input(fields);
-                let fields = (input.long(), input.int(), input.int());
-                let (Ok(session), Ok(number), Ok(timeout)) = fields else {
+                let Some((session, number, timeout)) = read_connected(fields) else {
                     return self.cut(id, "its session was not opened");
                 };
-                connected(connection, session, timeout);
-                connection.phase = Phase::Up(Attached {
-                    session,
-                    connection: number as u32,
-                    updates: 0,
-                });
-                let earlier = self.by_session.insert(session, id);
-                if let Some(earlier) = earlier.filter(|earlier| *earlier != id) {
-                    self.cut(earlier, "its session has another connection");
-                }
-                if !self.leases.has(session) {
-                    // It has ended meanwhile.
-                    return self.cut(id, EXPIRED);
-                }
+                // The leader renews the session when it applies the entry.
+                connection.signs =
+                    Signs::new(current.map_or(asked.since, |it| it.max(asked.since)));
+                self.end_handshake(id, session, timeout);
+                self.attach(id, session, number);
             }
             Some((Reply::Expired, _)) => {
                 cut_off(
@@ -568,6 +658,16 @@ impl Clients {
         }
         self.slots.mark_ready(at);
     }
+}
+
+/// Reads the fields of [`Reply::Connected`].
+fn read_connected(fields: &[u8]) -> Option<(i64, u32, i32)> {
+    let mut input = Input(fields);
+    Some((
+        input.long().ok()?,
+        input.int().ok()? as u32,
+        input.int().ok()?,
+    ))
 }
 
 /// Answers the request to connect. Without a session, the client knows that its own has expired.
@@ -613,15 +713,16 @@ mod tests {
             connection: 1,
             password: [1; 16],
         };
-        clients.leases.follow(&opened, Instant::now());
-        clients.note_reconnect(7, &[2; 16]);
-        clients.note_reconnect(8, &[1; 16]);
-        assert!(clients.take_alive().is_empty());
+        let now = Instant::now();
+        clients.leases.follow(&opened, now);
+        clients.note_reconnect(7, &[2; 16], now);
+        clients.note_reconnect(8, &[1; 16], now);
+        assert!(clients.take_alive(now).is_empty());
 
-        clients.note_reconnect(7, &[1; 16]);
-        clients.note_reconnect(7, &[1; 16]);
-        assert_eq!(clients.take_alive(), [7]);
-        assert!(clients.take_alive().is_empty());
+        clients.note_reconnect(7, &[1; 16], now);
+        clients.note_reconnect(7, &[1; 16], now);
+        assert_eq!(clients.take_alive(now), [7]);
+        assert!(clients.take_alive(now).is_empty());
     }
 
     /// A reply that reads an earlier state may arrive after the event of a later change: it takes

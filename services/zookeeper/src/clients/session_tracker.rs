@@ -20,6 +20,8 @@ struct Lease {
     connection: u32,
     password: Password,
     heard: Instant,
+    /// This server has proposed the end of the session.
+    is_ending: bool,
 }
 
 impl Leases {
@@ -36,6 +38,7 @@ impl Leases {
                     connection,
                     password,
                     heard: now,
+                    is_ending: false,
                 };
                 self.0.insert(session, lease);
             }
@@ -65,10 +68,26 @@ impl Leases {
         self.0.get(&session).map(|lease| lease.timeout)
     }
 
-    pub(crate) fn touch(&mut self, session: i64, now: Instant) {
+    /// Renews a session. Returns false if it has ended, or is about to.
+    pub(crate) fn touch(&mut self, session: i64, now: Instant) -> bool {
+        let lease = self.0.get_mut(&session).filter(|lease| !lease.is_ending);
+        lease.map(|lease| lease.heard = now).is_some()
+    }
+
+    /// The end of a session was proposed. If that fails, the session expires once more.
+    pub(crate) fn end(&mut self, session: i64, now: Instant) {
         if let Some(lease) = self.0.get_mut(&session) {
             lease.heard = now;
+            lease.is_ending = true;
         }
+    }
+
+    /// The ends that this server has proposed in an earlier term are committed, or never will be.
+    pub(crate) fn begin_term(&mut self, now: Instant) {
+        self.touch_all(now);
+        self.0
+            .values_mut()
+            .for_each(|lease| lease.is_ending = false);
     }
 
     pub(crate) fn touch_all(&mut self, now: Instant) {
@@ -127,5 +146,7 @@ mod tests {
         leases.follow(&News::Ended { session: 2 }, at(130));
         assert_eq!(leases.expired(at(200), grace), []);
         assert_eq!(leases.expired(at(201), grace), [(1, 7)]);
+        leases.end(1, at(201));
+        assert!(!leases.touch(1, at(202)) && !leases.touch(2, at(202)));
     }
 }

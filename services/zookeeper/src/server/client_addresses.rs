@@ -10,7 +10,6 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use super::Server;
-use super::maintenance::LISTENS;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
 
 /// How long a server may take to refuse a connection.
@@ -18,6 +17,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The addresses for clients without TLS, and with it.
 type Addrs = [Option<String>; 2];
+
+/// The first byte of a message that tells the leader where a server listens.
+pub(super) const LISTENS: u8 = 3;
 
 impl Server {
     pub(super) fn report_client_addrs(&mut self) {

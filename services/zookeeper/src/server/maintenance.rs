@@ -1,30 +1,20 @@
-//! The servers' periodic work: the leader learns which sessions are alive and ends the others, and
+//! The servers' periodic work: they send away the clients that they cannot serve, and the leader
 //! deletes nodes whose time is over.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ringraft::{Consistency, NodeId};
+use ringraft::Consistency;
 
-use super::{CHECK_INTERVAL, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
+use super::{EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
 use crate::clients::connection::Phase;
-use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::jute::{Input, Output};
 use crate::protocol::records::{Edition, Ids, op};
-use crate::protocol::server_line::server_id;
 use crate::store::command::{Command, Policy, Request};
 use crate::store::query::{EXPIRED, FORGET, Query};
 
-/// Sessions in one message to the leader.
-const SESSIONS_IN_MESSAGE: usize = 4096;
-/// The leader hears of the sessions so often at least.
-const MAX_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The approximate memory of a node, beside its path and data.
 const NODE_BYTES: u64 = 300;
-/// The first byte of a message to the leader. Earlier versions also send 2, with a digest.
-const ALIVE: u8 = 1;
-pub(super) const LISTENS: u8 = 3;
-/// A longer time between two checks means that the server was paused, and could hear nobody.
-const MAX_CHECK_GAP: Duration = CHECK_INTERVAL.saturating_mul(2);
 /// Servers that announce this format level delete a container that never had a child when the log
 /// says so.
 const LEVEL_OF_UNUSED_CONTAINERS: u32 = 5;
@@ -52,6 +42,15 @@ impl Server {
             }
         } else if self.alone_since.get_or_insert_with(Instant::now).elapsed() > limit {
             self.clients.cut_all(NO_LEADER, |connection| {
+                !connection.is_read_only && connection.phase != Phase::New
+            });
+        }
+    }
+
+    /// The watches of a stale server are silent, and its reads are old.
+    pub(super) fn check_staleness(&mut self) {
+        if self.reporter.health().is_stale() {
+            self.clients.cut_all("this server is stale", |connection| {
                 !connection.is_read_only && connection.phase != Phase::New
             });
         }
@@ -109,70 +108,6 @@ impl Server {
         self.is_full = is_full;
     }
 
-    /// The time between two reports of the sessions that are alive. A session has so much more than
-    /// its timeout, since a report may come late.
-    fn report_interval(&self) -> Duration {
-        let eighth = Duration::from_millis(self.config.min_session_timeout.max(0) as u64) / 8;
-        eighth.clamp(CHECK_INTERVAL, MAX_REPORT_INTERVAL)
-    }
-
-    /// Tells the leader which sessions are alive. As the leader, hears that of the others, and ends
-    /// those that are not.
-    pub(super) fn keep_sessions(&mut self, leads_in: Option<u64>) {
-        let now = Instant::now();
-        let gap = now.duration_since(std::mem::replace(&mut self.checked, now));
-        let messages: Vec<_> = std::iter::from_fn(|| self.node.next_message()).collect();
-        if leads_in.is_some() {
-            if self.leading != leads_in {
-                self.clients.leases.touch_all(now);
-            } else if gap > MAX_CHECK_GAP {
-                self.clients.leases.excuse(gap - MAX_CHECK_GAP, now);
-            }
-            for (from, message) in &messages {
-                // A server of another version may send something else.
-                let _ = self.hear(*from, message, now);
-            }
-        }
-        self.leading = leads_in;
-        let interval = self.report_interval();
-        if now.duration_since(self.kept_sessions) < interval {
-            return;
-        }
-        self.kept_sessions = now;
-        let alive = self.clients.take_alive();
-        alive
-            .iter()
-            .for_each(|session| self.clients.leases.touch(*session, now));
-        let Some(term) = leads_in else {
-            for sessions in alive.chunks(SESSIONS_IN_MESSAGE) {
-                let mut message = vec![ALIVE];
-                sessions.iter().for_each(|id| message.long(*id));
-                // If it is lost, the sessions are named again after their next sign of life.
-                let _ = self.node.message_leader(&message);
-            }
-            return;
-        };
-        for (session, connection) in self.clients.leases.expired(now, interval) {
-            self.encoded.clear();
-            let end = Command::End {
-                session,
-                connection,
-                xid: 0,
-            };
-            end.write(&mut self.encoded);
-            // Only in this term: a newer leader may have heard of the session. A busy node gets the
-            // rest in the next round.
-            let Ok(pending) = self.node.propose_in_term(term, &self.encoded) else {
-                break;
-            };
-            pending.on_complete(drop);
-            // If the command fails, the session expires once more.
-            self.clients.leases.touch(session, now);
-            tracing::info!(session = format_args!("{session:#x}"), "session expired");
-            self.clients.counters.expired_sessions += 1;
-        }
-    }
-
     /// Removes the watches of connections that have ended, after their queries in flight: those may
     /// still set watches.
     pub(super) fn forget_watches(&mut self) {
@@ -180,24 +115,6 @@ impl Server {
             self.queries
                 .push(&Query::of_server(FORGET, connection, &[]));
         }
-    }
-
-    /// Takes a message of another server to the leader.
-    fn hear(&mut self, from: NodeId, message: &[u8], now: Instant) -> Result<(), Malformed> {
-        let mut input = Input(message);
-        match input.byte()? {
-            ALIVE => {
-                while !input.0.is_empty() {
-                    self.clients.leases.touch(input.long()?, now);
-                }
-            }
-            LISTENS => {
-                let addrs = String::from_utf8_lossy(input.0).into();
-                self.members.reported.insert(server_id(from), addrs);
-            }
-            _ => {}
-        }
-        Ok(())
     }
 
     /// Proposes a command of the servers themselves. If it fails, they try again later.

@@ -13,6 +13,7 @@ mod queries;
 mod read_only;
 mod reconfig;
 mod requests;
+mod sessions;
 mod snapshots;
 mod traffic;
 mod transfers;
@@ -26,6 +27,7 @@ use std::time::{Duration, Instant};
 use common::clients::due;
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
 use common::outbox::Outbox;
+use common::signs::Reporter;
 use ringraft::{CompletionQueue, Consistency, Guard, Index, Node, RequestError, Role, Watch};
 
 use self::queries::QueryQueue;
@@ -61,6 +63,7 @@ const NO_MEMBER: &str = "this server is no member";
 /// The parts of a server that its start creates, beside the node.
 pub(crate) struct Parts {
     pub(crate) shared: Shared,
+    pub(crate) reporter: Reporter,
     pub(crate) guard: Guard,
     pub(crate) sasl: Option<Sasl>,
     pub(crate) admin_listener: Option<usize>,
@@ -82,6 +85,7 @@ pub(crate) struct Server {
     edition: Option<Edition>,
     node: Node,
     watch: Watch,
+    reporter: Reporter,
     shared: Shared,
     completions: CompletionQueue,
     outbox: Outbox,
@@ -145,6 +149,7 @@ impl Server {
             published: parts.published,
             edition: None,
             watch: node.watch(),
+            reporter: parts.reporter,
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
             outbox: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
@@ -184,7 +189,7 @@ impl Server {
                 .complete(clients, Err(error.into()), &[], now, zxid);
         }
         self.outbox.submit(&self.node, queue, |id, error| {
-            clients.complete(id, Err(RequestError::Propose(error)), &[], now, zxid);
+            clients.complete_command(id, Err(RequestError::Propose(error)), &[], now, zxid);
         });
         // The loop must not sleep for long while requests wait.
         let waiting = self.outbox.tags().chain(self.queries.first_unsent());
@@ -259,7 +264,7 @@ impl Service for Server {
                 IGNORED => {}
                 EXPIRED_NODES => expired.extend_from_slice(reply),
                 QUERY_BATCH => queries.complete(clients, result, reply, now, zxid),
-                id => clients.complete(id, result, reply, now, zxid),
+                id => clients.complete_command(id, result, reply, now, zxid),
             }
         });
         if !expired.is_empty() {
@@ -334,6 +339,7 @@ impl Service for Server {
         self.clients.check_memory();
         self.forget_watches();
         self.keep_sessions(leads.then_some(state.term));
+        self.check_staleness();
         let is_scan_due = self.scanned.elapsed() >= SCAN_INTERVAL;
         if state.leader.is_some() && (is_scan_due || self.edition.is_none()) {
             self.check_edition();

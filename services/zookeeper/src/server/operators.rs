@@ -137,6 +137,7 @@ impl Server {
             figures: self.shared.figures(),
             clients: &self.clients,
             status: self.node.status(),
+            is_healthy: self.reporter.health().check().is_ok(),
             received: self.received,
             started: self.started,
         }

@@ -2,7 +2,7 @@
 //! state, or is answered at once.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use common::clients::{cut_off, cut_off_with, due};
 use ringraft::{Consistency, ReadError};
@@ -147,6 +147,9 @@ impl Server {
                 self.clients.answered(connection, &asked, self.now, zxid);
                 Ok(Taken::Yes)
             }
+            _ if connection.moving.is_some() && !Query::restores_watches(operation) => {
+                Ok(Taken::Later)
+            }
             _ => self.take_request(connection, at, attached, (number, operation), body),
         }
     }
@@ -283,12 +286,18 @@ impl Server {
             self.connect_read_only(connection, at, session, password, timeout);
             return Ok(Taken::Yes);
         }
-        if is_alone || seen > known {
+        let health = self.reporter.health().check();
+        if health.is_err() || seen > known {
             // The client tries another server: this one serves nobody, or would show it an earlier
             // state.
-            if is_alone {
+            if let Err(why) = health {
                 self.clients.counters.closed_without_leader += 1;
-                cut_off(connection.socket.peer, NO_LEADER);
+                let reason = if is_alone {
+                    NO_LEADER
+                } else {
+                    "this server does not serve"
+                };
+                cut_off_with(connection.socket.peer, reason, why);
             } else {
                 cut_off_with(
                     connection.socket.peer,
@@ -313,7 +322,14 @@ impl Server {
             let password = bytes;
             Command::Open { timeout, password }
         } else {
-            self.clients.note_reconnect(session, password);
+            if !self.clients.note_reconnect(session, password, self.now) {
+                cut_off(
+                    connection.socket.peer,
+                    "its attempts to resume have failed for too long",
+                );
+                connection.is_closing = true;
+                return Ok(Taken::Yes);
+            }
             // A password of another length is wrong.
             bytes = password.try_into().unwrap_or_default();
             let password = bytes;
@@ -328,6 +344,15 @@ impl Server {
         if let Taken::Yes = taken {
             self.clients.counters.connection_requests += 1;
             self.clients.counters.revalidations += u64::from(session != 0);
+            // Only the entry can change the timeout.
+            let leases = &self.clients.leases;
+            let is_same = |it: Duration| it.as_millis() as i32 == timeout;
+            if leases.has_password(session, password)
+                && leases.timeout(session).is_some_and(is_same)
+            {
+                connection.moving = Some(session);
+                self.clients.note_alive(connection, at);
+            }
             let password = bytes;
             connection.phase = Phase::Connecting {
                 knows_read_only,

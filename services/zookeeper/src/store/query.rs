@@ -62,7 +62,7 @@ impl<'a> Query<'a> {
     }
 
     /// Whether a client sends requests with this operation by itself, to restore its watches.
-    fn restores_watches(operation: i32) -> bool {
+    pub(crate) fn restores_watches(operation: i32) -> bool {
         matches!(operation, op::SET_WATCHES | op::SET_WATCHES2)
     }
 

@@ -11,6 +11,7 @@ mod ordinary;
 mod queries;
 mod sessions;
 mod snapshots;
+mod stalls;
 mod suite;
 mod tls;
 mod watches;

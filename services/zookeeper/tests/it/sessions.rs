@@ -1,18 +1,11 @@
 //! Sessions while their servers are in trouble.
 
-use std::process::Command;
-
+use test_support::processes::Signal;
 use test_support::zookeeper::{CLOSE, Client, Packet, Session};
 
 use crate::{Servers, get};
 
 const NOT_READ_ONLY: i32 = -119;
-
-fn signal(servers: &Servers, at: usize, name: &str) {
-    let command = format!("kill -{name} {}", servers.processes.running[&at].id());
-    let status = Command::new("sh").args(["-c", &command]).status();
-    assert!(status.expect("a shell").success());
-}
 
 #[test]
 fn a_session_outlasts_read_only_mode() {
@@ -58,14 +51,14 @@ fn a_paused_leader_ends_no_session() {
     let servers = Servers::start(3);
     let mut paused = Servers::start(1);
     let lone = paused.connect(0, Session::default(), 3000).session;
-    signal(&paused, 0, "STOP");
+    paused.processes.signal(0, Signal::STOP);
     let leader = servers.leader();
     let other = (leader + 1) % 3;
     let mut silent = servers.connect(other, Session::default(), 4000);
     assert_eq!(silent.create("/silent", 1).expect("a reply"), 0);
     let mut client = servers.connect(other, Session::default(), 3000);
     let session = client.session;
-    signal(&servers, leader, "STOP");
+    servers.processes.signal(leader, Signal::STOP);
     // The end of the longer session shows that both pauses have outlasted the shorter ones.
     servers.until("the silent session ends", || {
         let exists = client.exists("/silent");
@@ -74,8 +67,8 @@ fn a_paused_leader_ends_no_session() {
         }
         exists.ok().filter(|exists| !exists)
     });
-    signal(&servers, leader, "CONT");
-    signal(&paused, 0, "CONT");
+    servers.processes.signal(leader, Signal::CONT);
+    paused.processes.signal(0, Signal::CONT);
     // A request that is answered first, so that the server has looked at its sessions.
     paused.connect(0, Session::default(), 3000);
     assert_eq!(paused.connect(0, lone, 3000).session, lone);

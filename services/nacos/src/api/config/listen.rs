@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{checks, no_cache};
 use crate::app::App;
@@ -28,6 +28,8 @@ const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The margin by which a client gets its answer before its own timeout.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
+/// A stale server refuses after this time, since some clients ask again without a pause.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 /// The most configurations in one request, as in Nacos.
 const MAX_KNOWN: usize = 10_000;
 /// A longer list of changes is only in the body.
@@ -117,6 +119,10 @@ pub(super) async fn wait(
     let invalid = || Refusal::illegal("invalid probeModify");
     let listening = parameters.given("Listening-Configs").ok_or_else(invalid)?;
     parameters.authorize_some(Action::Read)?;
+    if app.health.is_stale() {
+        sleep(REFUSAL_PAUSE).await;
+        app.as_current()?;
+    }
     // A line has at least three bytes. The text is encoded again to be parsed, and for the answer.
     let most = (listening.len() / 3).min(MAX_KNOWN);
     cost::prepare(12 * listening.len() + 2 * most * size_of::<Known>()).await?;
@@ -153,7 +159,7 @@ pub(super) async fn wait(
     // First this, and then the look at the state: see `store/config/listeners.rs`.
     let registered = app.shared.listeners.register(client, known);
     let waiting = registered.ok_or_else(Refusal::down)?;
-    app.as_member()?;
+    app.as_current()?;
     let changed = changed(&app, waiting.client(), waiting.known())?;
     if !changed.is_empty() {
         return answer(no_cache(), names(changed) + "\n");
@@ -168,7 +174,7 @@ pub(super) async fn wait(
     };
     match timeout(limit, waiting.changed()).await {
         Ok(Some(changed)) if may_hear(&changed.key) => answer(no_cache(), names([changed]) + "\n"),
-        Ok(_) | Err(_) => app.as_member().map(IntoResponse::into_response),
+        Ok(_) | Err(_) => app.as_current().map(IntoResponse::into_response),
     }
 }
 

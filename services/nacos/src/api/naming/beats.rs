@@ -1,6 +1,7 @@
 //! The handler for beats: the heartbeats by which ephemeral instances say that they are alive.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
@@ -55,8 +56,9 @@ enum Known {
     No,
     /// The instance is persistent, so it has no lease.
     IsPersistent,
-    Healthy(u64),
-    Unhealthy(u64),
+    /// With its registration and its timeout.
+    Healthy(u64, Duration),
+    Unhealthy(u64, Duration),
 }
 
 pub(super) async fn take(
@@ -81,7 +83,7 @@ pub(super) async fn take(
         }
     };
     let (mut known, interval) = find(&app, &service, cluster, ip, port);
-    if let Known::Unhealthy(registration) = known {
+    if let Known::Unhealthy(registration, _) = known {
         // Its recovery is in the log before the client hears of it. If its removal came first, it
         // is unknown.
         let recovery = Change::SetHealth(vec![(registration, true)]);
@@ -105,8 +107,8 @@ pub(super) async fn take(
             let change = registration(service, cluster, port, beat)?;
             app.propose_naming(change).await?;
         }
-        (Known::Healthy(registration) | Known::Unhealthy(registration), _) => {
-            if !app.naming.beats.take(registration) {
+        (Known::Healthy(registration, timeout) | Known::Unhealthy(registration, timeout), _) => {
+            if !app.naming.beats.take(registration, timeout).await {
                 return Err(Refusal::down());
             }
         }
@@ -148,8 +150,8 @@ fn find(app: &App, service: &ServiceKey, cluster: &str, ip: &str, port: i32) -> 
     let known = match found {
         None => Known::No,
         Some((key, _)) if !key.is_ephemeral => Known::IsPersistent,
-        Some((_, one)) if one.is_healthy => Known::Healthy(one.registration),
-        Some((_, one)) => Known::Unhealthy(one.registration),
+        Some((_, one)) if one.is_healthy => Known::Healthy(one.registration, one.beat_timeout()),
+        Some((_, one)) => Known::Unhealthy(one.registration, one.beat_timeout()),
     };
     let by_default = state.switches.client_beat_interval;
     (known, interval.unwrap_or(by_default))

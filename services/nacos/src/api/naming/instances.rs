@@ -253,6 +253,10 @@ pub(super) async fn list(
         };
         let agent = parameters.header("user-agent").unwrap_or_default();
         let subscribers = &app.naming.subscribers;
+        // A subscriber has a list already, and asks the next server. A repeated request is a read.
+        if app.health.is_stale() && subscribers.unsubscribe(&service, &subscriber) {
+            return Err(Refusal::down());
+        }
         if subscribers.subscribe(
             subscriber,
             (agent, fields.text("app")),

@@ -47,16 +47,16 @@ pub(super) async fn metrics(
     let state = app.shared.state().naming.clone();
     let status = app.node.status();
     let by_operator = state.switches.overridden_server_status.as_deref();
-    let by_operator = by_operator.filter(|status| !status.is_empty());
+    let by_operator = by_operator.filter(|status| !status.is_empty() && *status != "UP");
     let (services, instances) = (
         state.services.len(),
         state.ephemeral.len() + state.persistent.len(),
     );
     let is_leader = status.role == Role::Leader;
     let by_itself = match status.leader {
-        None => "DOWN",
-        Some(_) if !app.is_serving() => "STARTING",
-        Some(_) => "UP",
+        _ if app.is_up() => "UP",
+        Some(_) if !app.is_serving() && !app.is_superseded() => "STARTING",
+        _ => "DOWN",
     };
     let share = |count| if is_leader { count } else { 0 };
     let shown = if status.is_member {
@@ -164,11 +164,12 @@ pub(crate) struct Server {
 
 pub(crate) async fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     let status = app.node.status();
-    let silent = app.silent_members(&status).await;
+    let mut up = app.fit_peers().await;
+    up.extend(app.is_up().then_some(status.id));
     let members = status.members.list.iter();
     let all = members.filter_map(|member| {
         let clients: Address = app.addresses(member).clients.parse().ok()?;
-        Some((!silent.contains(&member.id), member.id.0, clients))
+        Some((up.contains(&member.id), member.id.0, clients))
     });
     let wanted = all.filter(|(is_up, ..)| *is_up || !only_healthy);
     let servers = wanted.map(|(is_up, id, clients)| Server {
@@ -221,6 +222,9 @@ pub(super) async fn hello(State(app): State<Arc<App>>) -> Result<Response, Refus
     }
 
     app.as_member()?;
+    if !app.is_up() {
+        return Err(Refusal::down());
+    }
     let services = app.shared.state().naming.services.len();
     let port = app.options.listen.port;
     json(&Hello {

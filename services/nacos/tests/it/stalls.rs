@@ -1,0 +1,112 @@
+//! Servers that answer and do not work. `tests/histories` has more such faults.
+
+use serde_json::json;
+use test_support::hangs::HungMachine;
+use test_support::processes::Signal;
+
+use crate::grpc::{connect, start};
+use crate::servers::Servers;
+
+const INSTANCE: &[(&str, &str)] = &[
+    ("serviceName", "s"),
+    ("ip", "127.0.0.1"),
+    ("port", "1"),
+    ("metadata", "preserved.heart.beat.timeout=600000"),
+];
+
+fn register(servers: &Servers, at: usize) {
+    assert_eq!(servers.post(at, "ns/instance", INSTANCE).status, 200);
+    servers.until("a beat is taken", || {
+        (servers.put(at, "ns/instance/beat", INSTANCE).status == 200).then_some(())
+    });
+}
+
+/// Waits until the server ends a long poll, and checks its other answers then.
+fn until_stale(servers: &Servers, at: usize) {
+    let poll = "POST cs/configs/listener?Listening-Configs=a%02g%02%01";
+    assert_eq!(
+        servers
+            .request(at, poll, &[("Long-Pulling-Timeout", "50000")])
+            .status,
+        503
+    );
+    assert_eq!(servers.put(at, "ns/instance/beat", INSTANCE).status, 503);
+    let get = |path| servers.get(at, path, &[]);
+    for path in [
+        "ns/operator/metrics",
+        "ns/health/server",
+        "cs/health",
+        "core/cluster/health",
+        "core/cluster/self",
+    ] {
+        assert!(get(path).text.contains("DOWN"), "{path}");
+    }
+    assert_eq!(get("console/health/readiness").status, 500);
+    for path in ["console/health/liveness", "/actuator/health"] {
+        assert_eq!(get(path).status, 200, "{path}");
+    }
+}
+
+#[test]
+fn a_stale_server_sends_its_clients_to_the_fit_ones() {
+    let servers = start(3);
+    let leader = servers.leader();
+    let sick = (leader + 1) % 3;
+    register(&servers, sick);
+    let [kept, sent_away] = [leader, sick].map(|at| connect(&servers, at));
+    let Some(hung) = HungMachine::of(&servers.processes, sick) else {
+        return;
+    };
+    let config = [("dataId", "a"), ("group", "g"), ("content", "new")];
+    assert_eq!(servers.post(leader, "cs/configs", &config).status, 200);
+    until_stale(&servers, sick);
+    let read = || servers.get(sick, "cs/configs", &config);
+    servers.until(
+        "the server refuses all clients, and is listed as down",
+        || {
+            assert_eq!(kept.call("HealthCheckRequest", json!({}))["success"], true);
+            sent_away.try_call("HealthCheckRequest", json!({}));
+            let list = servers.get(leader, "ns/operator/servers", &[]).text;
+            (sent_away.is_closed() && read().status == 503 && list.contains("DOWN")).then_some(())
+        },
+    );
+    drop(hung);
+    servers.until("it serves again", || (read().text == "new").then_some(()));
+}
+
+#[test]
+fn without_a_fit_server_clients_can_read_and_a_paused_server_keeps_its_own() {
+    let (mut servers, paused) = (start(2), start(2));
+    register(&servers, 0);
+    let (kept, sent_away) = (connect(&paused, 0), connect(&servers, 0));
+    assert!(kept.register("s", 1));
+    // The pause lasts until the other server is stale.
+    (0..2).for_each(|at| paused.processes.signal(at, Signal::STOP));
+    servers.kill(1);
+    until_stale(&servers, 0);
+    servers.until("the connection ends", || {
+        sent_away.ports("s").is_none().then_some(())
+    });
+    (0..2).for_each(|at| paused.processes.signal(at, Signal::CONT));
+
+    assert_eq!(connect(&servers, 0).ports("s"), Some(vec![1]));
+    let subscriber = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let port = subscriber.local_addr().expect("a port").port().to_string();
+    let list = |port| {
+        servers
+            .get(
+                0,
+                "ns/instance/list",
+                &[
+                    ("serviceName", "s"),
+                    ("clientIP", "127.0.0.1"),
+                    ("udpPort", port),
+                ],
+            )
+            .status
+    };
+    assert_eq!(["0", "0"].map(list), [200, 200]);
+    assert_eq!([&*port; 3].map(list), [200, 503, 200]);
+    until_stale(&servers, 0);
+    assert_eq!(kept.ports("s"), Some(vec![1]));
+}
