@@ -6,7 +6,8 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use ringraft::{Node, Unfit};
 
@@ -38,17 +39,23 @@ pub struct Health {
     measured: Arc<Measured>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Measured {
-    is_unconfirmed: AtomicBool,
+    start: Instant,
+    /// Counts from `start`. A time and no flag, since the thread that sets it may hang.
+    confirmed_until_ms: AtomicU64,
     is_stale: AtomicBool,
 }
 
 impl Health {
-    pub(crate) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Node, confirmed_for: Duration) -> Self {
         Self {
             node: node.clone(),
-            measured: Arc::default(),
+            measured: Arc::new(Measured {
+                start: Instant::now(),
+                confirmed_until_ms: AtomicU64::new(confirmed_for.as_millis() as u64),
+                is_stale: AtomicBool::new(false),
+            }),
         }
     }
 
@@ -58,7 +65,8 @@ impl Health {
     /// The reason why it does not.
     pub fn check(&self) -> Result<(), Unhealthy> {
         self.node.fitness().map_err(Unhealthy::Unfit)?;
-        if self.measured.is_unconfirmed.load(Relaxed) {
+        let now_ms = self.measured.start.elapsed().as_millis() as u64;
+        if self.measured.confirmed_until_ms.load(Relaxed) <= now_ms {
             Err(Unhealthy::Unconfirmed)
         } else if self.is_stale() {
             Err(Unhealthy::Stale)
@@ -72,8 +80,9 @@ impl Health {
         self.measured.is_stale.load(Relaxed)
     }
 
-    pub(crate) fn set_unconfirmed(&self, is_unconfirmed: bool) {
-        self.measured.is_unconfirmed.store(is_unconfirmed, Relaxed);
+    pub(crate) fn set_confirmed_for(&self, time: Duration) {
+        let until_ms = (self.measured.start.elapsed() + time).as_millis() as u64;
+        self.measured.confirmed_until_ms.store(until_ms, Relaxed);
     }
 
     pub(crate) fn set_stale(&self, is_stale: bool) {

@@ -7,8 +7,9 @@
 //! 2. No later leader was elected before the report was made ([`Node::commit_bound`]). One that is
 //!    elected afterwards starts every timeout afresh.
 //!
-//! Neither needs an entry or a flush, and all times are those of this server's clock. A leader of
-//! an earlier release does not answer, so only the second is known of it.
+//! Neither needs an entry or a flush, once a leader has committed in its term. All times are those
+//! of this server's clock. A leader of an earlier release does not answer, so only the second is
+//! known of it.
 //!
 //! ```text
 //! list     kind u8 | key, 8 bytes | key | ...     earlier releases send and read only this
@@ -109,7 +110,7 @@ impl Reporter {
         Self {
             node: node.clone(),
             watch: node.watch(),
-            health: Health::new(node),
+            health: Health::new(node, timing.request_timeout(UNCONFIRMED_TIMEOUT)),
             timing,
             leader: None,
             leader_answers: false,
@@ -292,11 +293,15 @@ impl Reporter {
             self.current.advance(time, now);
             self.unapplied.pop_front();
         }
-        let exceeds = |progress: Progress, usual| progress.age > self.timing.request_timeout(usual);
+        let left = |progress: Progress, usual| {
+            self.timing
+                .request_timeout(usual)
+                .saturating_sub(progress.age)
+        };
         self.health
-            .set_unconfirmed(exceeds(self.confirmed, UNCONFIRMED_TIMEOUT));
+            .set_confirmed_for(left(self.confirmed, UNCONFIRMED_TIMEOUT));
         self.health
-            .set_stale(exceeds(self.current, STALE_TIMEOUT) && self.has_peers());
+            .set_stale(left(self.current, STALE_TIMEOUT).is_zero() && self.has_peers());
     }
 }
 

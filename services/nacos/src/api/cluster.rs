@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 
-use super::naming::operator::{Server, list_servers};
+use super::naming::operator::{Server, describe_servers, list_servers};
 use crate::app::App;
 use crate::error::{Code, Refusal};
 use crate::http::envelope::Style;
@@ -52,16 +52,16 @@ async fn addresses(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
 }
 
 async fn own_node(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
-    style.result(&RestResult::success(own(&app).await?))
+    style.result(&RestResult::success(own(&app)?))
 }
 
 async fn own_state(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
-    style.result(&RestResult::success(own(&app).await?.state))
+    style.result(&RestResult::success(own(&app)?.state))
 }
 
-async fn own(app: &Arc<App>) -> Result<Server, Refusal> {
+fn own(app: &Arc<App>) -> Result<Server, Refusal> {
     let id = app.node.status().id.0;
-    let servers = list_servers(app, false).await;
+    let servers = describe_servers(app, Vec::new(), false);
     servers
         .into_iter()
         .find(|it| it.id == id)

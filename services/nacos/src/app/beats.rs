@@ -15,6 +15,8 @@ const MAX_UNCONFIRMED: Duration = Duration::from_secs(3);
 /// The part of an instance's timeout in which its beats may go unconfirmed. With three beats per
 /// timeout, a refused one then reaches another server in time.
 const UNCONFIRMED_FRACTION: u32 = 5;
+/// A beat may wait so long, whatever its timeout. It allows for a distant leader.
+const MIN_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Beats {
@@ -41,15 +43,22 @@ impl Beats {
         }
     }
 
-    /// Takes a beat of an instance with this timeout. `false`: the leader may not hear of it.
-    pub(crate) async fn take(&self, registration: u64, timeout: Duration) -> bool {
+    /// Takes a beat of an instance with this interval and timeout. `false`: the leader may not hear
+    /// of it.
+    pub(crate) async fn take(
+        &self,
+        registration: u64,
+        interval: Duration,
+        timeout: Duration,
+    ) -> bool {
         self.taken().insert(registration);
         let (now, confirmed) = (Instant::now(), *self.confirmed.borrow());
-        if now < confirmed + MAX_UNCONFIRMED.min(timeout / UNCONFIRMED_FRACTION) {
+        let may_lose_one = interval <= timeout / 3;
+        if may_lose_one && now < confirmed + MAX_UNCONFIRMED.min(timeout / UNCONFIRMED_FRACTION) {
             return true;
         }
-        // With a very short timeout, the beat waits for its own confirmation.
-        let end = (confirmed + MAX_UNCONFIRMED).min(now + timeout / 3);
+        // Otherwise the beat waits for its own confirmation.
+        let end = (confirmed + MAX_UNCONFIRMED).min(now + MIN_WAIT.max(timeout / 3));
         let mut later = self.confirmed.subscribe();
         timeout_at(end.into(), later.wait_for(|it| now <= *it))
             .await
@@ -62,5 +71,19 @@ impl Beats {
 
     pub(crate) fn heard(&self) -> MutexGuard<'_, Heard> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_beat_that_must_not_be_lost_needs_its_own_confirmation() {
+        let (beats, hour) = (Beats::new(), Duration::from_secs(3600));
+        beats.confirmed.send_modify(|it| *it -= MAX_UNCONFIRMED / 2);
+        assert!(!beats.take(1, hour, 2 * hour).await);
+        beats.confirmed.send_modify(|it| *it += hour);
+        assert!(beats.take(1, hour, 2 * hour).await);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringraft::NodeId;
+use ringraft::{Index, NodeId};
 use tokio::sync::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -21,14 +21,38 @@ pub(crate) struct Liveness(Mutex<Survey>);
 struct Survey {
     /// The questions in flight. They outlive a request that is given up, so that the next one takes
     /// their answers.
-    questions: JoinSet<Option<NodeId>>,
-    fit: Vec<NodeId>,
+    questions: JoinSet<Option<Answer>>,
+    answers: Vec<Answer>,
     begun: Option<Instant>,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Answer {
+    id: NodeId,
+    is_fit: bool,
+    applied: Index,
+}
+
 impl App {
-    /// The other members that answer, and whose nodes are fit.
+    /// The other members whose nodes are fit. A distant one may not answer in time, so the leader
+    /// then goes by its heartbeats.
     pub(crate) async fn fit_peers(&self) -> Vec<NodeId> {
+        let answers = self.survey().await;
+        let mut heard = self.node.status().peers;
+        heard.retain(|peer| peer.active && answers.iter().all(|it| it.id != peer.id));
+        let fit = answers.iter().filter(|it| it.is_fit).map(|it| it.id);
+        fit.chain(heard.iter().map(|peer| peer.id)).collect()
+    }
+
+    /// Never true on the most advanced server, so one answers reads even if all are stale.
+    pub(crate) async fn has_fit_peer_ahead(&self) -> bool {
+        let answers = self.survey().await;
+        answers
+            .iter()
+            .any(|it| it.is_fit && self.node.applied() < it.applied)
+    }
+
+    async fn survey(&self) -> Vec<Answer> {
         let status = self.node.status();
         let survey = &mut *self.liveness.0.lock().await;
         if survey
@@ -45,18 +69,20 @@ impl App {
                     self.addresses(member).raft,
                     self.options.guard.clone(),
                 );
-                let answers = spawn_blocking(move || {
-                    ask(&addr, &guard)
-                        .is_ok_and(|(_, it)| it.leader.is_some() && it.unfit.is_none())
-                });
+                let answers = spawn_blocking(move || ask(&addr, &guard).ok());
                 survey.questions.spawn(async move {
-                    matches!(timeout(PEER_TIMEOUT, answers).await, Ok(Ok(true))).then_some(id)
+                    let (_, report) = timeout(PEER_TIMEOUT, answers).await.ok()?.ok()??;
+                    Some(Answer {
+                        id,
+                        is_fit: report.leader.is_some() && report.unfit.is_none(),
+                        applied: report.applied,
+                    })
                 });
             }
         }
-        while let Some(fit) = survey.questions.join_next().await {
-            survey.fit.extend(fit.ok().flatten());
+        while let Some(answer) = survey.questions.join_next().await {
+            survey.answers.extend(answer.ok().flatten());
         }
-        survey.fit.clone()
+        survey.answers.clone()
     }
 }

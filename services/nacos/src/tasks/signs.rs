@@ -33,9 +33,12 @@ pub(crate) async fn report(app: Arc<App>, mut reporter: Reporter) {
             Vec::new()
         });
         // A server that is behind may report a registration that was replaced.
-        beats
-            .confirmed
-            .send_replace(reporter.confirmed().min(reporter.current()));
+        let confirmed = if reporter.has_peers() {
+            reporter.confirmed().min(reporter.current())
+        } else {
+            now
+        };
+        beats.confirmed.send_replace(confirmed);
         sleep(PERIOD).await;
     }
 }

@@ -108,7 +108,8 @@ pub(super) async fn take(
             app.propose_naming(change).await?;
         }
         (Known::Healthy(registration, timeout) | Known::Unhealthy(registration, timeout), _) => {
-            if !app.naming.beats.take(registration, timeout).await {
+            let interval = Duration::from_millis(interval);
+            if !app.naming.beats.take(registration, interval, timeout).await {
                 return Err(Refusal::down());
             }
         }

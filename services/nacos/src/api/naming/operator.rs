@@ -163,8 +163,16 @@ pub(crate) struct Server {
 }
 
 pub(crate) async fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
+    describe_servers(app, app.fit_peers().await, only_healthy)
+}
+
+/// `up` has the other servers that are up.
+pub(crate) fn describe_servers(
+    app: &App,
+    mut up: Vec<ringraft::NodeId>,
+    only_healthy: bool,
+) -> Vec<Server> {
     let status = app.node.status();
-    let mut up = app.fit_peers().await;
     up.extend(app.is_up().then_some(status.id));
     let members = status.members.list.iter();
     let all = members.filter_map(|member| {
