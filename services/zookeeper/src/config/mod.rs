@@ -120,8 +120,8 @@ pub(crate) struct Settings {
     pub(crate) limits: [i32; 2],
     /// `electionTimeoutMs`, `snapshotBytesPerSecond` and `catchUpBytes`.
     ///
-    /// The timeout is not `syncLimit` ticks,
-    /// because the files of distributions would then make a failover many times slower.
+    /// The timeout is not `syncLimit` ticks, because the files of distributions would then make a
+    /// failover many times slower.
     pub(crate) timing: Timing,
     /// How long a container stays that never had a child
     /// (`znode.container.maxNeverUsedIntervalMs`).
