@@ -24,7 +24,7 @@ use crate::{CliError, Verdict, target};
 /// The file name that stands for standard output or input.
 pub(crate) const STREAM: &str = "-";
 /// How often a backup to a file begins anew after its node has failed halfway.
-const MAX_RESTARTS: u32 = 2;
+const MAX_RESTARTS: usize = 2;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").args(["peers", "data"]).required(true))]
@@ -163,12 +163,15 @@ fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
     };
     let new = NewFile::create(&args.file).map_err(cannot("create", &args.file))?;
     let mut hosts = hosts(args)?;
-    let (mut file, mut restarts) = (&new.file, 0);
+    let (mut file, mut failures) = (&new.file, Vec::new());
     let (node, _) = loop {
         let copied = copy(args, &mut hosts, &mut file);
         let has_begun = file.stream_position().is_ok_and(|at| at > 0);
         match copied {
-            Err(admin::Failure::Admin(_)) if has_begun && restarts < MAX_RESTARTS => restarts += 1,
+            Err(lost @ admin::Failure::Admin(_)) if has_begun && failures.len() < MAX_RESTARTS => {
+                failures.push(lost)
+            }
+            Err(last @ admin::Failure::Admin(_)) => return Err(failures.pop().unwrap_or(last)),
             copied => break copied?,
         }
         let emptied = file.set_len(0).and_then(|()| file.rewind());
@@ -230,7 +233,7 @@ fn of_cluster(
     hosts: &mut Hosts,
     to: &mut Paced<'_>,
 ) -> Result<(u32, u64), admin::Failure> {
-    let group = admin::one_group(&admin::retry::open_groups(hosts)?, args.group)?;
+    let group = admin::one_group(&admin::retry::open_groups(hosts, args.group)?, args.group)?;
     Ok(hosts.back_up(group, args.node, to)?)
 }
 

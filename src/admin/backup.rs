@@ -39,7 +39,7 @@ impl Hosts {
             let survey = hosts.survey(false)?;
             let stale = survey.leader(group).is_none();
             let awaits_leader = stale && begin.elapsed() < hosts.patience / 2;
-            let nodes = match from {
+            let mut nodes = match from {
                 None => sources(&survey, group),
                 Some(node) if !survey.group(group).any(|(id, _)| id == node) => {
                     let why = format!("node {node} does not answer for group {group}");
@@ -51,13 +51,17 @@ impl Hosts {
                 Some(node) if awaits_leader && may_elect(&survey, group, node) => Vec::new(),
                 Some(node) => vec![node],
             };
+            nodes.sort_by_key(|node| hosts.failed_source == Some(*node));
             let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
             request.limit_ms = hosts.patience.as_millis() as u64;
             let mut failure = None;
             for node in nodes {
                 match hosts.export(node, &request, &mut to) {
                     Ok(index) => return Ok((node, index)),
-                    Err(error) if to.is_used => return Err(error),
+                    Err(error) if to.is_used => {
+                        hosts.failed_source = Some(node);
+                        return Err(error);
+                    }
                     // One node's refusal does not end the wait for another.
                     Err(error) => failure = failure.filter(|it| hosts.may_pass(it)).or(Some(error)),
                 }

@@ -80,6 +80,8 @@ pub struct Hosts {
     leader: Option<(u32, String)>,
     /// The last survey has failed for a reason that lasts, such as a wrong key.
     is_hopeless: bool,
+    /// The node whose backup has broken off last.
+    pub(super) failed_source: Option<u32>,
     /// How long to try without progress.
     pub(super) patience: Duration,
 }
@@ -200,6 +202,7 @@ impl Hosts {
             open: BTreeMap::new(),
             leader: None,
             is_hopeless: false,
+            failed_source: None,
             patience,
         }
     }

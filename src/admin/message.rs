@@ -215,11 +215,14 @@ impl From<SnapshotError> for Answer {
     fn from(error: SnapshotError) -> Self {
         let why = error.to_string();
         match error {
-            SnapshotError::Busy | SnapshotError::AlreadyRunning => Self::TryAgain { why },
-            SnapshotError::WouldDeadlock => Self::Unknown { why },
-            SnapshotError::Failed(_) | SnapshotError::TimedOut | SnapshotError::Stopped => {
-                Self::Refused { why }
+            SnapshotError::Busy | SnapshotError::AlreadyRunning | SnapshotError::Stopped => {
+                Self::TryAgain { why }
             }
+            SnapshotError::Failed(cause) if cause.kind() == std::io::ErrorKind::ResourceBusy => {
+                Self::TryAgain { why }
+            }
+            SnapshotError::WouldDeadlock => Self::Unknown { why },
+            SnapshotError::Failed(_) | SnapshotError::TimedOut => Self::Refused { why },
         }
     }
 }

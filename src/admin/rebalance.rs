@@ -18,6 +18,9 @@ pub struct Rebalanced {
     /// The groups that should still move, each with the reason why it did not. Empty if the leaders
     /// are spread evenly over the members that answer.
     pub stuck: BTreeMap<u32, String>,
+    /// A transfer was requested, and has not succeeded.
+    #[doc(hidden)]
+    pub has_failed_transfer: bool,
 }
 
 impl Hosts {
@@ -48,6 +51,7 @@ impl Hosts {
                     Attempt::Moved
                 }
                 Err((attempt, why)) => {
+                    outcome.has_failed_transfer |= matches!(attempt, Attempt::Failed);
                     reasons.insert(it.group, why);
                     attempt
                 }

@@ -286,8 +286,8 @@ fn execute_for_groups(
 ) -> Result<(), Failure> {
     let groups = match args.command {
         Command::Members => hosts.survey(false)?.groups(),
-        _ if args.all => retry::survey_until(hosts, Ok)?.groups(),
-        _ => retry::open_groups(hosts)?,
+        _ if args.all => retry::all_groups(hosts)?,
+        _ => retry::open_groups(hosts, args.group)?,
     };
     if !args.all {
         let group = one_group(&groups, args.group)?;

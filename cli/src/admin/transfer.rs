@@ -53,11 +53,27 @@ pub(super) fn rebalance(
         mut stuck,
         ..
     } = Rebalanced::default();
+    super::retry::all_groups(hosts)?;
+    // A group that finds no leader holds back no other in the end.
+    let _ = super::retry::survey_until(hosts, |survey| {
+        let leaderless = survey
+            .groups()
+            .into_iter()
+            .find(|it| survey.leader(*it).is_none());
+        leaderless.map_or(Ok(()), |group| {
+            Err(AdminError::TimedOut(format!("group {group} has no leader")))
+        })
+    });
     let outcome = hosts.retry(|hosts| {
         let round = hosts.rebalance()?;
         moved.extend(round.moved);
         stuck = round.stuck;
-        let why = stuck.values().next().cloned();
+        // A failed transfer has stopped the writes for a moment, so it is not repeated.
+        let why = stuck
+            .values()
+            .next()
+            .filter(|_| !round.has_failed_transfer)
+            .cloned();
         why.map_or(Ok(()), |why| Err(AdminError::TimedOut(why)))
     });
     if stuck.is_empty() {

@@ -134,16 +134,19 @@ impl Apply {
         let outcome = if self.shared.handoff.is_taking() {
             Err(Failure::SnapshotRunning)
         } else if !self.can_capture() {
-            let error = io::Error::other(if self.notes_wait.is_some() {
-                "the disk refuses the notes of the feed: make room, and try again".to_owned()
-            } else if self.membership.members().is_empty() {
-                "no leader has added this node to the group yet: try again".to_owned()
-            } else {
-                format!(
-                    "the log has not reached index {} yet, which the state machine has applied: try again",
-                    self.applied.max(self.replays_to)
-                )
-            });
+            let error = io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                if self.notes_wait.is_some() {
+                    "the disk refuses the notes of the feed: make room, and try again".to_owned()
+                } else if self.membership.members().is_empty() {
+                    "no leader has added this node to the group yet: try again".to_owned()
+                } else {
+                    format!(
+                        "the log has not reached index {} yet, which the state machine has applied: try again",
+                        self.applied.max(self.replays_to)
+                    )
+                },
+            );
             Err(Failure::SnapshotFailed(Arc::new(error)))
         } else if self.trigger.has_new_entries(self.applied)
             || self.last_snapshot_failed()
