@@ -3,7 +3,8 @@
 //!
 //! A follower that gets a snapshot needs the entries after it. Without them it would need the next
 //! snapshot, and might never catch up. So the leader keeps the log from the offer of a snapshot
-//! until the follower has reached the part that is kept anyway.
+//! until the follower has reached the part that is kept anyway, and all committed entries are on
+//! their way to it. Otherwise the next compaction could overtake it again.
 //!
 //! That *hold* ends earlier if the leader needs the space (`flow/space`), or the follower is silent
 //! or stuck. On a thin link one message may take minutes. So a follower counts as stuck only when
@@ -34,7 +35,7 @@ pub(super) struct Retention {
     allowed: Index,
     catch_up_bytes: u64,
     followers: Vec<CatchingUp>,
-    /// `u64::MAX` unless the log is held back.
+    /// `u64::MAX` unless the log is held back, or a follower has a hold.
     due_us: u64,
 }
 
@@ -70,6 +71,7 @@ impl Engine {
         let retention = &mut self.retention;
         retention.followers.retain(|follower| follower.id != id);
         if retention.compacted <= index {
+            retention.due_us = retention.due_us.min(now_us + REVIEW_US);
             retention.followers.push(CatchingUp {
                 id,
                 after: index,
@@ -106,7 +108,7 @@ impl Engine {
         let needed = self.needed_by_followers(now_us, allowed);
         let upto = needed.min(self.needed_by_subscribers(allowed)).max(forced);
         self.retention.allowed = allowed;
-        self.retention.due_us = if upto < allowed {
+        self.retention.due_us = if upto < allowed || !self.retention.followers.is_empty() {
             now_us + REVIEW_US
         } else {
             u64::MAX
@@ -133,7 +135,7 @@ impl Engine {
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
             let peer = core.peers().find(|peer| peer.0 == follower.id);
-            let Some((peer, matched, .., is_active)) = peer.filter(|_| core.is_leader()) else {
+            let Some((peer, matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
                 return false;
             };
             if follower.after < matched {
@@ -145,7 +147,8 @@ impl Engine {
                 follower.heard_us = now_us;
             }
             let is_stuck = follower.stuck_us < now_us && follower.commit_then < allowed;
-            if matched >= allowed || now_us > follower.heard_us + silent_us {
+let has_caught_up = allowed <= matched && core.commit() < next;
+            if has_caught_up || now_us > follower.heard_us + silent_us {
                 return false;
             }
             let fits = !is_stuck && follower.after + 1 >= earliest && follower.after >= forced;

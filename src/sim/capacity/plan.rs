@@ -105,7 +105,7 @@ pub(super) struct Volume {
 impl Volume {
     /// The bytes by which the usual load lets the log grow in a second.
     pub(super) const GROWTH: u64 = 300_000;
-    const SEGMENT_BYTES: u64 = 256 << 10;
+    pub(super) const SEGMENT_BYTES: u64 = 256 << 10;
 
     fn draw(scenario: Scenario, rng: &mut Rng) -> Self {
         let mut volume = Self {

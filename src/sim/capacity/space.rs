@@ -244,9 +244,13 @@ impl Testbed<'_> {
         for host in self.plan.all_hosts() {
             let (id, disk) = (host + 1, &self.servers[host].directories[0]);
             let (names, used) = (disk.list("snap").unwrap_or_default(), disk.used_bytes());
+            // A node needs the log after its older snapshot. A segment holds at least 16 commands.
+            let older = names.first().and_then(|name| name[..16].parse().ok());
+            let last = self.process(node_of(host)).node.status().last;
+            let segments = (last - older.unwrap_or(0).min(last)).div_ceil(16) + 7;
             let is_tidy = names.len() <= 2
                 && names.iter().all(|name| name.ends_with("snap"))
-                && used <= volume.bound() - 2 * volume.state_bytes;
+                && used <= 2 * volume.state_bytes + segments * Volume::SEGMENT_BYTES;
             self.require(
                 FREES_SPACE,
                 is_tidy,
