@@ -37,6 +37,8 @@ pub(crate) struct Space<D: Dir> {
 struct State<D: Dir> {
     watermarks: SpaceWatermarks,
     pressure: Pressure,
+    /// With so much free space, the growth of the log cannot change the last decision.
+    settled_from_bytes: u64,
     /// `None` while the group is idle, which keeps it small.
     busy: Option<Box<Busy<D>>>,
 }
@@ -85,6 +87,7 @@ impl<D: Dir> Space<D> {
             state: Mutex::new(State {
                 watermarks,
                 pressure: Pressure::None,
+                settled_from_bytes: u64::MAX,
                 busy: None,
             }),
         };
@@ -187,7 +190,11 @@ impl<D: Dir> Space<D> {
         self.review(Occasion::Change, |it| {
             it.damaged_upto = it.damaged_upto.max(Some(upto))
         });
-        upto <= self.shared.watermarks.must_compact.get()
+        let state = self.state();
+        state
+            .busy
+            .as_ref()
+            .is_none_or(|it| it.activity.damaged_upto.is_none())
     }
 
     /// Handles the news of the other stages, repeats failed work, and frees a piece of the removed
@@ -196,6 +203,8 @@ impl<D: Dir> Space<D> {
         let shared = &self.shared;
         match shared.space.take_news() {
             Some(SpaceNews::LogFull) => self.review(Occasion::Growth, |it| it.is_log_full = true),
+            // A review allocates, which a steady load must not cause.
+            Some(SpaceNews::LogGrown) if self.state().settled_from_bytes < self.free_bytes() => {}
             Some(SpaceNews::LogGrown) => self.review(Occasion::Growth, |_| ()),
             Some(SpaceNews::Deadline) | None => {}
         }
@@ -259,6 +268,7 @@ impl<D: Dir> Space<D> {
         activity
             .damaged_upto
             .take_if(|_| decision.supersedes_damage);
+        activity.offered.take_if(|id| id.index <= committed);
         let outcome = self.snapshots.remove(&decision.removals, removed);
         if decision.pressure > Pressure::None || free_bytes < decision.wanted_bytes {
             *removed = Reclaim::default(); // Frees them at once.
@@ -276,6 +286,16 @@ impl<D: Dir> Space<D> {
                 self.shared.handoff.want();
             }
         }
+        let is_settled = *activity == Activity::default()
+            && decision.pressure == Pressure::None
+            && !files
+                .iter()
+                .any(|it| matches!(it.kind, FileKind::Partial(_)));
+        state.settled_from_bytes = if is_settled {
+            decision.wanted_bytes
+        } else {
+            u64::MAX
+        };
         outcome
     }
 
