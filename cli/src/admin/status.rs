@@ -222,29 +222,44 @@ pub(super) fn snapshot(
 ) -> Result<(), Failure> {
     let survey = hosts.survey(false)?;
     let mut nodes: Vec<u32> = survey.group(group).map(|(node, _)| node).collect();
-    if let Some(node) = node {
-        // A member that does not answer may be restarting.
-        let mut members = survey.group(group).flat_map(|(_, it)| &it.members.list);
-        let is_known = nodes.contains(&node) || members.any(|member| member.id == node);
-        nodes = Vec::from_iter(is_known.then_some(node));
+    let members = survey.group(group).flat_map(|(_, it)| &it.members.list);
+    let silent = BTreeSet::from_iter(members.map(|it| it.id).filter(|id| !nodes.contains(id)));
+    match node {
+        // It may be restarting.
+        Some(node) if silent.contains(&node) => {
+            nodes = retry::survey_until(hosts, |survey| {
+                let answers = survey.group(group).any(|(id, _)| id == node);
+                let silent = || AdminError::Unreachable(format!("node {node} does not answer"));
+                answers.then(|| vec![node]).ok_or_else(silent)
+            })?;
+        }
+        Some(node) => nodes.retain(|id| *id == node),
+        None => {
+            for id in silent {
+                eprintln!("ringraft: node {id} does not answer, and is left out");
+            }
+        }
     }
     if nodes.is_empty() {
         return Err(
             AdminError::Unreachable(format!("no such node answers for group {group}")).into(),
         );
     }
-    let mut taken = Vec::new();
+    let (mut taken, mut failures) = (Vec::new(), Vec::new());
+    let request = Request::new(Command::Snapshot).of_group(group);
     for node in nodes {
-        match retry::ask(
-            hosts,
-            node,
-            &Request::new(Command::Snapshot).of_group(group),
-        )? {
-            Answer::Done { index, .. } => taken.push((node, index.unwrap_or(0))),
-            other => return Err(AdminError::Unknown(format!("node {node}: {other:?}")).into()),
+        match retry::ask(hosts, node, &request) {
+            Ok(Answer::Done { index, .. }) => taken.push((node, index.unwrap_or(0))),
+            Ok(other) => failures.push(AdminError::Unknown(format!("node {node}: {other:?}"))),
+            Err(error) => failures.push(error),
         }
     }
+    for error in failures.iter().skip(1) {
+        eprintln!("ringraft: {error}");
+    }
+    let outcome = failures.into_iter().next().map_or(Ok(()), Err);
     if args.json {
+        outcome?;
         let taken = taken
             .iter()
             .map(|(node, index)| json!({ "node": node, "index": index }));
@@ -255,7 +270,7 @@ pub(super) fn snapshot(
             "node {node}: snapshot of everything up to entry {index}"
         ))?;
     }
-    Ok(())
+    Ok(outcome?)
 }
 
 #[cfg(test)]

@@ -68,6 +68,13 @@ fn a_backup_outlasts_other_backups_and_an_election() {
 
     cluster.kill(leader);
     Running::begin(&cluster, followers[0], "backup c").ends_with(0);
+    let text = done(&cluster, followers[0], "snapshot");
+    assert!(
+        text.contains(&format!("node {leader} does not answer")),
+        "{text}"
+    );
+    let named = format!("admin snapshot {leader} --timeout=1");
+    Running::begin(&cluster, followers[0], &named).ends_with(2);
 }
 
 #[test]
