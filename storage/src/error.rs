@@ -334,7 +334,9 @@ fn io_advice(op: &str, source: &io::Error) -> Option<String> {
         io::ErrorKind::StorageFull if op == "receive" => {
             Some("free some space; the leader offers it again".into())
         }
-        io::ErrorKind::StorageFull => Some("free some space and start again".into()),
+        io::ErrorKind::StorageFull => {
+            Some("free some space; if the program has stopped, start it again".into())
+        }
         io::ErrorKind::OutOfMemory if op == "map" => {
             Some("each segment is one mapping: raise vm.max_map_count or the segment size".into())
         }

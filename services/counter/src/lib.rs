@@ -158,7 +158,7 @@ struct ServeArgs {
     /// and no seats yet needs all other members.
     #[arg(long)]
     rejoin: bool,
-    /// Size of a log segment in MiB. Segments are preallocated.
+    /// Size of a log segment in MiB, from 4 to 4096. Segments are preallocated.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(4..=4096))]
     segment_mib: u64,
     /// Take a snapshot after applying this many bytes of the log. 0: not by size.

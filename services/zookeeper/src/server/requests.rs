@@ -292,12 +292,11 @@ impl Server {
             // state.
             if let Err(why) = health {
                 self.clients.counters.closed_without_leader += 1;
-                let reason = if is_alone {
-                    NO_LEADER
+                if is_alone {
+                    cut_off(connection.socket.peer, NO_LEADER);
                 } else {
-                    "this server does not serve"
-                };
-                cut_off_with(connection.socket.peer, reason, why);
+                    cut_off_with(connection.socket.peer, "this server does not serve", why);
+                }
             } else {
                 cut_off_with(
                     connection.socket.peer,
