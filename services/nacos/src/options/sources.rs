@@ -37,6 +37,7 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "serveraddress",
     "serverport",
     "nacoscoreauth",
+    "nacoscoreprotocolraftdatacatchupbytes",
     "nacoscoreprotocolraftdataelectiontimeout",
     "nacoscoreprotocolraftdatasnapshotbytes",
     "nacosremote",
