@@ -612,7 +612,7 @@ impl World<'_> {
         self.counts.add_many("snapshots taken", snapshots.taken);
         self.counts
             .add_many("snapshots restored", snapshots.restored);
-        if snapshots.error.is_some() {
+        if shared.report.failures.text(0).is_some() {
             self.counts.add("path: snapshot failed");
         }
         if snapshots.receiving.is_some() {
