@@ -152,7 +152,7 @@ fn a_stuck_follower_holds_no_log() {
 
 #[test]
 fn a_rate_limit_gives_way_to_the_space() {
-    passes(108, &["Ceiling", "times_bound: 1,"]);
+    passes(520, &["Ceiling", "Some(100000), times_bound: 1,"]);
 }
 
 #[test]
