@@ -147,7 +147,7 @@ impl Engine {
                 follower.heard_us = now_us;
             }
             let is_stuck = follower.stuck_us < now_us && follower.commit_then < allowed;
-let has_caught_up = allowed <= matched && core.commit() < next;
+            let has_caught_up = allowed <= matched && core.commit() < next;
             if has_caught_up || now_us > follower.heard_us + silent_us {
                 return false;
             }

@@ -100,7 +100,7 @@ impl<D: Dir> Folder<D> {
         let mut inventory = self.inventory();
         let to = id.file(WHOLE);
         if inventory.whole.contains(&id) {
-            // The same content is there already. If removing this file fails, a start or `prune`
+            // The same content is there already. If removing this file fails, a start or `remove`
             // does it.
             if_present(self.dir.remove(from), Survived::Cleanup, &self.path(from));
             return Ok(());
@@ -125,7 +125,7 @@ impl<D: Dir> Folder<D> {
     /// Opens a complete file. It stays readable to its end while the second part of the result
     /// lives.
     pub(super) fn open_file(&self, id: SnapshotId) -> Result<(D::File, Arc<()>), StorageError> {
-        // Register before opening, so that a concurrent `prune` either sees the reader or has
+        // Register before opening, so that a concurrent `remove` either sees the reader or has
         // removed the name.
         let held = self.inventory().hold(id);
         let name = id.file(WHOLE);
