@@ -3,7 +3,7 @@
 
     benches/peers/tables.py HEAD --install     builds the programs of that commit, and the drivers of the other systems
     benches/peers/tables.py HEAD               measures the parts that have no result yet
-    benches/peers/tables.py HEAD reads rates   measures these parts, also if they have one
+    benches/peers/tables.py HEAD cloud rates   measures these parts, also if they have one
     benches/peers/tables.py HEAD --quick       checks that the parts work, and writes only copies of the pages
 
 The commit must be checked out; only documents may differ from it. The first result of another commit or machine empties all other
@@ -28,12 +28,12 @@ sys.dont_write_bytecode = True
 
 from harness import chart, machine, tools
 from harness.page import render
-from harness.page.parts import PARTS, RUN, Part
+from harness.page.parts import HEADLINES, PARTS, RUN
 
 ROOT = Path(tools.ROOT)
 PAGE, PLOT, README = "docs/performance.md", "docs/latency.svg", "README.md"
 SERVERS = ["ringraft-counter", "ringraft-zookeeper", "ringraft-nacos"]
-EXAMPLES = ["load", "measure", "store", "requests"]
+EXAMPLES = ["load", "measure", "requests"]
 EMPTY = "Not measured for this commit."
 BLOCK = re.compile(r"<!-- table (\S+) -->\n\n(.*?)\n\n<!-- end -->", re.DOTALL)
 
@@ -55,17 +55,20 @@ def install(names: list[str], binaries: Path) -> None:
     if "nacos" in names:
         tools.build_rust("nacos", "nacos-driver")
     commands = " ".join(PARTS[name].command for name in names if PARTS[name].command.startswith(RUN))
-    systems = ",".join(re.findall(r"--only (\S+)", commands))
+    systems = ",".join(re.findall(r"--only (\S+)", commands) + (["aeron"] if "cloud" in names else []))
     if systems and subprocess.run([*RUN.split(), "--only", systems, "--install"], cwd=ROOT, check=False).returncode:
         sys.exit("tables: the systems named above are missing, and their rows will be too")
 
 
-def command_of(part: Part, is_quick: bool) -> str:
+def command_of(name: str, is_quick: bool) -> str:
+    part = PARTS[name]
     command = part.command
     if is_quick:
-        words = f"--rounds 1 --seconds 1 benches/store 1 {part.quick}".split()
+        words = f"--rounds 1 --seconds 1 {part.quick}".split()
         for option, value in zip(words[::2], words[1::2]):
             command = re.sub(rf"{option} \S+", f"{option} {value}", command)
+        if name in HEADLINES:
+            command += " --aeron inline-park"
     return command
 
 
@@ -74,7 +77,6 @@ def measure(command: str, binaries: Path) -> str:
     (program, *options), examples = command.split(), binaries / "examples"
     argv = {
         "measure": [f"{examples}/measure", *options, "--json"],
-        "benches/store": [program, *options, f"{examples}/store"],
         "benches/peers/run": [program, *options, "--json", f"--binaries={examples}"],
     }.get(program, [program, *options, f"--binaries={binaries}"])
     with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
@@ -112,14 +114,15 @@ def show(name: str, command: str, output: str, root: Path) -> dict[str, str]:
     """Returns the blocks that are made of a part's output, and draws the plot."""
     lines = " \\\n  ".join(textwrap.wrap(command, 130, break_long_words=False, break_on_hyphens=False))
     blocks = {name: f"```sh\n{lines}\n```\n\n{PARTS[name].render(output)}"}
+    if name in HEADLINES:
+        blocks[f"headline-{name}"] = render.headline(output)
     if name == "writes":
         facts = json.loads(output)["machine"]
-        blocks["headline"] = render.headline(output)
         blocks[name] += "\n- The disk flushed 4 KiB in {flush_p50_us} µs before the run, and in {flush_p50_us_after} µs after it.".format(**facts)
     if name == "rates":
         (root / PLOT).write_text(chart.draw(json.loads(output)), encoding="utf-8")
         image = "![p50 and p99 against the offered rate, beside Aeron Cluster]"
-        blocks |= {"plot": f"{image}({Path(PLOT).name})", "headline-rates": render.headline_rates(output)}
+        blocks["plot"] = f"{image}({Path(PLOT).name})"
     return blocks
 
 
@@ -174,7 +177,7 @@ def main() -> None:
         begin, result = time.monotonic(), kept / f"{name}.out"
         try:
             if not args.redraw:
-                command = command_of(PARTS[name], args.quick)
+                command = command_of(name, args.quick)
                 # The result keeps its command, which may have changed by the time of a `--redraw`.
                 result.write_text(f"{command}\n{measure(command, binaries)}", encoding="utf-8")
             command, _, output = result.read_text(encoding="utf-8").partition("\n")

@@ -10,6 +10,10 @@ from typing import Any, NamedTuple
 Render = Callable[[str], str]
 Row = dict[str, Any]
 
+# A machine that is stopped for this share of the time delays more than the slowest percent.
+STOLEN_SHARE_IN_P99 = 0.02
+NOISE = "within the noise"
+
 
 class Spread(NamedTuple):
     """The median and the range of a figure's rounds."""
@@ -17,33 +21,24 @@ class Spread(NamedTuple):
     median: float
     least: float
     most: float
-    rounds: tuple[float, ...] = ()
 
     @classmethod
     def of(cls, figure: Row, scale: float = 1) -> Spread:
         median, least, most = (figure[name] * scale for name in ("median", "min", "max"))
-        return cls(median, least, most, tuple(value * scale for value in figure["values"]))
-
-    def inner_range(self) -> tuple[float, float]:
-        """Leaves out a tenth of the rounds at each end, or more rounds would hide more differences.
-
-        That of ten rounds has the true median with a chance of 98 %, and that of five with 94 %.
-        """
-        values = sorted(self.rounds) or [self.least, self.most]
-        outliers = len(values) // 10
-        return values[outliers], values[-1 - outliers]
+        return cls(median, least, most)
 
     def text(self, unit: str = "") -> str:
         unit = {"us": "µs", "1/s": "/s"}.get(unit, unit)
         median = number(self.median) + (unit if unit[:1] in ("", "/") else f" {unit}")
         return median if self.least == self.most else f"{median} ({number(self.least)} - {number(self.most)})"
 
+    def overlaps(self, other: Spread) -> bool:
+        return self.least <= other.most and other.least <= self.most
+
     def ratio_to(self, other: Spread) -> str:
-        """The quotient of the medians, unless the inner ranges overlap."""
-        low, high = self.inner_range()
-        other_low, other_high = other.inner_range()
-        if low <= other_high and other_low <= high:
-            return "within the noise"
+        """The quotient of the medians, unless the ranges overlap."""
+        if self.overlaps(other):
+            return NOISE
         return f"{number(self.median / other.median, 2)} x" if other.median else ""
 
 
@@ -64,9 +59,8 @@ def figures(*patterns: str) -> Render:
     """Shows the figures of `measure --json` whose whole names match, in the order of the patterns."""
 
     def render(output: str) -> str:
-        results = json.loads(output)
-        found, rate = results["figures"], results["conditions"].get("writes_per_s")
-        rows = [["offered writes", f"{number(rate)}/s"]] if rate else []
+        found = json.loads(output)["figures"]
+        rows = []
         for pattern in patterns:
             names = [name for name in found if re.fullmatch(pattern, name)]
             if not names:
@@ -77,79 +71,84 @@ def figures(*patterns: str) -> Render:
     return render
 
 
-def reads(output: str) -> str:
-    """Shows `measure reads --json`, with a row for each kind of read, and their cost to writes."""
-    found = json.loads(output)["figures"]
-    # A follower answers these kinds as the leader does, so their rows would differ only by noise.
-    local = ("follower, stale", "follower, at most")
-    names = [name for name in found if f"{name}: p50" in found and not name.startswith(local)]
-    rows = [[name, *(Spread.of(found[name + end]).text() for end in ("", ": p50"))] for name in names]
-    return table(["read", "reads/s", "p50, µs"], rows) + "\n\n" + figures("writes with .* / alone")(output)
-
-
 def _latency(row: Row, figure: str) -> str:
     if not row.get("held", True):
         return "not held"
     return Spread.of(row[figure], 1e-3).text() if figure in row else ""
 
 
-def systems(output: str, has_p99: bool = False) -> str:
+def _load(row: Row) -> str:
+    """A short name for the case of a row."""
+    title: str = row["title"]
+    if disks := row.get("model_disks"):
+        return f"{number(row['rate'])}/s, disk of {number(disks['latency_us'] / 1e3)} ms"
+    if row["rate"]:
+        return f"{number(row['rate'])}/s"
+    if row["case"].startswith(("replicated", "client")):
+        return f"{row['in_flight']:,} in flight" + (", from a client over loopback" if row["case"].startswith("client") else "")
+    return title.partition(": ")[2]
+
+
+def systems(output: str) -> str:
     """Shows `run --json`, with the conditions of each system below the table."""
     results, rows = json.loads(output), []
-    ours = {row["case"]: row for row in results["rows"] if row["ours"]}
+    ours = {row["title"]: row for row in results["rows"] if row["ours"]}
     notes = {name: "not measured, because it was not installed" for name in results["absent"]}
     for row in sorted(results["rows"], key=lambda row: row["rate"]):
-        own, compared = ours[row["case"]], "p50_us" if row["rate"] else "ops_per_s"
-        load = row["title"].removeprefix("Replicated, three nodes: ")
+        own, compared = ours[row["title"]], "p50_us" if row["rate"] else "ops_per_s"
         rate, cpu = Spread.of(row["ops_per_s"]).text(), row.get("cpu_s_per_1k_ops")
-        cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us") if has_p99 else "", number(cpu["median"] * 1e3) if cpu else ""]
+        cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us"), number(cpu["median"] * 1e3) if cpu else ""]
         ratio = Spread.of(own[compared]).ratio_to(Spread.of(row[compared])) if "ratios" in row else ""
-        rows.append([load if row is own else "", row["peer"], *cells, ratio])
-        notes.setdefault(row["peer"], re.split(r"; (?:stolen|p99 of each|[\d,]+ (?:operations|changes))", row["conditions"])[0])
+        system = f"{row['peer']}: `{row['setting']}`" if row["setting"] else row["peer"]
+        rows.append([_load(row) if row is own else "", system, *cells, f"{100 * row['stolen_share']['median']:.0f} %", ratio])
+        conditions = re.split(r"; (?:stolen|p99 of each|[\d,]+ (?:operations|changes))", row["conditions"])[0]
+        notes.setdefault(row["peer"], conditions.replace(f"{row['setting']}, ", ""))
         for mishap in re.findall(r"[\d,]+ (?:operations FAILED|changes of leader)", row["conditions"]):
             notes[row["peer"]] += f"; {mishap.lower()} in `{row['case']}`"
         if missed := row["rounds"] - row.get("rounds_held", row["rounds"]):
             notes[row["peer"]] += f"; `{row['case']}` not held in {missed} of the rounds"
     if results["failures"]:
         notes["Failed, and not in the figures"] = "; ".join(failure.partition(":")[0] for failure in results["failures"])
-    stolen = [int(share) for shares in re.findall(r"stolen: ([\d%, ]+)", output) for share in re.findall(r"\d+", shares)]
-    notes["CPU time that the hypervisor took from a round"] = f"{min(stolen)} to {max(stolen)} %"
+    if repeated := sum(row["repeated"] for row in results["rows"]):
+        notes["Rounds that were repeated because of stolen time"] = str(repeated)
     last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
-    head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", last]
+    head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", "stolen", last]
     return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items())
 
 
-def systems_with_p99(output: str) -> str:
-    """For the parts whose p99 says more than how often the machine stalled."""
-    return systems(output, has_p99=True)
+def _verdict(own: Row, other: Row, figure: str) -> str:
+    """Compares in words, because the README has both rates and times."""
+    if "ratios" not in other:
+        return ""
+    ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
+    is_better = (ours.median > theirs.median) == (figure == "ops_per_s")
+    low, high = sorted([ours.median, theirs.median])
+    verdict = NOISE if ours.overlaps(theirs) else f"{number(high / low, 2 if high > 1.1 * low else 3)} x {'better' if is_better else '**worse**'}"
+    if figure == "p99_us" and any(row["stolen_share"]["median"] >= STOLEN_SHARE_IN_P99 for row in (own, other)):
+        return "shows the machine" if is_better else f"{verdict}; shows the machine"
+    return verdict
+
+
+def _beside_best(own: Row, others: list[Row], figure: str) -> list[str]:
+    """The cells of one figure: ours, and that of the best of Aeron's rows."""
+    sign = -1 if figure == "ops_per_s" else 1
+    other = min(others, key=lambda row: (not row.get("held", True), sign * row[figure]["median"]))
+    cells = [Spread.of(row[figure]).text() if figure == "ops_per_s" else _latency(row, figure) for row in (own, other)]
+    setting = f"`{other['setting']}`" + (", on timers" if "on timers" in other["peer"] else "")
+    return [*cells, setting, _verdict(own, other, figure)]
 
 
 def headline(output: str) -> str:
-    """Shows three cases of `run --json` beside Aeron Cluster, for the README."""
-    found, rows = {(row["case"], row["ours"]): row for row in json.loads(output)["rows"]}, []
-    for label, case, figure in [
-        ("16,384 in flight: commits/s", "replicated-16-16384", "ops_per_s"),
-        ("the same from a client over loopback", "client-16-16384", "ops_per_s"),
-        ("1 in flight: p50, µs", "replicated-16-1", "p50_us"),
-    ]:
-        ours, cells = Spread.of(found[case, True][figure]), ["", ""]
-        if other := found.get((case, False)):
-            theirs = Spread.of(other[figure])
-            cells = [theirs.text(), ours.ratio_to(theirs)]
-        rows.append([label, ours.text(), *cells])
-    return table(["commands of 16 B", "ringraft", "Aeron Cluster with `fdatasync`", "ratio"], rows)
-
-
-def headline_rates(output: str) -> str:
-    """Shows the median latency at the three lowest rates of `run --json`, for the README."""
-    found = {(row["rate"], row["ours"]): row for row in json.loads(output)["rows"]}
-    rows = []
-    for rate in sorted({rate for rate, _ in found})[:3]:
-        own = found[rate, True]
-        other = found.get((rate, False), {})
-        ratio = Spread.of(own["p50_us"]).ratio_to(Spread.of(other["p50_us"])) if "ratios" in other else ""
-        rows.append([f"{number(rate)}/s: p50, ms", _latency(own, "p50_us"), _latency(other, "p50_us"), ratio])
-    return table(["latency at a fixed rate", "ringraft", "Aeron Cluster with `fdatasync`", "ratio"], rows)
+    """Shows every case of `run --json` beside Aeron Cluster's best result, for the README."""
+    found, rows = sorted(json.loads(output)["rows"], key=lambda row: row["rate"]), []
+    labels = {"ops_per_s": "commits/s", "p50_us": "p50, ms", "p99_us": "p99, ms"}
+    for own in (row for row in found if row["ours"]):
+        others = [row for row in found if row["title"] == own["title"] and row is not own]
+        if not others:
+            raise ValueError(f"Aeron Cluster has no result in {own['case']}")
+        shown = ["p50_us", "p99_us"] if own["rate"] or own["in_flight"] == 1 else ["ops_per_s"]
+        rows += [[f"{_load(own)}: {labels[figure]}", *_beside_best(own, others, figure)] for figure in shown]
+    return table(["load", "ringraft", "Aeron Cluster", "its setting", "ringraft beside it"], rows)
 
 
 def servers(ours: str, theirs: str) -> Render:
@@ -170,8 +169,3 @@ def servers(ours: str, theirs: str) -> Render:
         return table(["load", ours, theirs, "ratio", "CPU of the servers for each", "driver's share of a core"], rows)
 
     return render
-
-
-def store(output: str) -> str:
-    """Shows the lines of `benches/store`."""
-    return table(["state", "result"], [line.split(": ", 1) for line in output.splitlines()], 2)
