@@ -23,7 +23,7 @@ use ringraft::{Batch, Consistency, Index, Member, Node, NodeId, StateMachine};
 const SEATS: TableDefinition<'_, u8, u64> = TableDefinition::new("seats");
 const CHECKPOINT: TableDefinition<'_, (), &[u8]> = TableDefinition::new("checkpoint");
 const CHANGES: TableDefinition<'_, Index, &[u8]> = TableDefinition::new("changes");
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 
@@ -157,7 +157,7 @@ fn start(dir: &Path) -> Fallible<Node> {
         database,
         failure: None,
     };
-    let limits = SessionLimits::default().with_expire_after(PATIENCE);
+    let limits = SessionLimits::default().with_expire_after(TIMEOUT);
     let members = vec![Member::voter(NodeId(1), "127.0.0.1:7100")];
     let node = Node::builder(NodeId(1), dir.join("raft"), members)
         .listener(std::net::TcpListener::bind("127.0.0.1:0")?) // No peer will connect.
@@ -168,17 +168,17 @@ fn start(dir: &Path) -> Fallible<Node> {
 fn main() -> Fallible<()> {
     let dir = tempfile::tempdir()?;
     let node = start(dir.path())?;
-    let mut session = Session::open([node.clone()], PATIENCE)?;
+    let mut session = Session::open([node.clone()], TIMEOUT)?;
     session.propose(&[7])?;
     node.abort();
 
     let node = start(dir.path())?;
     *session.nodes() = vec![node.clone()];
-    session.keep_alive_every(PATIENCE / 3);
+    session.keep_alive_every(TIMEOUT / 3);
     let mut feed = node.subscribe_at(Position::at(1))?;
     let mut print_outputs = |mut count: usize| -> Fallible<()> {
         while count > 0 {
-            for item in feed.wait(PATIENCE)?.ok_or("no output has come")?.items() {
+            for item in feed.wait(TIMEOUT)?.ok_or("no output has come")?.items() {
                 if let FeedEvent::Output(output) = item.event {
                     println!("{}", String::from_utf8_lossy(output));
                     count -= 1;

@@ -27,7 +27,7 @@ const KEYS: u64 = 100_000;
 const POISON: u64 = KEYS;
 
 /// How long to wait for a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Parser)]
 #[command(about = "Shards counters over many Raft groups on three hosts; one group fails half way")]
@@ -162,7 +162,7 @@ impl Group {
 
     /// The member that leads. Waits until there is one.
     fn leader(&self) -> Result<&Node, WaitError> {
-        let leader = self.nodes[0].wait_for_leader(PATIENCE)?;
+        let leader = self.nodes[0].wait_for_leader(TIMEOUT)?;
         Ok(&self.nodes[leader.0 as usize - 1])
     }
 

@@ -347,10 +347,10 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     {
         return Some(Verdict::Stop(Cause::Reset));
     }
-    let are_strangers = !meeting.is_same_cluster && own.is_named && other.is_named;
+    let have_other_names = !meeting.is_same_cluster && own.is_named && other.is_named;
     // Only a leader knows that its group is not settled: the log of any other node may be behind.
     if !own.leads
-        || are_strangers
+        || have_other_names
         || matches!(meeting.ancestry, Ancestry::Same | Ancestry::Ancestor)
     {
         return None;

@@ -220,11 +220,11 @@ fn not_written(args: &BackupArgs, error: &impl Display) -> CliError {
 }
 
 fn hosts(args: &BackupArgs) -> Result<Hosts, CliError> {
-    let patience = Duration::from_secs(args.timeout);
+    let timeout = Duration::from_secs(args.timeout);
     Ok(Hosts::new(
         args.cluster.peers(),
         args.cluster.guard()?,
-        patience,
+        timeout,
     ))
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct Conn {
     pub(crate) state: State,
     pub(crate) buffer: ReceiveBuffer,
     pub(crate) readable: bool,
-    /// The poll reports its events. An accepted connection is read once before: most strangers are
+    /// The poll reports its events. An accepted connection is read once before: most non-peers are
     /// recognised by their first bytes.
     pub(crate) is_polled: bool,
     pub(crate) writable: bool,

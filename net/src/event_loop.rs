@@ -26,7 +26,7 @@ const ACCEPTS_PER_POLL: usize = 16;
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// Pause after the system had no descriptor for an accepted connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections are accepted so often: strangers that connect all the time wake the thread no more
+/// Connections are accepted so often: non-peers that connect all the time wake the thread no more
 /// often than that.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 

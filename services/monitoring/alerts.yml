@@ -128,7 +128,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} connections per second to the raft port of node {{ $labels.node }} come from strangers"
+          summary: "{{ $value }} connections per second to the raft port of node {{ $labels.node }} come from no peer"
           description: The log line "unidentified connection closed" names an address and the reason, for example a wrong key or an expired certificate. Keep the port within a trusted network.
 
       - alert: RingraftDiskDamaged

@@ -19,11 +19,11 @@ impl Hosts {
     /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
     /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
     /// node to ask; `None` for the followers in turn, and the leader last. Until the first byte
-    /// arrives, it waits for elections, restarts and other backups, within the `patience` given to
+    /// arrives, it waits for elections, restarts and other backups, within the `timeout` given to
     /// `new`.
     ///
     /// A node that is named also answers without a leader, with what it has: at once if no majority
-    /// of the voters answers, otherwise after half of the `patience`.
+    /// of the voters answers, otherwise after half of the `timeout`.
     ///
     /// # Errors
     /// `Refused` and `TimedOut` as the node says, `Unreachable` if it does not answer, `Unknown` if
@@ -38,7 +38,7 @@ impl Hosts {
         self.retry(|hosts| {
             let survey = hosts.survey(false)?;
             let stale = survey.leader(group).is_none();
-            let awaits_leader = stale && begin.elapsed() < hosts.patience / 2;
+            let awaits_leader = stale && begin.elapsed() < hosts.timeout / 2;
             let mut nodes = match from {
                 None => sources(&survey, group),
                 Some(node) if !survey.group(group).any(|(id, _)| id == node) => {
@@ -53,7 +53,7 @@ impl Hosts {
             };
             nodes.sort_by_key(|node| hosts.failed_source == Some(*node));
             let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
-            request.limit_ms = hosts.patience.as_millis() as u64;
+            request.limit_ms = hosts.timeout.as_millis() as u64;
             let mut failure = None;
             for node in nodes {
                 match hosts.export(node, &request, &mut to) {

@@ -95,11 +95,11 @@ impl Hosts {
                 Step::CatchesUp(now) if now != received => {
                     (since, received) = (Instant::now(), now);
                 }
-                Step::CatchesUp(Received { node, .. }) if since.elapsed() > self.patience => {
+                Step::CatchesUp(Received { node, .. }) if since.elapsed() > self.timeout => {
                     let text = format!("node {node} answers, but receives nothing more of the log");
                     return Err(AdminError::TimedOut(text));
                 }
-                Step::Waits(patience, error) if since.elapsed() > patience => return Err(error),
+                Step::Waits(timeout, error) if since.elapsed() > timeout => return Err(error),
                 Step::CatchesUp(_) | Step::Waits(..) => {}
             }
             thread::sleep(PAUSE);
@@ -110,12 +110,12 @@ impl Hosts {
 impl Change<'_> {
     /// Makes the next step, if that is possible now.
     fn step(&mut self, hosts: &mut Hosts) -> Result<Step, AdminError> {
-        let (group, patience) = (self.group, hosts.patience);
-        let waits = |why: &str| Ok(Step::Waits(patience, AdminError::TimedOut(why.into())));
+        let (group, timeout) = (self.group, hosts.timeout);
+        let waits = |why: &str| Ok(Step::Waits(timeout, AdminError::TimedOut(why.into())));
         let (leader, report) = match hosts.leader(group) {
             Ok(Some(found)) => found,
             Ok(None) => return waits(&format!("group {group} has no leader")),
-            Err(error) if hosts.may_pass(&error) => return Ok(Step::Waits(patience, error)),
+            Err(error) if hosts.may_pass(&error) => return Ok(Step::Waits(timeout, error)),
             Err(error) => return Err(error),
         };
         let members = &report.members;
@@ -137,7 +137,7 @@ impl Change<'_> {
         };
         if let Some(problem) = too_few_answer(&next, leader, &report) {
             // The leader has to connect to a new address first.
-            let time = if self.has_moved { patience } else { REPORT_AGE };
+            let time = if self.has_moved { timeout } else { REPORT_AGE };
             return Ok(Step::Waits(time, AdminError::Refused(problem)));
         }
         let moves = |old: &Member| next.iter().any(|it| it.id == old.id && it.addr != old.addr);
@@ -158,10 +158,10 @@ impl Change<'_> {
             Ok(Answer::NotCaughtUp { node }) => waits(&silent_learner(&report, node)),
             Ok(Answer::Unknown { why }) | Err(AdminError::Unknown(why)) => {
                 self.is_uncertain = true;
-                Ok(Step::Waits(patience, AdminError::Unknown(why)))
+                Ok(Step::Waits(timeout, AdminError::Unknown(why)))
             }
             Ok(answer) => match AdminError::of(&answer) {
-                Some(error @ AdminError::TimedOut(_)) => Ok(Step::Waits(patience, error)),
+                Some(error @ AdminError::TimedOut(_)) => Ok(Step::Waits(timeout, error)),
                 error => Err(error.expect("a success is handled above")),
             },
             Err(error) => Err(error),

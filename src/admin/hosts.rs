@@ -83,7 +83,7 @@ pub struct Hosts {
     /// The node whose backup has broken off last.
     pub(super) failed_source: Option<u32>,
     /// How long to try without progress.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// The reports of the hosts, from [`Hosts::survey`].
@@ -162,7 +162,7 @@ impl Survey {
     }
 
     /// The lines that have a member at another address than the log has. Not those at which a node
-    /// is refused: it is a stranger.
+    /// is refused: it is no member.
     fn moved(&self) -> impl Iterator<Item = &MemberReport> {
         let groups = self.hosts.values().flat_map(|host| &host.groups);
         groups.flat_map(|group| {
@@ -193,8 +193,8 @@ impl Survey {
 
 impl Hosts {
     /// The hosts at these addresses (`host:port`), which protect their connections with this guard,
-    /// and those that they know. `patience`: how long to try a command again when nothing moves.
-    pub fn new(addrs: &[String], guard: Guard, patience: Duration) -> Self {
+    /// and those that they know. `timeout`: how long to try a command again when nothing moves.
+    pub fn new(addrs: &[String], guard: Guard, timeout: Duration) -> Self {
         Self {
             named: addrs.to_vec(),
             found: Vec::new(),
@@ -203,7 +203,7 @@ impl Hosts {
             leader: None,
             is_hopeless: false,
             failed_source: None,
-            patience,
+            timeout,
         }
     }
 
@@ -300,12 +300,12 @@ impl Hosts {
     }
 
     /// Like [`ask`](Hosts::ask), for a request with further fields. The request's timeout is
-    /// replaced by the `patience` given to `new`.
+    /// replaced by the `timeout` given to `new`.
     ///
     /// # Errors
     /// As [`ask`](Hosts::ask).
     pub fn request(&mut self, node: u32, mut request: Request) -> Result<Answer, AdminError> {
-        request.limit_ms = self.patience.as_millis() as u64;
+        request.limit_ms = self.timeout.as_millis() as u64;
         self.send(node, &request)
     }
 
@@ -385,7 +385,7 @@ impl Hosts {
         })
     }
 
-    /// Repeats `attempt` while its error may pass, and the `patience` given to `new` lasts. These
+    /// Repeats `attempt` while its error may pass, and the `timeout` given to `new` lasts. These
     /// errors are `TimedOut`, and `Unreachable` unless the addresses or the guard are wrong.
     ///
     /// # Errors
@@ -398,7 +398,7 @@ impl Hosts {
         let (begin, mut pause) = (Instant::now(), PAUSE);
         loop {
             match attempt(self) {
-                Err(error) if self.may_pass(&error) && begin.elapsed() < self.patience => {}
+                Err(error) if self.may_pass(&error) && begin.elapsed() < self.timeout => {}
                 outcome => return outcome,
             }
             thread::sleep(pause);

@@ -97,7 +97,7 @@ impl<T: HasHost> Builder<T> {
 
     /// The highest rate, in bytes per second, at which snapshots are written, and the
     /// highest at which they are sent to followers and into backups. Each bounds the sum over all
-    /// groups, which take turns. Default: `None`, no fixed limit. In either case snapshots give way
+    /// groups, which take turns. Default: `None`, no fixed limit. In either case snapshots yield
     /// to the flushes of the logs. The limit ends for a snapshot that would let the log outgrow its
     /// space, or keep a quorum waiting.
     pub fn snapshot_bytes_per_second(mut self, value: impl Into<Option<u64>>) -> Self {

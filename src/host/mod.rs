@@ -34,7 +34,7 @@ use crate::state_machine::StateMachine;
 use crate::status::Status;
 
 /// The most connections from nodes that no group has as a member, and from others.
-const STRANGERS: usize = 64;
+const NON_PEERS: usize = 64;
 
 /// The longest single wait on the condition variable; a later deadline is checked again after it.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
@@ -394,7 +394,7 @@ impl Driven for Host {
 fn surroundings(config: &HostConfig, nodes: &Arc<Nodes>) -> Surroundings {
     Surroundings {
         unnamed_cluster_id: 0, // It has a name.
-        strangers: STRANGERS,
+        non_peers: NON_PEERS,
         on_client: serve_clients(config, nodes),
     }
 }

@@ -130,10 +130,10 @@ impl Core {
             .preference
             .ready
             .insert(since.unwrap_or((id, self.now_us)));
-        let is_patient = self.now_us < since_us + timeouts * self.config.election_timeout_us;
+        let is_too_early = self.now_us < since_us + timeouts * self.config.election_timeout_us;
         let may_pause = own != Some(0) || self.preference.failures > 0;
         let is_pausing = may_pause && self.now_us < self.preference.not_before_us;
-        if is_patient || is_pausing {
+        if is_too_early || is_pausing {
             return;
         }
         // If it succeeds, this leadership ends, and the next one counts from the start.

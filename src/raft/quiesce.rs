@@ -147,8 +147,8 @@ impl Core {
         }
         self.quiescence.offer += 1;
         self.quiescence.is_offered = true;
-        let patience_us = self.config.election_timeout_us / 4;
-        self.heartbeat_due_us = self.now_us + self.config.heartbeat_us.max(patience_us);
+        let max_wait_us = self.config.election_timeout_us / 4;
+        self.heartbeat_due_us = self.now_us + self.config.heartbeat_us.max(max_wait_us);
         let offer = Message::Rest {
             term: self.term,
             commit: self.commit,

@@ -21,13 +21,13 @@ impl Core {
     /// Probes a peer that answers heartbeats, if it has left appends unanswered for long.
     pub(super) fn probe_if_overdue(&mut self, at: usize) {
         let peer = &self.peers[at];
-        let patience_us = match peer.mode {
+        let max_wait_us = match peer.mode {
             // A peer drops the first append of a connection if it has not admitted this node yet.
             Mode::Probe { sent: true } => self.config.heartbeat_us,
             Mode::Replicate if !peer.window.is_empty() => self.config.election_timeout_us,
             _ => return,
         };
-        if peer.connected && peer.progress_us + patience_us <= self.now_us {
+        if peer.connected && peer.progress_us + max_wait_us <= self.now_us {
             self.send_probe(at);
         }
     }

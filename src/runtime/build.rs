@@ -40,7 +40,7 @@ pub(crate) struct Surroundings {
     /// The id of a new cluster without a name.
     pub(crate) unnamed_cluster_id: u64,
     /// The most connections of others than members.
-    pub(crate) strangers: usize,
+    pub(crate) non_peers: usize,
     /// `None`: the host accepts no clients.
     pub(crate) on_client: Option<OnClient>,
 }
@@ -50,7 +50,7 @@ impl Surroundings {
     fn of(config: &Config, on_client: Option<OnClient>) -> Self {
         Self {
             unnamed_cluster_id: config.unnamed_cluster_id(),
-            strangers: config.max_strangers(storage::descriptor_limit()),
+            non_peers: config.max_non_peers(storage::descriptor_limit()),
             on_client,
         }
     }
@@ -235,8 +235,8 @@ fn open_net(
     surroundings: &Surroundings,
 ) -> Result<Net<Body>, StartError> {
     let mut settings = net_settings(config, cluster_id, random()?);
-    settings.max_unlisted = surroundings.strangers / 2;
-    settings.max_unidentified = surroundings.strangers - settings.max_unlisted;
+    settings.max_unlisted = surroundings.non_peers / 2;
+    settings.max_unidentified = surroundings.non_peers - settings.max_unlisted;
     if surroundings.on_client.is_some() {
         settings.max_client_message_bytes = MAX_REQUEST_BYTES;
     }

@@ -12,10 +12,10 @@ use crate::util::memory_limit::Memory;
 
 /// Connections to the raft port that have not identified themselves: the most that are served at a
 /// time, if there are descriptors for them.
-const MAX_STRANGERS: u64 = 64;
+const MAX_NON_PEERS: u64 = 64;
 
 /// The number of unidentified connections that are served in any case.
-const MIN_STRANGERS: u64 = 4;
+const MIN_NON_PEERS: u64 = 4;
 
 /// Standard input, output and error.
 const STANDARD: u64 = 3;
@@ -31,14 +31,14 @@ impl Config {
     /// network, and two per peer. The length of the log makes no difference, because closed
     /// segments are mapped and not open.
     pub fn min_descriptors(&self) -> u64 {
-        OF_LOG + NETWORK + 2 * self.peers() + MIN_STRANGERS + STANDARD
+        OF_LOG + NETWORK + 2 * self.peers() + MIN_NON_PEERS + STANDARD
     }
 
     /// The most descriptors that this node uses at any time, with a snapshot transfer to each peer
     /// and unidentified connections to its raft port. The rest of the process's limit (`ulimit -n`,
     /// RLIMIT_NOFILE) is available to the embedder, for clients and the state machine's own files.
     pub fn max_descriptors(&self) -> u64 {
-        self.descriptors_of_its_own() + MAX_STRANGERS
+        self.descriptors_of_its_own() + MAX_NON_PEERS
     }
 
     fn descriptors_of_its_own(&self) -> u64 {
@@ -51,11 +51,11 @@ impl Config {
 
     /// Connections of others than the members, identified or not, that are served at a time when
     /// the process may have `limit` descriptors.
-    pub(crate) fn max_strangers(&self, limit: Option<u64>) -> usize {
+    pub(crate) fn max_non_peers(&self, limit: Option<u64>) -> usize {
         let left = limit.map_or(u64::MAX, |limit| {
             limit.saturating_sub(self.descriptors_of_its_own())
         });
-        (left / 4).clamp(MIN_STRANGERS, MAX_STRANGERS) as usize
+        (left / 4).clamp(MIN_NON_PEERS, MAX_NON_PEERS) as usize
     }
 
     /// Refuses a limit that is too low for the node, and warns of one that leaves nothing to the
@@ -336,8 +336,8 @@ mod tests {
     #[test]
     fn unidentified_connections_get_the_remaining_descriptors() {
         let config = of(3);
-        assert_eq!(config.max_strangers(None), 64);
-        assert_eq!(config.max_strangers(Some(1024)), 64);
-        assert_eq!(config.max_strangers(Some(config.min_descriptors())), 4);
+        assert_eq!(config.max_non_peers(None), 64);
+        assert_eq!(config.max_non_peers(Some(1024)), 64);
+        assert_eq!(config.max_non_peers(Some(config.min_descriptors())), 4);
     }
 }

@@ -24,10 +24,10 @@ impl RoleJudge {
         self.is_settling =
             leader.is_some() && matches!(unfit, Some(Unfit::NoLeader | Unfit::CatchingUp));
         self.useless_from_us = unfit.map(|unfit| {
-            let patience_us = u64::from(unfit.is_stall()) * shared.published_fitness.patience_us();
+            let grace_us = u64::from(unfit.is_stall()) * shared.published_fitness.grace_us();
             self.useless_from_us
                 .unwrap_or(u64::MAX)
-                .min(now_us + patience_us)
+                .min(now_us + grace_us)
         });
         if shared.is_stopping() || !node.is_member() {
             Role::OutOfService

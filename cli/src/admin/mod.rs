@@ -265,8 +265,8 @@ fn exit_code(error: &AdminError) -> u8 {
 }
 
 fn execute(args: &AdminArgs, out: &mut Output) -> Result<ExitCode, Failure> {
-    let patience = Duration::from_secs(args.timeout);
-    let mut hosts = Hosts::new(args.cluster.peers(), args.cluster.guard()?, patience);
+    let timeout = Duration::from_secs(args.timeout);
+    let mut hosts = Hosts::new(args.cluster.peers(), args.cluster.guard()?, timeout);
     match &args.command {
         Command::Status => return status::show(&mut hosts, args, out),
         Command::Slow => slow::show(&mut hosts, args, out)?,

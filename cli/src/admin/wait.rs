@@ -26,13 +26,13 @@ pub(super) fn run(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let (begin, patience) = (Instant::now(), Duration::from_secs(args.timeout));
+    let (begin, timeout) = (Instant::now(), Duration::from_secs(args.timeout));
     let mut goal = None;
     loop {
         match look(hosts, what, args, &mut goal) {
             Ok(text) if args.json => return Ok(out.json(&json!({ "done": text }))?),
             Ok(text) => return Ok(out.line(text)?),
-            Err(failure) if begin.elapsed() > patience => return Err(failure.into()),
+            Err(failure) if begin.elapsed() > timeout => return Err(failure.into()),
             Err(_) => thread::sleep(PAUSE),
         }
     }

@@ -13,7 +13,7 @@ use crate::{Config, Event, Lane, Net, Reason, SendError};
 
 pub(super) const CLUSTER: u64 = 0xC1;
 /// A test that waits longer than this in real time fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) type Body = Vec<u8>;
 
@@ -245,7 +245,7 @@ impl World {
             if !self.frozen {
                 self.clock = start + began.elapsed();
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 for node in &self.nodes {
                     let last: Vec<_> = node.seen.iter().rev().take(5).map(brief).collect();
                     eprintln!(

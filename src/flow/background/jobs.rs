@@ -76,7 +76,7 @@ pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
     }
 }
 
-/// Whether the rate limit for writing gives way.
+/// Whether the rate limit for writing is lifted.
 pub(super) fn is_hurried(shared: &Shared) -> bool {
     shared.is_stopping() || shared.space.has(Haste::LogLate) || shared.space.has(Haste::QuorumWaits)
 }

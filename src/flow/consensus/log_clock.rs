@@ -10,7 +10,7 @@
 //!   virtual machine may miss a pause.
 //! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its
 //!   monotonic clock. It ignores a difference of more than [`TOLERANCE_US`] until that has lasted
-//!   for [`PATIENCE_US`].
+//!   for [`GRACE_US`].
 //! - A leader without a reference begins with the median of the voters' wall clocks. That is the
 //!   case after all nodes were down: a node without a reference answers with its wall clock. The
 //!   answers arrive during the election, which never waits for them. Of an even number the earlier
@@ -30,7 +30,7 @@ use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
 
 /// How long a leader's wall clock has to disagree with log time before it counts.
-const PATIENCE_US: u64 = 60_000_000;
+const GRACE_US: u64 = 60_000_000;
 /// A larger difference between log time and the wall clock is logged.
 const MAX_UNLOGGED_SKEW: Duration = Duration::from_secs(60);
 /// How long a leader uses a reference.
@@ -351,7 +351,7 @@ impl LogClock {
         };
         let since_us = earlier.filter(has_run_on).map_or(now_us, |it| it.since_us);
         self.suspicion = Some(Suspicion { since_us, wall_us });
-        elapsed_us.min(now_us.saturating_sub(since_us.saturating_add(PATIENCE_US)))
+        elapsed_us.min(now_us.saturating_sub(since_us.saturating_add(GRACE_US)))
     }
 
     /// Logs once that log time and the wall clock differ, and once that they agree again.

@@ -65,7 +65,7 @@ impl Engine {
     /// A follower was offered the snapshot of `index`, has a longer part of it, or has stored it.
     pub(super) fn hold_for(&mut self, id: u64, index: Index, part_bytes: Option<u64>, now_us: u64) {
         let timeout_us = self.limits.election_timeout_us;
-        let patience_us = part_bytes.map_or(OFFER_TIMEOUTS * timeout_us, |bytes| {
+        let max_wait_us = part_bytes.map_or(OFFER_TIMEOUTS * timeout_us, |bytes| {
             STUCK_TIMEOUTS * timeout_us + bytes / VERIFIED_BYTES_PER_US
         });
         let retention = &mut self.retention;
@@ -76,7 +76,7 @@ impl Engine {
                 id,
                 after: index,
                 heard_us: now_us,
-                stuck_us: now_us + patience_us,
+                stuck_us: now_us + max_wait_us,
                 commit_then: self.core.commit(),
             });
         }

@@ -189,7 +189,7 @@ impl Inbound {
                 by_peer,
                 refusal,
             } => self.on_host_refusal(peer, by_peer, refusal),
-            LinkEvent::Namesake { peer, refusal } => self.report_stranger(peer, refusal),
+            LinkEvent::Namesake { peer, refusal } => self.report_non_peer(peer, refusal),
             LinkEvent::Connected { peer } => self.on_connected(peer),
             LinkEvent::Disconnected { peer } => self.on_disconnected(peer),
             LinkEvent::Foreign {

@@ -16,24 +16,24 @@ pub(crate) struct PublishedFitness {
     expires_us: AtomicU64,
     /// The verdict of `runtime/watchdog.rs`.
     is_stuck: AtomicBool,
-    patience_ms: u32,
+    grace_ms: u32,
 }
 
 impl PublishedFitness {
     pub(crate) fn new(config: &GroupConfig) -> Self {
         let limit = config.election_timeout * LIMIT_TIMEOUTS as u32;
-        let patience = config.proposal_timeout.saturating_sub(limit);
+        let grace = config.proposal_timeout.saturating_sub(limit);
         Self {
             verdict: AtomicU8::new(Unfit::NoLeader as u8),
             expires_us: AtomicU64::new(u64::MAX),
             is_stuck: AtomicBool::new(false),
-            patience_ms: patience.as_millis().try_into().unwrap_or(u32::MAX),
+            grace_ms: grace.as_millis().try_into().unwrap_or(u32::MAX),
         }
     }
 
     /// For how long requests may still succeed on a node that counts as stalled.
-    pub(crate) fn patience_us(&self) -> u64 {
-        u64::from(self.patience_ms) * 1000
+    pub(crate) fn grace_us(&self) -> u64 {
+        u64::from(self.grace_ms) * 1000
     }
 
     pub(crate) fn set(&self, verdict: Option<Unfit>, expires_us: u64) {
@@ -65,9 +65,9 @@ mod tests {
     #[test]
     fn a_stall_is_borne_until_requests_time_out() {
         let mut config = GroupConfig::new(0, Vec::new());
-        assert_eq!(PublishedFitness::new(&config).patience_us(), 0);
+        assert_eq!(PublishedFitness::new(&config).grace_us(), 0);
         config.proposal_timeout = std::time::Duration::from_secs(60);
-        assert_eq!(PublishedFitness::new(&config).patience_us(), 50_000_000);
+        assert_eq!(PublishedFitness::new(&config).grace_us(), 50_000_000);
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! The refusals that the status shows: the last one between this node and each peer, in either
-//! direction, and those of *strangers*. A stranger is no peer, or a second process with the id of
-//! one.
+//! direction, and those of *non-peers*: an unknown process, or a second one with the id of a peer.
 
 use crate::status::RefusalStatus;
 use crate::util::sparse::Sparse;
@@ -17,18 +16,18 @@ pub(crate) enum Lifetime {
     /// Until this time. Each dial repeats the refusal.
     Dial { until_us: u64 },
     /// Likewise, and it replaces no refusal of a peer.
-    Stranger { until_us: u64 },
+    NonPeer { until_us: u64 },
 }
 
 impl Lifetime {
-    fn is_stranger(self) -> bool {
-        matches!(self, Self::Stranger { .. })
+    fn is_non_peer(self) -> bool {
+        matches!(self, Self::NonPeer { .. })
     }
 
     fn includes(self, now_us: u64) -> bool {
         match self {
             Self::Member | Self::Connection => true,
-            Self::Dial { until_us } | Self::Stranger { until_us } => now_us < until_us,
+            Self::Dial { until_us } | Self::NonPeer { until_us } => now_us < until_us,
         }
     }
 }
@@ -60,40 +59,40 @@ impl Refusals {
     }
 
     /// Shows a refusal in place of the node's last one. Returns true once, when the refusal has
-    /// been repeated `patience` times; without that it does not count.
+    /// been repeated `warn_after` times; without that it does not count.
     pub(crate) fn note(
         &self,
         now_us: u64,
         status: RefusalStatus,
         lifetime: Lifetime,
-        patience: Option<u8>,
+        warn_after: Option<u8>,
     ) -> bool {
         let mut all = self.0.lock();
         all.retain(|it| it.lifetime.includes(now_us));
-        let is_stranger = lifetime.is_stranger();
-        // A hidden refusal stays beside that of a stranger.
-        let is_same = |it: &Shown| it.status.peer == status.peer && !(is_stranger && it.is_hidden);
+        let is_non_peer = lifetime.is_non_peer();
+        // A hidden refusal stays beside that of a non-peer.
+        let is_same = |it: &Shown| it.status.peer == status.peer && !(is_non_peer && it.is_hidden);
         let last = match all.iter().position(is_same) {
-            Some(at) if is_stranger && !all[at].lifetime.is_stranger() => return false,
+            Some(at) if is_non_peer && !all[at].lifetime.is_non_peer() => return false,
             at => at.map(|at| all.remove(at)),
         };
         all.retain(|it| !is_same(it));
         // Both sides of two clusters dial, so their refusals come in turns.
         let goes_on =
-            |last: &Shown| last.status == status || patience.map_or(is_stranger, |it| it > 0);
+            |last: &Shown| last.status == status || warn_after.map_or(is_non_peer, |it| it > 0);
         let before = last.filter(goes_on).map_or(0, |last| last.repeats);
         if all.len() >= MAX_REFUSALS {
-            let stranger = all.iter().position(|it| it.lifetime.is_stranger());
-            all.remove(stranger.unwrap_or(0));
+            let non_peer = all.iter().position(|it| it.lifetime.is_non_peer());
+            all.remove(non_peer.unwrap_or(0));
         }
-        let repeats = before.saturating_add(patience.is_some().into());
+        let repeats = before.saturating_add(warn_after.is_some().into());
         all.push(Shown {
             status,
             lifetime,
             repeats,
             is_hidden: false,
         });
-        patience == Some(before)
+        warn_after == Some(before)
     }
 
     /// Hides the refusal on a connection that neither side needs, or shows it again.
@@ -115,9 +114,9 @@ impl Refusals {
         self.0.lock().retain(|it| !it.is_of_connection(peer));
     }
 
-    /// Ends the refusals of the peers that have left. Those of strangers end by themselves.
+    /// Ends the refusals of the peers that have left. Those of non-peers end by themselves.
     pub(crate) fn clear_former(&self, has_left: impl Fn(u64) -> bool) {
-        let stays = |it: &Shown| it.lifetime.is_stranger() || !has_left(it.status.peer.0.into());
+        let stays = |it: &Shown| it.lifetime.is_non_peer() || !has_left(it.status.peer.0.into());
         self.0.lock().retain(stays);
     }
 }
@@ -138,8 +137,9 @@ mod tests {
     #[test]
     fn a_refusal_is_a_warning_once() {
         let refusals = Refusals::default();
-        let warns =
-            |(reason, patience)| refusals.note(0, status(2, reason), Lifetime::Member, patience);
+        let warns = |(reason, warn_after)| {
+            refusals.note(0, status(2, reason), Lifetime::Member, warn_after)
+        };
         let notes = [("a", None), ("a", Some(0)), ("a", Some(0)), ("b", Some(0))];
         assert_eq!(notes.map(warns), [false, true, false, true]);
         refusals.clear(2);
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn strangers_hide_no_peer_and_end_by_themselves() {
+    fn non_peers_hide_no_peer_and_end_by_themselves() {
         let refusals = Refusals::default();
         refusals.note(0, status(2, "peer"), Lifetime::Member, None);
         for id in 2..1000 {
             refusals.note(
                 0,
-                status(id, "stranger"),
-                Lifetime::Stranger { until_us: 5 },
+                status(id, "non-peer"),
+                Lifetime::NonPeer { until_us: 5 },
                 None,
             );
         }

@@ -407,7 +407,7 @@ fn is_disk_full(error: &io::Error) -> bool {
     cause.is_some_and(StorageError::is_disk_full)
 }
 
-/// The bytes by which the logs may grow while one pass over a snapshot gives way to flushes. Three
+/// The bytes by which the logs may grow while one pass over a snapshot yields to flushes. Three
 /// passes (write, verify, free) have to end before the next snapshot is due, and those of an
 /// install before the leader drops the log.
 fn headroom(group: &GroupConfig, catch_up_bytes: u64) -> u64 {

@@ -229,7 +229,7 @@ impl<D: Dir> Transfer<D> {
         let serves_follower = sending.is_busy() || read_ahead.deadline_us() < u64::MAX;
         let marks = &tools.shared.watermarks;
         let stalled_us = commit_stall.observe(now_us, marks.committed.get(), marks.last.get());
-        tools.give_way(if serves_follower { stalled_us } else { 0 });
+        tools.lift_throttles(if serves_follower { stalled_us } else { 0 });
         work += read_ahead.turn(tools, now_us);
         work += records.turn(tools, now_us);
         work += receiving.turn(tools, now_us);
@@ -291,7 +291,7 @@ impl<D: Dir> Tools<D> {
 
     /// Ends pauses and rate limits for a hold, or for a quorum that may have waited so long for a
     /// follower of this stage.
-    fn give_way(&mut self, stalled_us: u64) {
+    fn lift_throttles(&mut self, stalled_us: u64) {
         let (signals, leads) = (&self.shared.space, self.shared.role() == Role::Leader);
         // All jobs go on at once, since this thread also waits for those of other groups.
         if leads && self.times.repeat_us <= stalled_us {

@@ -102,7 +102,7 @@ impl ReadAhead {
 impl CatchUp {
     fn read<D: Dir>(&mut self, reader: &Reader, tools: &mut Tools<D>) {
         let first = self.next;
-        let last = if self.throttle.gives_way() {
+        let last = if self.throttle.yields() {
             self.throttle
                 .piece(MIN_PIECE_US, || reader.load(first, PIECE_BYTES as u64))
         } else {

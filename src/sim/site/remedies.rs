@@ -52,7 +52,7 @@ impl Site<'_> {
             let has_applied = was_advised
                 || self.correct_lists()?
                 || self.stop_namesakes()?
-                || self.empty_strangers()?
+                || self.empty_foreign()?
                 || self.move_members(&mut moved)?
                 || self.reset_members()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
@@ -264,7 +264,7 @@ impl Site<'_> {
 
     /// Empties the directories that are excluded, or of another group. Also stops the nodes that
     /// have left, and are no members of the group to keep.
-    fn empty_strangers(&mut self) -> Applied {
+    fn empty_foreign(&mut self) -> Applied {
         let Some((history, kept_at)) = self.kept() else {
             // Nothing is left: the operator begins anew, or restores a backup.
             let is_used = |at: &usize| self.servers[*at].is_on() || self.wanted.contains(at);
@@ -279,7 +279,7 @@ impl Site<'_> {
             is_excluded || self.diverged.contains(&server.dir.incarnation)
         };
         let excluded: Vec<usize> = (0..OWN).filter(is_excluded).collect();
-        let is_stranger = |at: &usize| {
+        let is_foreign = |at: &usize| {
             let Some(status) = self.status(*at).filter(|_| !excluded.contains(at)) else {
                 return false;
             };
@@ -314,10 +314,10 @@ impl Site<'_> {
                 || skips_other
                 || !is_member && !self.wanted.contains(at)
         };
-        let strangers: Vec<usize> = (0..OWN).filter(is_stranger).collect();
-        let has_applied = self.remedy("remedy: directory of another group emptied", &strangers)
+        let foreign: Vec<usize> = (0..OWN).filter(is_foreign).collect();
+        let has_applied = self.remedy("remedy: directory of another group emptied", &foreign)
             | self.remedy("remedy: excluded directory emptied", &excluded);
-        self.empty_all(&[strangers, excluded].concat())
+        self.empty_all(&[foreign, excluded].concat())
             .map(|()| has_applied)
     }
 

@@ -31,7 +31,7 @@ impl World<'_> {
         if needs_leader || is_quiescent && role == Role::Leader && due_us < now_us + 2 * election_us
         {
             let facts = format!(
-                "node {} rests, with leader {leader:?} and a timer in {} us",
+                "node {} is quiescent, with leader {leader:?} and a timer in {} us",
                 at.id(),
                 due_us.saturating_sub(now_us)
             );
@@ -62,12 +62,12 @@ impl World<'_> {
                     orphaned.map(|(leader, term)| (leader, term, since_us));
                 if now_us > since_us + limit_us {
                     let facts = format!(
-                        "node {} of group {} rests with {orphaned:?}, which ended {} us ago",
+                        "node {} of group {} is quiescent with {orphaned:?}, which ended {} us ago",
                         at.id(),
                         at.group,
                         now_us - since_us
                     );
-                    return violation("no follower rests without a leader", facts);
+                    return violation("no follower is quiescent without a leader", facts);
                 }
             }
         }

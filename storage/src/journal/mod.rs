@@ -82,7 +82,7 @@ use pace::Pace;
 pub(crate) use replay::Pending;
 pub use replay::{replay, replay_set_aside};
 use round::Written;
-use stepped::StandIn;
+use stepped::Stepper;
 #[doc(hidden)]
 pub use stepped::{SteppedJournal, ThreadWaits};
 use write_back::WriteBack;
@@ -172,7 +172,7 @@ struct Core<D: Dir> {
     write_back_work: AssertUnwindSafe<Work>,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Unused if the medium has threads.
-    stand_in: StandIn<D::File>,
+    stepper: Stepper<D::File>,
     /// A reused buffer that passes the files to a flush without the journal. Empty between uses.
     files: Mutex<Vec<D::File>>,
     flags: Flags,
@@ -216,7 +216,7 @@ impl<D: Dir> Journal<D> {
             changed: Condvar::new(),
             writer: Mutex::new(None),
             thread: Mutex::default(),
-            stand_in: StandIn::new(has_owner),
+            stepper: Stepper::new(has_owner),
             files: Mutex::default(),
             flags: Flags::default(),
         });
@@ -292,7 +292,7 @@ impl<D: Dir> Core<D> {
 
     /// Whether the logs take the steps of the thread: see `stepped.rs`.
     fn is_run_by_logs(&self) -> bool {
-        !D::BACKGROUND && !self.stand_in.has_owner
+        !D::BACKGROUND && !self.stepper.has_owner
     }
 
     /// Wakes the thread, and those that wait for the end of a round.
@@ -300,7 +300,7 @@ impl<D: Dir> Core<D> {
         if D::BACKGROUND {
             self.changed.notify_all();
         } else {
-            _ = self.stand_in.wakes.fetch_add(1, Ordering::Relaxed);
+            _ = self.stepper.wakes.fetch_add(1, Ordering::Relaxed);
         }
     }
 

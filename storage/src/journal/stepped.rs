@@ -31,7 +31,7 @@ pub enum ThreadWaits {
 }
 
 /// Takes the place of the threads.
-pub(super) struct StandIn<F> {
+pub(super) struct Stepper<F> {
     /// The owner of the journal takes the steps, and not its logs.
     pub(super) has_owner: bool,
     /// Number of wake-ups so far.
@@ -50,7 +50,7 @@ enum State {
     AsleepUntilIdle { wakes: u64, next: u64 },
 }
 
-impl<F> StandIn<F> {
+impl<F> Stepper<F> {
     pub(super) fn new(has_owner: bool) -> Self {
         Self {
             has_owner,
@@ -139,7 +139,7 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Returns the event that the thread waits for.
     pub fn thread_waits(&self) -> ThreadWaits {
-        self.core().stand_in.waits()
+        self.core().stepper.waits()
     }
 
     /// Ends the wait of the thread, unless that is [`ThreadWaits::WakeUp`], and takes one step.
@@ -149,14 +149,14 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Whether [`SteppedJournal::step_write_back`] has something to do.
     pub fn is_writing_back(&self) -> bool {
-        self.core().stand_in.writes_back.load(Ordering::Relaxed)
+        self.core().stepper.writes_back.load(Ordering::Relaxed)
     }
 
     /// Takes one step of the write-back that the background thread would make.
     pub fn step_write_back(&self) {
         let core = self.core();
         let goes_on = core.step_write_back();
-        core.stand_in.writes_back.store(goes_on, Ordering::Relaxed);
+        core.stepper.writes_back.store(goes_on, Ordering::Relaxed);
     }
 
     /// Whether a replay would find nothing to do.
@@ -167,8 +167,8 @@ impl<D: Dir> SteppedJournal<D> {
 
 impl<D: Dir> Core<D> {
     fn step_thread(self: &Arc<Self>) {
-        let (progress, state) = &mut *locked(&self.stand_in.thread);
-        let is_woken = |wakes| wakes != self.stand_in.wakes();
+        let (progress, state) = &mut *locked(&self.stepper.thread);
+        let is_woken = |wakes| wakes != self.stepper.wakes();
         match *state {
             State::Reaping => self.poll_direct(true),
             State::Asleep { wakes } if !is_woken(wakes) => return,
@@ -178,7 +178,7 @@ impl<D: Dir> Core<D> {
             }
             State::Running | State::AsleepUntilIdle { .. } => {}
         }
-        let (next, wakes) = (self.step(progress), self.stand_in.wakes());
+        let (next, wakes) = (self.step(progress), self.stepper.wakes());
         *state = match next {
             Next::Step => State::Running,
             Next::Reap => State::Reaping,
@@ -192,7 +192,7 @@ impl<D: Dir> Core<D> {
 
     /// Takes the steps of the thread until it sleeps or ends.
     pub(super) fn run_until_asleep(self: &Arc<Self>) {
-        while self.stand_in.is_awake() {
+        while self.stepper.is_awake() {
             self.step_thread();
         }
     }
@@ -212,11 +212,11 @@ impl<D: Dir> Core<D> {
         self: &Arc<Self>,
         gathered: GatheredLock<'_, D>,
     ) -> GatheredLock<'_, D> {
-        let wakes = self.stand_in.wakes();
+        let wakes = self.stepper.wakes();
         drop(gathered);
-        while self.stand_in.wakes() == wakes {
+        while self.stepper.wakes() == wakes {
             assert!(
-                self.stand_in.is_awake(),
+                self.stepper.is_awake(),
                 "a log sleeps until its round ends, and so does the thread of the journal"
             );
             self.step_thread();

@@ -97,8 +97,8 @@ impl<D: Dir> Core<D> {
     }
 
     pub(super) fn announce_write_back(&self) {
-        if !D::BACKGROUND && self.stand_in.has_owner {
-            self.stand_in.writes_back.store(true, Ordering::Relaxed);
+        if !D::BACKGROUND && self.stepper.has_owner {
+            self.stepper.writes_back.store(true, Ordering::Relaxed);
         } else {
             self.root.in_background(&self.write_back_work);
         }

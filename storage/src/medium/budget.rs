@@ -140,7 +140,7 @@ impl Throttle {
     }
 
     /// Whether the job has to work in short pieces now.
-    pub fn gives_way(&self) -> bool {
+    pub fn yields(&self) -> bool {
         self.slack(self.now_us()) > 0.0
     }
 

@@ -115,7 +115,7 @@ impl Block {
 
     /// The bytes of one request to the disk.
     fn piece_bytes(&self, throttle: &Throttle) -> usize {
-        if throttle.gives_way() {
+        if throttle.yields() {
             PIECE_BYTES
         } else {
             self.len

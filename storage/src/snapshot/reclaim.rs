@@ -67,11 +67,7 @@ impl<D: Dir> Reclaim<D> {
         let Some((file, throttle)) = self.files.last() else {
             return;
         };
-        let step = if throttle.gives_way() {
-            SHORT_STEP
-        } else {
-            STEP
-        };
+        let step = if throttle.yields() { SHORT_STEP } else { STEP };
         let has_more = file.length().and_then(|length| {
             if length <= step {
                 return Ok(false);

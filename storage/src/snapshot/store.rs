@@ -77,7 +77,7 @@ impl<D: Dir> Snapshots<D> {
         self.folder.cluster_id.store(cluster_id, Ordering::Release);
     }
 
-    /// Lets each later pass over a snapshot give way to flushes, until the logs have grown by
+    /// Lets each later pass over a snapshot yield to flushes, until the logs have grown by
     /// `bytes`.
     #[doc(hidden)]
     pub fn set_headroom(&self, bytes: u64) {

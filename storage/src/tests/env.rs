@@ -252,22 +252,22 @@ fn segments_grow_with_the_log_and_a_new_log_is_small_again() {
 }
 
 #[test]
-fn a_snapshot_gives_way_to_any_log_of_its_host_until_its_headroom_is_used() {
+fn a_snapshot_yields_to_any_log_of_its_host_until_its_headroom_is_used() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let env = Env::start(dir.path(), FlushBackend::Auto).expect("a flusher");
     let [quiet, mut busy] =
         ["quiet", "busy"].map(|name| Member::open(&env, &dir.path().join(name)).log);
     quiet.snapshots().set_headroom(20_000);
     let throttle = quiet.snapshots().throttle();
-    turn_until(&env, || !throttle.gives_way());
-    let mut gives_way_after = |count| {
+    turn_until(&env, || !throttle.yields());
+    let mut yields_after = |count| {
         busy.append_some(count, 1, 100);
         busy.start_flush().expect("begun");
-        let gives_way = throttle.gives_way();
+        let yields = throttle.yields();
         busy.wait_flush().expect("flushed");
-        gives_way
+        yields
     };
     // Several attempts, because the log counts as idle if this thread is held up.
-    assert!((0..50).any(|_| gives_way_after(1)));
-    assert!(!gives_way_after(200));
+    assert!((0..50).any(|_| yields_after(1)));
+    assert!(!yields_after(200));
 }

@@ -122,10 +122,10 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
         }
         for _ in 0..8 {
             at += 1;
-            let patience = Duration::from_millis(500);
+            let timeout = Duration::from_millis(500);
             let mut writer = match connection.take() {
                 Some(writer) => writer,
-                None => match Connection::open(client_addr(at % nodes + 1), patience) {
+                None => match Connection::open(client_addr(at % nodes + 1), timeout) {
                     Ok(writer) => writer,
                     Err(_) => continue,
                 },

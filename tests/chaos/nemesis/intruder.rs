@@ -47,8 +47,8 @@ impl Nemesis for Garbage {
                 raft
             };
             // A node may limit connections.
-            let patience = Duration::from_millis(500);
-            let Ok(mut stream) = TcpStream::connect_timeout(&target, patience) else {
+            let timeout = Duration::from_millis(500);
+            let Ok(mut stream) = TcpStream::connect_timeout(&target, timeout) else {
                 continue;
             };
             let _ = stream.set_read_timeout(Some(Duration::from_millis(30)));

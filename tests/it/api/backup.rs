@@ -346,7 +346,7 @@ fn an_administration_client_gets_a_backup_from_a_follower_one_at_a_time() {
         }
     }
     let addr = old[0].members().list[0].addr.clone();
-    let hosts = |patience| Hosts::new(std::slice::from_ref(&addr), Guard::default(), patience);
+    let hosts = |timeout| Hosts::new(std::slice::from_ref(&addr), Guard::default(), timeout);
     let mut out = Vec::new();
     let (node, index) = hosts(DEADLINE).back_up(0, None, &mut out).expect("made");
     assert_ne!(node, leader.0, "the leader has enough to do");

@@ -20,7 +20,7 @@ VOLUME_BYTES = 4 * STATE_BYTES + 3 * SNAPSHOT_EVERY_BYTES + 7 * SEGMENT_BYTES
 LOAD_BYTES_PER_SECOND = 2 * MIB
 # A transfer lasts long enough to be cut.
 SNAPSHOT_BYTES_PER_SECOND = 24 * MIB
-PATIENCE_SECONDS = 120
+MAX_WAIT_SECONDS = 120
 
 
 class Broken(Exception):
@@ -133,7 +133,7 @@ class Cluster:
             time.sleep(max(0, due - time.monotonic()))
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + MAX_WAIT_SECONDS
         while not condition():
             for server in filter(Server.has_exited, self.watched):
                 raise Broken(f"node {server.id} has stopped before {what}; see {server.log}")

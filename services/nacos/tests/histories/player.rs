@@ -58,10 +58,10 @@ struct Client {
 }
 
 impl Client {
-    fn new(game: &Arc<Game>, patience: Duration) -> Self {
+    fn new(game: &Arc<Game>, timeout: Duration) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            .timeout_global(Some(patience));
+            .timeout_global(Some(timeout));
         Self {
             game: game.clone(),
             agent: config.build().into(),
@@ -130,11 +130,11 @@ pub(crate) struct Player {
 impl Player {
     pub(crate) fn new(game: &Arc<Game>, seed: u64, number: usize) -> Self {
         // Some clients give up long before the server does, others never.
-        let patience = Duration::from_secs(if number.is_multiple_of(2) { 1 } else { 10 });
+        let timeout = Duration::from_secs(if number.is_multiple_of(2) { 1 } else { 10 });
         Self {
             number,
             rng: Rng::new(seed, "client", number as u64),
-            client: Client::new(game, patience),
+            client: Client::new(game, timeout),
             count: 0,
             operations: Vec::new(),
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use test_support::grpc::Client;
 
 /// How long it waits for a server, as Nacos's clients do.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The servers may remove the instance of a client that none of them has confirmed for longer.
 const MAX_ABSENCE: Duration = Duration::from_secs(20);
 const SERVICE: &str = "registered";
@@ -28,12 +28,12 @@ pub(crate) fn stay_registered(
             break;
         }
         let is_alive = |client: &Client| client.ports(SERVICE).is_some();
-        let moved = || Client::connect(&servers[at], PATIENCE).filter(|it| it.register(SERVICE, 1));
+        let moved = || Client::connect(&servers[at], TIMEOUT).filter(|it| it.register(SERVICE, 1));
         // The old connection closes only when the new one has the instance.
         let is_held =
             own.as_ref().is_some_and(is_alive) || moved().map(|new| own = Some(new)).is_some();
         let (reader, has_shown) = &mut readers[at];
-        let client = (reader.take()).or_else(|| Client::connect(&servers[at], PATIENCE));
+        let client = (reader.take()).or_else(|| Client::connect(&servers[at], TIMEOUT));
         let ports = client.as_ref().and_then(|client| client.ports(SERVICE));
         *reader = client.filter(|_| ports.is_some());
         if let Some(ports) = ports {

@@ -14,14 +14,14 @@ use ureq::http::Request;
 
 /// The defaults of Nacos's clients.
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(3);
+const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// The text of a successful answer.
 fn send(server: usize, method: &str, path: &str) -> Option<String> {
     // Long polls and changes take longer.
-    let patience = PATIENCE * if method == "POST" { 5 } else { 1 };
+    let max_wait = MAX_WAIT * if method == "POST" { 5 } else { 1 };
     let agent: Agent = Agent::config_builder()
-        .timeout_global(Some(patience))
+        .timeout_global(Some(max_wait))
         .build()
         .into();
     let uri = format!("http://{}:{CLIENT_PORT}/nacos/v1/{path}", addr(server));
@@ -66,7 +66,7 @@ fn await_push(
 ) -> Option<Witness> {
     let mut client = Client::connect(
         &format!("{}:{}", addr(server), CLIENT_PORT + 1000),
-        PATIENCE,
+        MAX_WAIT,
     )?;
     client
         .try_call(kind, request)

@@ -11,7 +11,7 @@ use crate::uses::{GET_CHILDREN, MULTI_READ, Server, for_children, parts, path, p
 
 const ROUNDS: usize = 7;
 /// The light client's rest after each reply, for a few thousand requests a second.
-const REST: Duration = Duration::from_micros(200);
+const PAUSE: Duration = Duration::from_micros(200);
 
 struct Round {
     /// The reader's bytes a second.
@@ -75,7 +75,7 @@ fn round(light: &mut Client, load: impl Fn() -> io::Result<f64> + Send) -> io::R
         while !reader.is_finished() {
             assert!(light.exists("/")?);
             count += 1.0;
-            thread::sleep(REST);
+            thread::sleep(PAUSE);
         }
         Ok(Round {
             alone,

@@ -15,7 +15,7 @@ use super::{SCAN_INTERVAL, Server};
 const TREE_BYTES_PER_ENTRY: u64 = 4 << 10;
 /// The rest after a snapshot is so many times as long as the snapshot took. So these snapshots run
 /// for at most a tenth of the time, at any write rate and on any disk.
-const REST_FACTOR: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 
 /// Decides when a snapshot is due. It observes the node once in each [`SCAN_INTERVAL`].
 pub(super) struct SnapshotSchedule {
@@ -30,7 +30,7 @@ pub(super) struct SnapshotSchedule {
     newest: Index,
     /// The last observation before the running snapshot began.
     idle_at: Instant,
-    rest_end: Instant,
+    pause_end: Instant,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -74,7 +74,7 @@ impl SnapshotSchedule {
             newest: 0,
             idle_at: now,
             // A snapshot would slow down the start.
-            rest_end: now + SCAN_INTERVAL * REST_FACTOR,
+            pause_end: now + SCAN_INTERVAL * PAUSE_FACTOR,
         }
     }
 
@@ -82,7 +82,7 @@ impl SnapshotSchedule {
     fn observe(&mut self, seen: Observation, now: Instant) -> bool {
         let has_finished = std::mem::replace(&mut self.newest, seen.newest) != seen.newest;
         if seen.is_taking || has_finished {
-            self.rest_end = now + (now - self.idle_at) * REST_FACTOR;
+            self.pause_end = now + (now - self.idle_at) * PAUSE_FACTOR;
         }
         if !seen.is_taking || has_finished {
             self.idle_at = now;
@@ -90,7 +90,7 @@ impl SnapshotSchedule {
         let entry_count = seen.applied.saturating_sub(seen.newest.max(self.requested));
         let limit = self.snap_count.max(seen.tree_bytes / TREE_BYTES_PER_ENTRY);
         limit.saturating_mul(self.percent) / 100 < entry_count
-            && self.rest_end < now
+            && self.pause_end < now
             && !seen.is_transferring
     }
 }

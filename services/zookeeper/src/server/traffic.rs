@@ -57,8 +57,8 @@ impl Server {
                 self.clients.slots.mark_ready(at);
             }
             let lane = &connection.lane;
-            let rests = lane.is_empty() || lane.is_scheduled || is_starved && lane.lacked_room > 0;
-            if !rests && !self.clients.pauses(connection, at, self.now) {
+            let waits = lane.is_empty() || lane.is_scheduled || is_starved && lane.lacked_room > 0;
+            if !waits && !self.clients.pauses(connection, at, self.now) {
                 self.queries
                     .schedule(self.clients.id(at), &mut connection.lane);
             }

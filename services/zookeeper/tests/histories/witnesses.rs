@@ -18,13 +18,13 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(10);
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 const EPHEMERAL: i32 = 1;
 
-fn open(server: usize, patience: Duration) -> io::Result<TcpStream> {
+fn open(server: usize, max_wait: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((addr(server), CLIENT_PORT))?;
-    stream.set_read_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(max_wait))?;
     Ok(stream)
 }
 
-/// A third of the timeout is the interval of Java's pings, and its patience for their answers.
+/// A third of the timeout is the interval of Java's pings, and its limit for their answers.
 fn connect(server: usize, session: Session, timeout: Duration) -> io::Result<Client> {
     let stream = open(server, HOLDER_TIMEOUT.min(timeout / 3))?;
     Client::begin(Box::new(stream), session, 0, timeout.as_millis() as i32)

@@ -119,14 +119,20 @@ impl Inbound {
             self.statuses.meet_foreign(peer, ContactState::Undecided);
             self.report_undecided();
         }
-        let patience = if is_foreign { ROUTINE_REFUSALS } else { 0 };
+        let warn_after = if is_foreign { ROUTINE_REFUSALS } else { 0 };
         let until_us = self.statuses.next_dial_by_us();
         let lifetime = if self.statuses.is_known(peer) {
             Lifetime::Dial { until_us }
         } else {
-            Lifetime::Stranger { until_us }
+            Lifetime::NonPeer { until_us }
         };
-        self.report_refusal(peer, by_peer, refusal.to_string(), lifetime, Some(patience));
+        self.report_refusal(
+            peer,
+            by_peer,
+            refusal.to_string(),
+            lifetime,
+            Some(warn_after),
+        );
     }
 
     pub(super) fn on_connected(&mut self, peer: u64) {
@@ -154,15 +160,15 @@ impl Inbound {
     }
 
     /// Shows that a process which is no peer keeps dialing. The connections have logged it.
-    pub(super) fn report_stranger(&self, id: u64, refusal: Refusal) {
+    pub(super) fn report_non_peer(&self, id: u64, refusal: Refusal) {
         let status = refusal_status(id, false, refusal.to_string());
         let now_us = self.shared.clock.now_us();
         let until_us = self.statuses.next_dial_by_us();
         let refusals = &self.shared.report.refusals;
-        refusals.note(now_us, status, Lifetime::Stranger { until_us }, None);
+        refusals.note(now_us, status, Lifetime::NonPeer { until_us }, None);
     }
 
-    /// One side refuses the other. That is a warning once, when it has been repeated `patience`
+    /// One side refuses the other. That is a warning once, when it has been repeated `warn_after`
     /// times.
     fn report_refusal(
         &self,
@@ -170,11 +176,11 @@ impl Inbound {
         by_peer: bool,
         reason: String,
         lifetime: Lifetime,
-        patience: Option<u8>,
+        warn_after: Option<u8>,
     ) {
         let now_us = self.shared.clock.now_us();
         let status = refusal_status(peer, by_peer, reason.clone());
-        let warns = (self.shared.report.refusals).note(now_us, status, lifetime, patience);
+        let warns = (self.shared.report.refusals).note(now_us, status, lifetime, warn_after);
         let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
         // A wrong line of the list may be the cause.
         let addr = nodes.member(peer).map(|member| member.address.as_str());
@@ -287,7 +293,7 @@ impl Inbound {
         }
         let status = MemberStatus::decode(note).ok();
         if self.has_entries() && status.as_ref().is_none_or(|it| it.has_history) {
-            self.report_stranger(from.0, Refusal::Cluster { ours, theirs });
+            self.report_non_peer(from.0, Refusal::Cluster { ours, theirs });
         }
         if let Some(theirs) = status.filter(|_| self.statuses.has_own_host) {
             self.judge(from, &theirs);

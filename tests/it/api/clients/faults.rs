@@ -440,11 +440,11 @@ impl Site {
         let pending = client.propose(command).expect("room");
         until("it is lost", || states().any(|it| it.loses.is_none()));
         states().for_each(|mut it| it.loses = None);
-        let mut patience = Duration::ZERO;
+        let mut max_wait = Duration::ZERO;
         until("the node is connected again", || {
-            patience += Duration::from_millis(20);
+            max_wait += Duration::from_millis(20);
             let read = self.nodes[at].until_caught_up().expect("room");
-            matches!(read.wait_timeout(patience), Ok(Ok(_)))
+            matches!(read.wait_timeout(max_wait), Ok(Ok(_)))
         });
         pending
     }
