@@ -11,8 +11,9 @@ const MAX_REFUSALS: usize = 64;
 pub(crate) enum Lifetime {
     /// Also while the peer is down: the refusal tells why the member cannot return as it is.
     Member,
-    /// While the peer is connected, and has the group open.
-    Connection,
+    /// While the peer is connected, and has the group open. If the connection ends early, until
+    /// this time: two refused processes with one id keep replacing each other's connection.
+    Connection { until_us: u64 },
     /// Until this time. Each dial repeats the refusal.
     Dial { until_us: u64 },
     /// Likewise, and it replaces no refusal of a peer.
@@ -26,7 +27,7 @@ impl Lifetime {
 
     fn includes(self, now_us: u64) -> bool {
         match self {
-            Self::Member | Self::Connection => true,
+            Self::Member | Self::Connection { .. } => true,
             Self::Dial { until_us } | Self::NonPeer { until_us } => now_us < until_us,
         }
     }
@@ -42,7 +43,8 @@ struct Shown {
 
 impl Shown {
     fn is_of_connection(&self, peer: u64) -> bool {
-        u64::from(self.status.peer.0) == peer && self.lifetime == Lifetime::Connection
+        u64::from(self.status.peer.0) == peer
+            && matches!(self.lifetime, Lifetime::Connection { .. })
     }
 }
 
@@ -109,6 +111,18 @@ impl Refusals {
             .retain(|it| u64::from(it.status.peer.0) != peer);
     }
 
+    /// The peer has disconnected. Any other refusal with its id replaces what is left of this one.
+    pub(crate) fn disconnected(&self, peer: u64) {
+        for shown in self.0.lock().iter_mut() {
+            if let Lifetime::Connection { until_us } = shown.lifetime
+                && shown.is_of_connection(peer)
+                && !shown.is_hidden
+            {
+                shown.lifetime = Lifetime::NonPeer { until_us };
+            }
+        }
+    }
+
     /// The peer has disconnected, or closed the group.
     pub(crate) fn clear_connection(&self, peer: u64) {
         self.0.lock().retain(|it| !it.is_of_connection(peer));
@@ -145,6 +159,18 @@ mod tests {
         refusals.clear(2);
         let in_turns = ["a", "b", "a", "b"].map(|reason| (reason, Some(2)));
         assert_eq!(in_turns.map(warns), [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_refusal_outlasts_a_short_connection_and_ends_with_a_long_one() {
+        let refusals = Refusals::default();
+        let lifetime = Lifetime::Connection { until_us: 5 };
+        refusals.note(0, status(2, "a"), lifetime, None);
+        assert_eq!(refusals.shown(9), [status(2, "a")]);
+        refusals.disconnected(2);
+        refusals.clear_connection(2);
+        assert_eq!(refusals.shown(4), [status(2, "a")]);
+        assert_eq!(refusals.shown(5), []);
     }
 
     #[test]

@@ -49,6 +49,14 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
+/// Two processes of two other histories have the same id, and take turns on one connection.
+#[test]
+fn a_meeting_is_shown_between_two_connections() {
+    let counts = passes(8_600_211).counts;
+    assert!(counts.of("path: two histories met") > 0);
+    assert!(counts.of("path: second process with an id refused") > 100);
+}
+
 #[test]
 fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_back() -> CheckResult
 {

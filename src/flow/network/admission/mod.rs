@@ -106,7 +106,7 @@ impl Inbound {
         }
         let lifetime = match refusal {
             GroupRefusal::Incarnation { .. } => Lifetime::Member,
-            _ => Lifetime::Connection,
+            _ => self.statuses.connection_lifetime(),
         };
         self.report_refusal(peer, by_peer, reason, lifetime, (!is_routine).then_some(0));
         self.judge_again();
@@ -152,6 +152,7 @@ impl Inbound {
 
     pub(super) fn on_disconnected(&mut self, peer: u64) {
         self.statuses.contacts.retain(|contact| contact.0 != peer);
+        self.shared.report.refusals.disconnected(peer);
         self.end_refusal(peer);
         self.clear_former_refusals();
         self.set_member_status(peer, None);
@@ -231,7 +232,8 @@ impl Inbound {
             let reason = "too many nodes are connected for this group: stop those that are no \
                           members, and restart the refused one";
             tracing::warn!(node, group, peer, "peer not heard: {reason}");
-            self.report_refusal(peer, false, reason.into(), Lifetime::Connection, None);
+            let lifetime = self.statuses.connection_lifetime();
+            self.report_refusal(peer, false, reason.into(), lifetime, None);
         }
     }
 

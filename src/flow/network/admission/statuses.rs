@@ -13,11 +13,12 @@ use crate::flow::life_cycle::published::{MemberFlags, PackedFlags};
 use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
+use crate::flow::shared::refusals::Lifetime;
 use crate::life_cycle::Place;
 use crate::wire::member_status::{MemberStatus, address_number};
 
 /// The shortest time for which a refused dial is shown. By default it is repeated every second.
-const MIN_REDIAL_SECONDS: u64 = 5;
+const MIN_REDIAL_MS: u32 = 5000;
 
 /// A peer whose host is connected, or has refused this one.
 #[derive(Debug, Default)]
@@ -54,8 +55,7 @@ pub(crate) struct StatusExchange {
     pub(crate) place: Place,
     /// `MemberStart::alias`
     alias: u32,
-    /// A refused node that still runs dials again within this time.
-    redial_seconds: u16,
+    connection_timeout_ms: u32,
     pub(super) list_number: u32,
     pub(super) takes_generation: bool,
     pub(super) has_own_host: bool,
@@ -74,13 +74,13 @@ impl StatusExchange {
         connection_timeout: Duration,
         shared: Arc<Shared>,
     ) -> Self {
-        let redial_seconds = connection_timeout.as_secs().max(MIN_REDIAL_SECONDS);
+        let timeout_ms = connection_timeout.as_millis();
         let mut exchange = Self {
             dialed: Dialed::new(shared.report.members.get(), &member.list),
             ancestors: ancestors.into(),
             place: Place::default(),
             alias: member.alias,
-            redial_seconds: redial_seconds.try_into().unwrap_or(u16::MAX),
+            connection_timeout_ms: timeout_ms.try_into().unwrap_or(u32::MAX),
             is_excluded: shared.report.exclusion().is_some(),
             shared,
             own: member.member_status.clone(),
@@ -143,7 +143,13 @@ impl StatusExchange {
 
     /// The time by which a dial that was refused just now is repeated.
     pub(super) fn next_dial_by_us(&self) -> u64 {
-        self.shared.clock.now_us() + u64::from(self.redial_seconds) * 1_000_000
+        self.shared.clock.now_us() + u64::from(self.connection_timeout_ms.max(MIN_REDIAL_MS)) * 1000
+    }
+
+    /// The lifetime of a refusal that a connection has brought just now.
+    pub(super) fn connection_lifetime(&self) -> Lifetime {
+        let until_us = self.shared.clock.now_us() + u64::from(self.connection_timeout_ms) * 1000;
+        Lifetime::Connection { until_us }
     }
 
     pub(super) fn contact(&self, id: u64) -> Option<&Contact> {
