@@ -86,12 +86,12 @@ impl Core {
                 .all(|(_, since)| *since <= latest_us)
         };
         let waits = || self.now_us < self.founding_until_us && !has_all();
-        self.untried_term == Some(self.term) && (self.is_undecided || waits())
+        self.untried_term == Some(self.term) && (self.now_us < self.undecided_until_us || waits())
     }
 
-    /// Whether a listed node has answered without showing whether it has history.
-    pub(crate) fn set_undecided(&mut self, is_undecided: bool) {
-        self.is_undecided = is_undecided;
+    /// Until when a listed node answers without showing whether it has history.
+    pub(crate) fn set_undecided(&mut self, until_us: u64) {
+        self.undecided_until_us = until_us;
     }
 
     /// Notes since when a peer is connected; `u64::MAX` when it is not.

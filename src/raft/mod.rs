@@ -289,7 +289,7 @@ pub(crate) struct Core {
     /// End of the wait in [`Core::awaits_refusal`].
     founding_until_us: u64,
     /// See [`Core::set_undecided`].
-    is_undecided: bool,
+    undecided_until_us: u64,
     /// `(peer, since when it is connected)`; `u64::MAX` if it is not.
     connections: Vec<(u64, u64)>,
 
@@ -362,7 +362,7 @@ impl Core {
             excluded: false,
             untried_term: (initial.has_met_nobody || term == 0).then_some(term),
             founding_until_us: now_us.saturating_add(config.founding_wait_us),
-            is_undecided: false,
+            undecided_until_us: 0,
             connections: peer_ids.iter().map(|&id| (id, u64::MAX)).collect(),
             data_loss: initial.data_loss,
             lost_vote,

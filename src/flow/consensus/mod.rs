@@ -413,7 +413,7 @@ impl Engine {
                 slot.event,
                 PeerEvent::Excluded
                     | PeerEvent::Outranked
-                    | PeerEvent::Undecided(_)
+                    | PeerEvent::Undecided { .. }
                     | PeerEvent::Down
             )
         {
@@ -508,7 +508,7 @@ impl Engine {
                 return Take::Stop;
             }
             PeerEvent::Outranked => self.yield_to_history(now_us),
-            PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
+            PeerEvent::Undecided { until_us } => self.core.set_undecided(until_us),
             PeerEvent::KeepsNumber => self.notify(Event::PeerKeepsNumber),
             PeerEvent::Reset | PeerEvent::MemberStatus => {}
         }

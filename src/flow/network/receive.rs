@@ -59,7 +59,7 @@ pub(crate) struct Inbound {
     /// This node is about to wait to join: it takes no further verdict.
     pub(super) outranked: Option<Box<(Reason, Joins)>>,
     /// As the consensus stage knows `StatusExchange::is_any_undecided`.
-    pub(super) is_undecided: bool,
+    pub(super) undecided_until_us: u64,
     /// Peers that do not know yet that they are refused.
     pub(super) refused: Vec<(u64, GroupRefusal)>,
     pub(super) generation: u16,
@@ -125,7 +125,7 @@ impl Inbound {
             peers,
             statuses,
             outranked: None,
-            is_undecided: false,
+            undecided_until_us: 0,
             refused: Vec::new(),
             generation,
             refused_forwards: Vec::new(),

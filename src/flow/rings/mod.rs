@@ -345,7 +345,9 @@ pub(crate) enum PeerEvent {
     /// excluded otherwise.
     Outranked,
     /// Whether a listed node has answered without showing whether it has history.
-    Undecided(bool),
+    Undecided {
+        until_us: u64,
+    },
     /// The peer has settled on the founders' number, and the log has no seats.
     KeepsNumber,
     /// The peer's member status has changed (`PublishedLifeCycle::statuses`).

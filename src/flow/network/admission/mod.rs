@@ -311,9 +311,9 @@ impl Inbound {
     }
 
     fn report_undecided(&mut self) {
-        let is_undecided = self.statuses.is_any_undecided();
-        if std::mem::replace(&mut self.is_undecided, is_undecided) != is_undecided {
-            let event = PeerEvent::Undecided(is_undecided);
+        let until_us = self.statuses.undecided_until_us();
+        if std::mem::replace(&mut self.undecided_until_us, until_us) != until_us {
+            let event = PeerEvent::Undecided { until_us };
             self.backlog.small(self.own.id, event, &[]);
         }
     }

@@ -31,6 +31,8 @@ pub(super) struct Contact {
     /// The peer has joined the group, or has been at another address than its seat.
     pub(super) listens: bool,
     is_untold: bool,
+    /// A peer that only refuses dials has gone by this time, unless it refuses another one.
+    until_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,6 +169,7 @@ impl StatusExchange {
         });
         let contact = &mut self.contacts[at].1;
         (contact.state, contact.is_untold) = (state, state >= ContactState::Refused);
+        contact.until_us = u64::MAX;
         self.has_untold |= contact.is_untold;
         contact
     }
@@ -175,7 +178,7 @@ impl StatusExchange {
     pub(super) fn meet_foreign(&mut self, id: u64, state: ContactState) {
         let is_undecided = |it: &Contact| it.state == ContactState::Undecided;
         if self.is_dialed(id) && self.contact(id).is_none_or(is_undecided) {
-            self.meet(id, state);
+            self.meet(id, state).until_us = self.next_dial_by_us();
         }
     }
 
@@ -188,18 +191,22 @@ impl StatusExchange {
         self.dialed.nodes().member(id).is_some()
     }
 
-    /// Whether a listed node has answered without showing whether it has history. It may have the
-    /// group's.
-    pub(super) fn is_any_undecided(&self) -> bool {
+    /// Until when a listed node answers without showing whether it has history, or 0. It may have
+    /// the group's.
+    pub(super) fn undecided_until_us(&self) -> u64 {
         // The release 531ac4f refuses another group without a member status.
         let is_silent = |id| self.shared.life_cycle.member_status(id).is_none();
-        let is_undecided = |(id, contact): &(u64, Contact)| match contact.state {
+        let is_undecided = |(id, contact): &&(u64, Contact)| match contact.state {
             ContactState::Undecided => self.is_dialed(*id),
             ContactState::Refused => self.is_dialed(*id) && is_silent(*id),
             ContactState::Foreign | ContactState::Up => false,
         };
         let has_history = shown(self.shared.life_cycle.flags()).has_history;
-        self.has_own_host && !has_history && self.contacts.iter().any(is_undecided)
+        if !self.has_own_host || has_history {
+            return 0;
+        }
+        let undecided = self.contacts.iter().filter(is_undecided);
+        undecided.map(|it| it.1.until_us).max().unwrap_or(0)
     }
 
     pub(crate) fn has_work(&self) -> bool {

@@ -9,7 +9,7 @@ use super::*;
 
 impl Site {
     /// Starts a node that is no server of this site.
-    fn start_stranger(&self, id: u32, dir: &Path, list: &[Member]) -> Node {
+    fn start_outsider(&self, id: u32, dir: &Path, list: &[Member]) -> Node {
         let builder = small(Node::builder(NodeId(id), dir, list.to_vec()));
         builder
             .start(Machine::new(&Journal::default()))
@@ -54,7 +54,7 @@ fn old_machines_that_boot_after_a_move_displace_nobody_and_have_no_vote() {
         site.until_members("1 2 3");
         site.until_all_have(1);
     }
-    let start = |(id, dir): &(u32, PathBuf)| site.start_stranger(*id, dir, &old_list);
+    let start = |(id, dir): &(u32, PathBuf)| site.start_outsider(*id, dir, &old_list);
     let old: Vec<Node> = old_dirs.iter().map(start).collect();
     for node in [site.node(1), &old[0], &old[1]] {
         until("it shows a refusal", || !node.status().refusals.is_empty());
@@ -147,7 +147,7 @@ fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
     commit(site.node(1), b"first");
     site.until_all_have(1);
 
-    let old = dirs.map(|(id, dir)| site.start_stranger(id, &dir, &retired));
+    let old = dirs.map(|(id, dir)| site.start_outsider(id, &dir, &retired));
     commit_at_least_once(&old[0], b"in the retired cluster");
     for node in [site.node(3), &old[0], &old[1]] {
         until_refusal(node, "is not cluster");
@@ -211,6 +211,18 @@ fn a_node_shows_another_cluster_that_dials_it_under_any_id_until_that_ends() {
     }
     dialed.shutdown().expect("it stops in order");
     until_no_refusal(&dialer);
+}
+
+#[test]
+fn founders_serve_when_another_cluster_has_left_the_address_of_the_third() {
+    let mut site = Site::new(false);
+    let other = start_history(&site, 7, &site.nodes.addrs[&3], "other");
+    for id in [1, 2] {
+        site.start(id, "1 2 3");
+        until_refusal(site.node(id), "is not cluster");
+    }
+    other.shutdown().expect("it stops in order");
+    commit_at_least_once(site.node(1), b"first");
 }
 
 #[test]
