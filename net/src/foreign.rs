@@ -7,7 +7,7 @@
 
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
-use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PROOF};
+use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PROOF, Refusal};
 use crate::net::Net;
 
 /// Maximum contacts that wait for the owner. Further ones are dropped, and come again with the next
@@ -29,11 +29,11 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.foreign.pop_front()
     }
 
-    /// Takes a node of another cluster that has dialed without a note, or with one for another
-    /// node. Its `note` is empty.
+    /// Takes the id of a node that has dialed this one in place of another, and its refusal. Those
+    /// that exchange notes come by [`next_foreign`](Self::next_foreign).
     #[doc(hidden)]
-    pub fn next_foreign_dialer(&mut self) -> Option<Foreign> {
-        self.foreign_dialers.pop_front()
+    pub fn next_misdial(&mut self) -> Option<(u64, Refusal)> {
+        self.misdials.pop_front()
     }
 
     /// Makes this node one of another cluster. All connections of peers are closed, and dialed
@@ -51,6 +51,26 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.wake_by(self.now);
     }
 
+    fn is_proven(&mut self, conn: &Conn, hello: &Hello) -> bool {
+        hello.guard == conn.guard.kind()
+            && self.is_certified(conn, hello.node, &hello.address) == Some(true)
+    }
+
+    /// Keeps a refusal for the owner, if it shows that a dial was meant for another node.
+    pub(crate) fn note_misdial(&mut self, conn: &Conn, hello: &Hello, refusal: Refusal) {
+        let is_misdial = matches!(
+            refusal,
+            Refusal::Cluster { .. } | Refusal::OwnId { .. } | Refusal::WrongNode { .. }
+        );
+        if is_misdial
+            && conn.peer().is_none()
+            && self.misdials.len() < MAX_WAITING
+            && self.is_proven(conn, hello)
+        {
+            self.misdials.push_back((hello.node, refusal));
+        }
+    }
+
     /// Takes the note in the hello of a node that is about to be refused for its cluster, and shows
     /// this node's own. Returns whether there was one.
     pub(crate) fn exchange_notes(&mut self, conn: &mut Conn, hello: &Hello) -> bool {
@@ -58,17 +78,7 @@ impl<B: AsRef<[u8]>> Net<B> {
         let is_meant = hello.target == self.config.node_id
             && hello.node != self.config.node_id
             && dialed.is_none_or(|dialed| dialed == hello.node);
-        let is_proven = hello.guard == conn.guard.kind()
-            && self.is_certified(conn, hello.node, &hello.address) == Some(true);
-        if hello.note.is_empty() || !is_meant || !is_proven {
-            if is_proven && dialed.is_none() && self.foreign_dialers.len() < MAX_WAITING {
-                self.foreign_dialers.push_back(Foreign {
-                    peer: hello.node,
-                    cluster: hello.cluster,
-                    was_dialed: false,
-                    note: Vec::new(),
-                });
-            }
+        if hello.note.is_empty() || !is_meant || !self.is_proven(conn, hello) {
             return false;
         }
         let is_search = dialed.is_some_and(|id| self.connected(id));

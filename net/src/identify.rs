@@ -133,11 +133,14 @@ impl<B: AsRef<[u8]>> Net<B> {
         if let Err(refusal) = checked {
             if let Refusal::Cluster { ours, theirs } = refusal
                 && self.exchange_notes(conn, &hello)
-                && conn.peer().is_some()
             {
-                // The dialed node has answered only in order to show its note.
-                let (ours, theirs) = (theirs, ours);
-                return Err(Reason::RefusedByPeer(Refusal::Cluster { ours, theirs }));
+                if conn.peer().is_some() {
+                    // The dialed node has answered only in order to show its note.
+                    let (ours, theirs) = (theirs, ours);
+                    return Err(Reason::RefusedByPeer(Refusal::Cluster { ours, theirs }));
+                }
+            } else {
+                self.note_misdial(conn, &hello, refusal);
             }
             self.refuse(key, conn, hello.node, refusal);
             return Ok(());

@@ -83,7 +83,7 @@ pub struct Net<B> {
     /// Contacts with nodes of other clusters that the owner has not taken yet.
     pub(crate) foreign: VecDeque<Foreign>,
     /// Nodes of other clusters that have dialed without a note for this one.
-    pub(crate) foreign_dialers: VecDeque<Foreign>,
+    pub(crate) misdials: VecDeque<(u64, Refusal)>,
     pub(crate) declared_names: DeclaredNames,
     /// The latest time known; never decreases.
     pub(crate) now: Instant,
@@ -148,7 +148,7 @@ impl<B: AsRef<[u8]>> Net<B> {
             clients: VecDeque::new(),
             note: Vec::new(),
             foreign: VecDeque::new(),
-            foreign_dialers: VecDeque::new(),
+            misdials: VecDeque::new(),
             declared_names: DeclaredNames::default(),
             now: Instant::now(),
             wake_at: None,

@@ -273,9 +273,12 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
         // Of groups that were opened, and of refusals.
         let taken = multiplexer.deliver_events(groups);
         let received = net.serve_ready(Instant::now(), &mut |event| multiplexer.on(event, groups));
-        while let Some(foreign) = net.next_foreign().or_else(|| net.next_foreign_dialer()) {
+        while let Some(foreign) = net.next_foreign() {
             let from = (foreign.peer, foreign.cluster, foreign.was_dialed);
             Multiplexer::foreign(from, &foreign.note, groups);
+        }
+        while let Some((peer, refusal)) = net.next_misdial() {
+            Multiplexer::misdial(peer, refusal, groups);
         }
         self.refill();
         self.hand_over_clients();

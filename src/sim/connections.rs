@@ -203,6 +203,7 @@ impl SimConnections {
                     };
                     multiplexer.on(event, groups);
                 }
+                Rejection::Misdial(refusal) => Multiplexer::misdial(peer, refusal, groups),
                 Rejection::Foreign {
                     cluster,
                     was_dialed,

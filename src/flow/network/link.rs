@@ -37,6 +37,11 @@ pub(crate) enum LinkEvent<'a> {
         peer: u64,
         refusal: Refusal,
     },
+    /// A node has dialed this one in place of another.
+    Misdial {
+        peer: u64,
+        refusal: Refusal,
+    },
     /// The peer's host has connected, whether or not it has the group open.
     Connected {
         peer: u64,

@@ -138,7 +138,14 @@ impl Multiplexer {
         }
     }
 
-    /// A node of another cluster was refused. Its note may be empty.
+    /// A node was refused because it has dialed this one in place of another.
+    pub(crate) fn misdial(peer: u64, refusal: net::Refusal, groups: &mut impl OpenGroups) {
+        for group in groups.ids() {
+            note(groups, group, LinkEvent::Misdial { peer, refusal });
+        }
+    }
+
+    /// A node of another cluster was refused.
     pub(crate) fn foreign(
         (peer, cluster, was_dialed): (u64, u64, bool),
         note: &[u8],

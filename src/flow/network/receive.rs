@@ -190,6 +190,7 @@ impl Inbound {
                 refusal,
             } => self.on_host_refusal(peer, by_peer, refusal),
             LinkEvent::Namesake { peer, refusal } => self.report_non_peer(peer, refusal),
+            LinkEvent::Misdial { peer, refusal } => self.on_misdial(peer, refusal),
             LinkEvent::Connected { peer } => self.on_connected(peer),
             LinkEvent::Disconnected { peer } => self.on_disconnected(peer),
             LinkEvent::Foreign {

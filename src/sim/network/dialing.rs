@@ -29,6 +29,7 @@ pub(crate) enum Rejection {
         was_dialed: bool,
         note: Vec<u8>,
     },
+    Misdial(Refusal),
 }
 
 #[derive(Debug, Default)]
@@ -271,13 +272,8 @@ impl State {
                 rejections.push((host, target, foreign(other, true)));
                 self.dialing.introduced.insert((host, to));
             }
-        } else if own.cluster != other.cluster {
-            let dialer = Rejection::Foreign {
-                cluster: own.cluster,
-                was_dialed: false,
-                note: Vec::new(),
-            };
-            rejections.push((to, own.id, dialer));
+        } else if !is_duplicate {
+            rejections.push((to, own.id, Rejection::Misdial(refusal)));
         }
         self.counts.add(match refusal {
             Refusal::Cluster { .. } => "path: node of another cluster refused",

@@ -160,6 +160,13 @@ impl Inbound {
         self.judge_again();
     }
 
+    /// A node without entries has no history that another one could meet.
+    pub(super) fn on_misdial(&self, id: u64, refusal: Refusal) {
+        if self.has_entries() {
+            self.report_non_peer(id, refusal);
+        }
+    }
+
     /// Shows that a process which is no peer keeps dialing. The connections have logged it.
     pub(super) fn report_non_peer(&self, id: u64, refusal: Refusal) {
         let status = refusal_status(id, false, refusal.to_string());
@@ -287,7 +294,7 @@ impl Inbound {
     }
 
     /// A node of another cluster was refused. `from`: its id, its cluster, and whether this node
-    /// has dialed it. `note`: its member status, or empty.
+    /// has dialed it. `note`: its member status.
     pub(super) fn on_note(&mut self, from: (u64, u64, bool), note: &[u8]) {
         let (ours, theirs) = (self.shared.cluster(), from.1);
         if ours == theirs {

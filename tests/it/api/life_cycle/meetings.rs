@@ -200,17 +200,23 @@ fn until_no_refusal(node: &Node) {
 }
 
 #[test]
-fn a_node_shows_another_cluster_that_dials_it_under_any_id_until_that_ends() {
-    let site = Site::new(false);
-    let addrs = &site.nodes.addrs;
-    let dialer = start_history(&site, 1, &addrs[&1], "one");
-    let dialed = start_history(&site, 1, &addrs[&2], "other");
-    set_learner(&dialer, Some(Member::learner(NodeId(2), &addrs[&2])));
-    for node in [&dialer, &dialed] {
-        until_refusal(node, "is not cluster");
+fn a_node_shows_another_history_that_dials_it_under_any_id_until_that_ends() {
+    let cases = [(1, "other", "is not cluster"), (3, "one", "wrong node")];
+    let dialers = cases.map(|(id, cluster, words)| {
+        let site = Site::new(false);
+        let addrs = &site.nodes.addrs;
+        let dialer = start_history(&site, 1, &addrs[&1], "one");
+        let dialed = start_history(&site, id, &addrs[&2], cluster);
+        set_learner(&dialer, Some(Member::learner(NodeId(2), &addrs[&2])));
+        for node in [&dialer, &dialed] {
+            until_refusal(node, words);
+        }
+        dialed.shutdown().expect("it stops in order");
+        (dialer, site)
+    });
+    for (dialer, _) in &dialers {
+        until_no_refusal(dialer);
     }
-    dialed.shutdown().expect("it stops in order");
-    until_no_refusal(&dialer);
 }
 
 #[test]
