@@ -66,8 +66,8 @@ def cost(case: base.Case, figures: Figures) -> tuple[bool, float]:
 
 
 def with_lower_p99(case: base.Case, trials: dict[str, Figures], chosen: str) -> str | None:
-    """Returns the setting that held the rate with the lowest p99, if that is clearly below the chosen one's."""
-    p99s = {setting: figures["p99_us"] for setting, figures in trials.items() if case.rate and report.holds(case.rate, figures)}
+    """Returns the setting with the lowest p99, if the case is about latency, and that p99 is clearly below the chosen one's."""
+    p99s = {setting: figures["p99_us"] for setting, figures in trials.items() if not cost(case, figures)[0]}
     best = min(p99s, key=p99s.__getitem__, default=None)
     return best if best and p99s[best] <= LOWER_P99_SHARE * p99s[chosen] else None
 
@@ -190,16 +190,15 @@ class Aeron(base.JavaPeer):
 
 
 class AeronForP99(Aeron):
-    """Aeron's second setting at a fixed rate, if the one with the lowest p50 has a clearly higher p99.
+    """Aeron's second setting for a latency, if the one with the lowest p50 has a clearly higher p99.
 
     Polling threads shorten the median, but can exhaust a CPU quota, which stops the whole machine.
     """
 
-    name = "Aeron Cluster, tuned for p99"
-
     def __init__(self, tuned: Aeron) -> None:
         super().__init__()
         self.tuned = tuned
+        self.key, self.name = tuned.key, f"{tuned.name}, tuned for p99"
         self.chosen = tuned.chosen_for_p99
         self.candidates = tuned.candidates
         self.disks = tuned.disks
@@ -211,14 +210,17 @@ class AeronForP99(Aeron):
     def supports(self, case: base.Case) -> bool:
         return case.key in self.chosen
 
-    def _warm_jvm(self, data: str) -> Jvm:
-        return self.tuned._warm_jvm(data)
+    def describe_model(self) -> str:
+        return str(self.tuned.describe_model())
+
+    def _measure_cluster(self, case: base.Case, setting: str, seconds: float, directory: str) -> Figures:
+        return self.tuned._measure_cluster(case, setting, seconds, directory)
 
 
 class AeronOnTimers(Aeron):
     """Aeron's best case at the latency of the model disks: on tmpfs, where a flush is one timer.
 
-    On ext4, the flush of a growing file takes three requests. Both models share one JVM.
+    On ext4, the flush of a sparse file takes three requests. Both models share one JVM.
     """
 
     key = "aeron-timers"

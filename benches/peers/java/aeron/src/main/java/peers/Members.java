@@ -158,6 +158,8 @@ final class Members {
                 .recordingEventsEnabled(false)
                 .threadingMode(ArchiveThreadingMode.SHARED)
                 .idleStrategySupplier(options::newIdleStrategy)
+                // A flush follows each block, and the default of 1 MiB holds less than is in flight.
+                .fileIoMaxLength(8 << 20)
                 .fileSyncLevel(options.number("sync"))
                 .catalogFileSyncLevel(options.number("sync"))
                 .errorHandler(this::onError)));
