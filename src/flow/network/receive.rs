@@ -58,7 +58,7 @@ pub(crate) struct Inbound {
     pub(super) statuses: StatusExchange,
     /// This node is about to wait to join: it takes no further verdict.
     pub(super) outranked: Option<Box<(Reason, Joins)>>,
-    /// As the consensus stage knows `StatusExchange::is_any_undecided`.
+    /// As the consensus stage knows `StatusExchange::undecided_until_us`.
     pub(super) undecided_until_us: u64,
     /// Peers that do not know yet that they are refused.
     pub(super) refused: Vec<(u64, GroupRefusal)>,

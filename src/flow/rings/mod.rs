@@ -344,7 +344,7 @@ pub(crate) enum PeerEvent {
     /// A peer with history outranks this node, which waits to join if its log is empty, and is
     /// excluded otherwise.
     Outranked,
-    /// Whether a listed node has answered without showing whether it has history.
+    /// Until when a listed node answers without showing whether it has history.
     Undecided {
         until_us: u64,
     },
