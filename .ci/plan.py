@@ -21,11 +21,11 @@ class Step:
     part_of: str | None = None
 
 
-BUILD, OPTIMISED = ("build",), ("optimised",)
+BUILD = ("build",)
 # These take Cargo's lock of `target/debug`, which an idle lane could hold for minutes.
 LOCKING = (
     *("build", "tests", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
-    *("storage-without-io-uring", "zookeeper-features", "demo"),
+    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo"),
 )
 
 STEPS = [
@@ -38,16 +38,16 @@ STEPS = [
     Step("alerts", "the dashboard's queries parse, and the alerts fire"),
     Step("dependencies", "lock files, licences, sources and known vulnerabilities"),
     Step("packages", "the archives of the published crates"),
-    Step("optimised", "the optimised build", BUILD, "optimised"),
-    Step("seeds-clusters", "3,000 simulated clusters", OPTIMISED, "optimised"),
-    Step("loom", "wake-ups under loom", lane="other", after=BUILD),
-    Step("seeds-operator", "500 simulated sites whose operator errs", OPTIMISED, "other"),
-    Step("seeds-capacities", "100 simulated clusters with capacities", OPTIMISED, "other"),
+    Step("seeds-clusters", "3,000 simulated clusters", BUILD, "seeds"),
+    Step("loom", "wake-ups under loom", lane="other"),
+    Step("seeds-operator", "500 simulated sites whose operator errs", BUILD, "other"),
+    Step("seeds-capacities", "160 simulated clusters with capacities", BUILD, "other"),
     Step("tests", "the README's test command", BUILD),
     Step("tests-manual", "the tests that read the manual or the sources", BUILD, part_of="tests"),
     Step("tests-counter", "the tests that run the counter server", BUILD, part_of="tests"),
     Step("tests-zookeeper", "the tests that run the ZooKeeper server", BUILD, part_of="tests"),
     Step("tests-nacos", "the tests that run the Nacos server", BUILD, part_of="tests"),
+    Step("build-chaos", "the program that injects faults", BUILD),
     Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
     Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
     Step("demo", "the README's first command", after=BUILD),
@@ -56,8 +56,8 @@ STEPS = [
     Step("released-api", "the API of the released commits", lane="debug", after=LOCKING),
     Step("flush-thread", "the library's tests with the flush thread", BUILD),
     Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD),
-    Step("clients-redis", "the counter's demo, and Redis clients", OPTIMISED),
-    Step("chaos", "faults on real processes", OPTIMISED),
+    Step("clients-redis", "the counter's demo, and Redis clients", BUILD),
+    Step("chaos", "faults on real processes", ("build-chaos",)),
     Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",)),
     Step("released-clients", "the clients of the released commits", after=("build", "clippy", "rustdoc", "released-api")),
 ]

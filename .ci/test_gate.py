@@ -55,7 +55,7 @@ class Runner(unittest.TestCase):
         self.assertTrue(self.output.endswith("1 skipped on this machine\nskipped: no promtool\n== the gate has passed\n"))
 
     def test_a_step_runs_after_its_builds(self):
-        self.assertEqual(self.gate("chaos"), ["tools", "build", "optimised", "chaos"])
+        self.assertEqual(self.gate("chaos"), ["tools", "build", "build-chaos", "chaos"])
         self.assertNotIn("the gate has passed", self.output)
 
     def test_a_run_resumes_at_the_failed_step_and_builds_again(self):
@@ -65,7 +65,7 @@ class Runner(unittest.TestCase):
         self.gate("format")
         self.gate("--resume", code=1)
         fault.unlink()
-        self.assertEqual(self.gate("--resume"), ["tools", "build", "optimised", "chaos", "released-clients"])
+        self.assertEqual(self.gate("--resume"), ["tools", "build", "build-chaos", "chaos", "released-clients"])
         self.assertEqual(self.gate("--resume"), [])
 
     def test_a_failure_in_an_idle_lane_fails_the_run(self):
@@ -88,6 +88,17 @@ class Runner(unittest.TestCase):
     def test_a_mistake_runs_nothing(self):
         for arguments in (["test"], ["--resume"], ["--since", "nowhere"], ["--since", ""], ["--since", "src"]):
             self.assertEqual(self.gate(*arguments, code=2), [], arguments)
+
+
+class Compiler(unittest.TestCase):
+    def test_an_optimised_crate_keeps_its_assertions(self):
+        root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (root / "src").mkdir()
+        (root / "src/lib.rs").write_text("fn main() { print!(\"{}\", cfg!(debug_assertions)); let _ = std::hint::black_box(255u8) + 1; }")
+        subprocess.run([HERE / "rustc", "rustc", "src/lib.rs"], cwd=root, check=True)
+        done = subprocess.run([root / "lib"], capture_output=True, text=True, check=False)
+        self.assertEqual(done.stdout, "true")
+        self.assertIn("overflow", done.stderr)
 
 
 class Plan(unittest.TestCase):

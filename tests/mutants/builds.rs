@@ -15,8 +15,10 @@ use crate::list::{Catcher, Mutant, Tests};
 use crate::sandbox::Sandbox;
 
 /// Thousands of seeds repay an optimised build. They need nothing of the counter server.
-const SIMULATE: &str = "build --workspace --example simulate --config .ci/optimised.toml \
-    --config profile.dev.package.ringraft-counter.opt-level=0 --config profile.dev.package.ringraft-common.opt-level=0";
+const SIMULATE: &str = "build --workspace --example simulate --config build.incremental=false \
+    --config profile.dev.package.ringraft.opt-level=3 --config profile.dev.package.ringraft.codegen-units=1 \
+    --config profile.dev.package.ringraft-storage.opt-level=3 --config profile.dev.package.ringraft-storage.codegen-units=1 \
+    --config profile.dev.package.ringraft-ringbuf.opt-level=3 --config profile.dev.package.ringraft-net.opt-level=3";
 /// The gate's build of the loom tests.
 const LOOM: &str = "test --no-run --package ringraft-ringbuf --lib --release \
     --config profile.release.debug=false --config profile.release.opt-level=0 \

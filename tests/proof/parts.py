@@ -13,13 +13,9 @@ from pathlib import Path
 ENVIRONMENT = {"CARGO_TERM_COLOR": "never"}
 
 # With an example among the targets, the dependencies have the features of `cargo test --workspace`.
-DEBUG = "cargo build --workspace --locked --bins --example counter --example mutants"
-OPTIMISED = f"""{DEBUG}
-mkdir -p target/optimised/debug
-cp -au target/debug/{{.fingerprint,build,deps}} target/optimised/debug
-.ci/step optimised"""
-COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
-SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
+BUILD = ".ci/optimised cargo build --workspace --locked --bins --example counter --example simulate --example mutants"
+COUNTER = '"$PWD/target/debug/examples/counter"'
+SIMULATE = 'target/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
 # The longest catchers take minutes on a slow machine. One that times out has caught nothing.
 MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS" --seconds 900'
 # The model uses one file of the crate, and no dependency.
@@ -27,9 +23,10 @@ MODEL = """mkdir -p target
 rustc --edition 2024 --test -O -C codegen-units=1 tests/model/main.rs -o target/model
 target/model --ignored --show-output --test-threads "$JOBS\""""
 TESTS = "cargo test --workspace --locked --no-fail-fast"
-LOADED = f"""{TESTS} --no-run
+LOADED = f""".ci/optimised {TESTS} --no-run
 for _ in $(seq "$(nproc)"); do timeout 2h sh -c 'while :; do :; done' & done
-{TESTS}"""
+.ci/optimised {TESTS}"""
+# Unoptimised, as a user runs them.
 # Cargo would delete the downloads that it has not used for ten years.
 FUTURE = f"""{TESTS} --no-run
 cc -O2 -shared -fPIC tests/proof/future.c -o target/future.so
@@ -59,8 +56,8 @@ def releases(root: Path) -> list[str]:
 def histories(server: str, stalls: bool = False) -> Part:
     faults = "--stalls" if stalls else '--seconds "$DURATION"'
     find = f"""grep -F '"src_path":"'"$PWD"'/services/{server}/tests/histories/main.rs"' | sed 's/.*"executable":"\\([^"]*\\)".*/\\1/'"""
-    script = f"""program=$(cargo test --workspace --locked --no-run --test histories --message-format json-render-diagnostics | {find})
-"$program" {faults} --seed "$SEED\""""
+    script = f"""program=$(.ci/optimised cargo test --workspace --locked --no-run --test histories --message-format json-render-diagnostics | {find})
+.ci/optimised "$program" {faults} --seed "$SEED\""""
     if stalls:
         return Part(f"stalls-{server}", script, r"^(\d.*): passed$")
     return Part(f"histories-{server}", script, r"^(\d.*): passed$", 300)
@@ -76,21 +73,21 @@ def fuzz(target: str) -> Part:
 
 
 def every(root: Path, binaries: dict[str, Path]) -> list[Part]:
-    chaos = f"""{OPTIMISED}
-cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
-    links = f"""{OPTIMISED}
-cargo build --config .ci/optimised.toml --workspace --locked --example links-host
-tests/links/run --counter {COUNTER} --host target/optimised/debug/examples/links-host"""
-    soak = f"""{OPTIMISED}
+    chaos = f"""{BUILD}
+.ci/optimised cargo test --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
+    links = f"""{BUILD}
+.ci/optimised cargo build --workspace --locked --example links-host
+tests/links/run --counter {COUNTER} --host target/debug/examples/links-host"""
+    soak = f"""{BUILD}
 tests/proof/soak/run --counter {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
-    zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
+    zookeeper = """.ci/optimised cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
 ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seconds "$DURATION\""""
     return [
-        Part("seeds-clusters", f"{OPTIMISED}\n{SIMULATE}", SEEDS, 600),
-        Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
-        Part("seeds-capacities", f"{OPTIMISED}\n{SIMULATE} --capacities", SEEDS, 300),
+        Part("seeds-clusters", f"{BUILD}\n{SIMULATE}", SEEDS, 600),
+        Part("seeds-operator", f"{BUILD}\n{SIMULATE} --erring-operator", SEEDS, 300),
+        Part("seeds-capacities", f"{BUILD}\n{SIMULATE} --capacities", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),
@@ -102,12 +99,12 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         histories("zookeeper", stalls=True),
         histories("nacos", stalls=True),
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
-        Part("bugs-simulated", f"{DEBUG}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
-        Part("bugs-tested", f"{DEBUG}\n{MUTANTS} --caught-by tests", CAUGHT),
-        Part("clients-redis", f"{OPTIMISED}\nCOUNTER={COUNTER} tests/clients/run", STEP_PASSED),
+        Part("bugs-simulated", f"{BUILD}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
+        Part("bugs-tested", f"{BUILD}\n{MUTANTS} --caught-by tests", CAUGHT),
+        Part("clients-redis", f"{BUILD}\nCOUNTER={COUNTER} tests/clients/run", STEP_PASSED),
         Part("clients-zookeeper", zookeeper, STEP_PASSED, 60),
-        Part("clients-nacos", f"{DEBUG}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
-        Part("kubernetes", f"{DEBUG}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),
+        Part("clients-nacos", f"{BUILD}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
+        Part("kubernetes", f"{BUILD}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),
         Part("packages", "tests/shipped/packages", r"^(from \w+: \d+ programs) passed$"),
         Part("git", "client/tests/from_git", r"^(built with .*)$"),
         Part("targets", "tests/shipped/targets", r"^(.*): passed$"),
