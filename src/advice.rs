@@ -37,7 +37,7 @@ pub(crate) fn replaced(peer: &str, follows: bool) -> String {
 pub(crate) fn founded_over(peer: &str) -> String {
     format!(
         "this node has stopped, with its data intact: its group shares a seat with that of {peer}. If a volume is not mounted, save this \
-         directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` here. Else move this aside. See {TWO_GROUPS}"
+         directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` here. Otherwise move this directory aside. See {TWO_GROUPS}"
     )
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn founded_over(peer: &str) -> String {
 pub(crate) fn reset_elsewhere(peer: &str) -> String {
     format!(
         "this node has stopped, with its data intact: the members were reset on {peer}, which may lack commands. To undo that, stop \
-         all nodes, run `ringraft repair --resume` on the others, and start only these. Else move this directory aside. See {TWO_GROUPS}"
+         all nodes, run `ringraft repair --resume` on the others, and start only these. Otherwise move this directory aside. See {TWO_GROUPS}"
     )
 }
 
@@ -104,8 +104,8 @@ pub(crate) fn restore_waits(ids: &str) -> String {
 /// Founders have not run yet.
 pub(crate) fn open_seats(ids: &str) -> String {
     format!(
-        "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start them: until then the group \
-         has less reserve. See docs/life-cycle.md#seats"
+        "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start them, and all other voters: \
+         until then the group tolerates fewer failures. See docs/life-cycle.md#seats"
     )
 }
 

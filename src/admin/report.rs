@@ -328,7 +328,9 @@ fn problems(status: &Status) -> Vec<String> {
     let list = status.list_problem.iter();
     let list = list.map(|problem| format!("list of members: {problem}"));
     let open = Vec::from_iter(status.open_seats.iter().map(NodeId::to_string));
-    let open = (status.role == Role::Leader && !open.is_empty())
+    // An open seat may be the reason why the voters that run elect nobody.
+    let lacks_leader = status.leader.is_none() && status.excluded.is_none();
+    let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())
         .then(|| advice::open_seats(&open.join(", ")));
     let all = error.chain(excluded).chain(list).chain(open);
     let stall = status.unfit.filter(|unfit| unfit.is_stall());

@@ -49,8 +49,9 @@ pub(super) fn show(
     ]);
     for group in survey.groups() {
         let reports = || survey.group(group).map(|(_, report)| report);
-        let committed = reports().map(|report| report.committed).max().unwrap_or(0);
         for (node, report) in survey.group(group) {
+            let peers = reports().filter(|it| it.founding == report.founding || report.last == 0);
+            let committed = peers.map(|it| it.committed).max().unwrap_or(0);
             table.row(row(node, report, committed));
         }
     }
@@ -133,7 +134,13 @@ fn problems(survey: &Survey) -> Vec<String> {
     }
     for group in survey.groups() {
         if survey.leader(group).is_none() {
-            lines.push(format!("group {group} has no leader among these nodes"));
+            let other = survey.group(group).find(|(_, report)| report.leads());
+            let other = other.map_or(String::new(), |(node, _)| {
+                format!(": node {node} leads another history")
+            });
+            lines.push(format!(
+                "group {group} has no leader among these nodes{other}"
+            ));
         }
         // An empty directory is no second group.
         let mut foundings = survey.foundings(group);

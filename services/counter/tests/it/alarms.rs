@@ -116,7 +116,15 @@ fn the_alarms_for_a_late_founder_end_when_it_runs() {
     });
     let info = cluster.info(1).expect("it answers");
     assert!(info.number("common_format_level") < info.number("format_level"));
-    cluster.start_node(3);
+    until("node 1 has the seats", || {
+        cluster.info(1).is_some_and(|it| it.number("applied") >= 2)
+    });
+    cluster.kill(2);
+    until("the tool names the seat without a leader", || {
+        let text = admin(&cluster, 1, "status").1;
+        text.contains("has no leader") && text.contains("the seats of 3 are open")
+    });
+    (2..=3).for_each(|id| cluster.start_node(id));
     until("the cluster is sound", || {
         admin(&cluster, 1, "status").0 == 0
     });
