@@ -135,7 +135,8 @@ def _beside_best(own: Row, others: list[Row], figure: str) -> list[str]:
     other = min(others, key=lambda row: (not row.get("held", True), sign * row[figure]["median"]))
     cells = [Spread.of(row[figure]).text() if figure == "ops_per_s" else _latency(row, figure) for row in (own, other)]
     setting = f"`{other['setting']}`" + (", on timers" if "on timers" in other["peer"] else "")
-    return [*cells, setting, _verdict(own, other, figure)]
+    stolen = " / ".join(f"{100 * row['stolen_share']['median']:.0f}" for row in (own, other))
+    return [*cells, setting, stolen, _verdict(own, other, figure)]
 
 
 def headline(output: str) -> str:
@@ -148,7 +149,7 @@ def headline(output: str) -> str:
             raise ValueError(f"Aeron Cluster has no result in {own['case']}")
         shown = ["p50_us", "p99_us"] if own["rate"] or own["in_flight"] == 1 else ["ops_per_s"]
         rows += [[f"{_load(own)}: {labels[figure]}", *_beside_best(own, others, figure)] for figure in shown]
-    return table(["load", "ringraft", "Aeron Cluster", "its setting", "ringraft beside it"], rows)
+    return table(["load", "ringraft", "Aeron Cluster", "its setting", "stolen, %", "ringraft beside it"], rows)
 
 
 def servers(ours: str, theirs: str) -> Render:
