@@ -82,7 +82,7 @@ pub struct Net<B> {
     pub(crate) note: Vec<u8>,
     /// Contacts with nodes of other clusters that the owner has not taken yet.
     pub(crate) foreign: VecDeque<Foreign>,
-    /// Nodes of other clusters that have dialed without a note for this one.
+    /// The ids of nodes that have dialed this one in place of another, and their refusals.
     pub(crate) misdials: VecDeque<(u64, Refusal)>,
     pub(crate) declared_names: DeclaredNames,
     /// The latest time known; never decreases.

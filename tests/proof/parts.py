@@ -1,6 +1,6 @@
 """The parts of the long proof: the commands of each, and the lines that show what it has done.
 
-Each part builds what it needs with the commands of the gate, so nothing is built twice. A script has the variables SEED, JOBS, and its
+Each part builds what it needs, and most share the gate's build. A script has the variables SEED, JOBS, and its
 duration as DURATION in seconds and as HOURS.
 """
 

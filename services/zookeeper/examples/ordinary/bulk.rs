@@ -10,7 +10,7 @@ use test_support::zookeeper::{CREATE, Client, GET, Packet, Session, create};
 use crate::uses::{GET_CHILDREN, MULTI_READ, Server, for_children, parts, path, put};
 
 const ROUNDS: usize = 7;
-/// The light client's rest after each reply, for a few thousand requests a second.
+/// The light client's pause after each reply, for a few thousand requests a second.
 const PAUSE: Duration = Duration::from_micros(200);
 
 struct Round {

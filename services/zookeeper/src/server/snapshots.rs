@@ -13,8 +13,8 @@ use super::{SCAN_INTERVAL, Server};
 /// A snapshot needs one entry for so many bytes of the tree: about one for ten small nodes. Fewer
 /// entries add little to the time of the restore.
 const TREE_BYTES_PER_ENTRY: u64 = 4 << 10;
-/// The rest after a snapshot is so many times as long as the snapshot took. So these snapshots run
-/// for at most a tenth of the time, at any write rate and on any disk.
+/// The pause after a snapshot is so many times as long as the snapshot took. So these snapshots
+/// run for at most a tenth of the time, at any write rate and on any disk.
 const PAUSE_FACTOR: u32 = 9;
 
 /// Decides when a snapshot is due. It observes the node once in each [`SCAN_INTERVAL`].
