@@ -14,6 +14,7 @@ from pathlib import Path
 from time import monotonic as now
 
 from network import Machine, Network
+from resp import Client
 
 RAFT_PORT = 7100
 CLIENT_PORT = 6379
@@ -91,27 +92,9 @@ class Process:
         return int(status.split("RssAnon:")[1].split()[0]) * 1024
 
 
-class Connection:
-    """A client of a counter server. An error is a reply that begins with `-`."""
-
+class Connection(Client):
     def __init__(self, client: Machine, server: Machine) -> None:
-        with client.connect(server, CLIENT_PORT) as connection:
-            self.stream = connection.makefile("rwb")
-
-    def send(self, *words: str) -> None:
-        request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        self.stream.write(request.encode())
-        self.stream.flush()
-
-    def receive(self) -> str:
-        line = self.stream.readline().decode().strip() or "-closed"
-        if line[0] == "$" and line != "$-1":
-            return self.stream.read(int(line[1:]) + 2).decode().strip()
-        return line.lstrip("+:")
-
-    def ask(self, *words: str) -> str:
-        self.send(*words)
-        return self.receive()
+        super().__init__(client.connect(server, CLIENT_PORT))
 
 
 class Clients:

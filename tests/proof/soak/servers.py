@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from resp import Client
+
 MIB = 1 << 20
 KEY_BYTES = 32 << 10
 STATE_BYTES, SNAPSHOT_EVERY_BYTES, SEGMENT_BYTES = 12 * MIB, 4 * MIB, 4 * MIB
@@ -74,15 +76,10 @@ class Server:
 
     def ask(self, *words: str) -> str:
         """The reply to a command. An error begins with `-`."""
-        request = f"*{len(words)}\r\n" + "".join(f"${len(it)}\r\n{it}\r\n" for it in words)
         try:
-            with socket.create_connection(("127.0.0.1", self.port), 2) as connection:
-                connection.sendall(request.encode())
-                replies = connection.makefile("rb")
-                line = replies.readline().decode().strip() or "-closed"
-                if line[0] == "$" and line != "$-1":
-                    return replies.read(int(line[1:])).decode()
-                return line.lstrip("+:")
+            client = Client(socket.create_connection(("127.0.0.1", self.port), 2))
+            with client.stream:
+                return client.ask(*words)
         except OSError as error:
             return f"-{error}"
 
