@@ -69,6 +69,9 @@ impl Backlog {
             return;
         }
         if self.waiting_small.len() >= MAX_SMALL {
+            if self.extends_undecided(event) {
+                return;
+            }
             let is_message = |slot: &InSmall| {
                 matches!(
                     slot.event,
@@ -85,6 +88,21 @@ impl Backlog {
         let mut slot = InSmall::slot();
         fill(&mut slot);
         self.waiting_small.push_back(slot);
+    }
+
+    /// Each refused dial moves the end of `Undecided`. The waiting event takes the later end and
+    /// keeps its place, because it also holds for the messages behind it.
+    fn extends_undecided(&mut self, event: PeerEvent) -> bool {
+        let PeerEvent::Undecided { until_us: new_us } = event else {
+            return false;
+        };
+        for slot in self.waiting_small.iter_mut().rev() {
+            if let PeerEvent::Undecided { until_us } = &mut slot.event {
+                *until_us = new_us.max(*until_us);
+                return *until_us == new_us;
+            }
+        }
+        false
     }
 
     /// Whether a bulk message with a payload of this length can be passed on, now or later.
@@ -283,5 +301,18 @@ mod tests {
         assert_eq!(rounds[..3], [None, Some(0), None], "no change is lost");
         assert_eq!(rounds.len(), 2 + MAX_SMALL);
         assert_eq!(rounds.last(), Some(&Some(last)), "the newest are kept");
+    }
+
+    #[test]
+    fn refused_dials_keep_a_bounded_backlog() {
+        let (mut backlog, _small, _bulk) = start(10_000);
+        let last = 2 * MAX_SMALL as u64;
+        for until_us in (1..=last).chain([0]) {
+            backlog.small(1, PeerEvent::Undecided { until_us }, &[]);
+        }
+        assert_eq!(backlog.waiting_small.len(), MAX_SMALL + 1);
+        for (slot, end_us) in backlog.waiting_small.iter().rev().zip([0, last]) {
+            assert!(matches!(slot.event, PeerEvent::Undecided { until_us } if until_us == end_us));
+        }
     }
 }
