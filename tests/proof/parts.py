@@ -26,9 +26,10 @@ TESTS = "cargo test --workspace --locked --no-fail-fast"
 LOADED = f""".ci/optimised {TESTS} --no-run
 for _ in $(seq "$(nproc)"); do timeout 2h sh -c 'while :; do :; done' & done
 .ci/optimised {TESTS}"""
-# Unoptimised, as a user runs them.
+# Unoptimised, as a user runs them, and so in a folder of their own.
 # Cargo would delete the downloads that it has not used for ten years.
-FUTURE = f"""{TESTS} --no-run
+FUTURE = f"""export CARGO_TARGET_DIR=$PWD/target/unoptimised CARGO_INCREMENTAL=0
+{TESTS} --no-run
 cc -O2 -shared -fPIC tests/proof/future.c -o target/future.so
 CARGO_CACHE_AUTO_CLEAN_FREQUENCY=never LD_PRELOAD=$PWD/target/future.so {TESTS}"""
 PROGRAM_PASSED = r"^test result: ok\. [1-9]"
@@ -64,7 +65,7 @@ def histories(server: str, stalls: bool = False) -> Part:
 
 
 def upgrade(commit: str, binaries: Path | None) -> Part:
-    script = f"tests/released/run upgrade {commit}" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
+    script = f"{BUILD}\n.ci/optimised tests/released/run upgrade {commit}" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
     return Part(f"upgrade-{commit}", script, r"^(\w+) from \w+: (\d+) acknowledged (writes), none lost")
 
 
