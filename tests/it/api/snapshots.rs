@@ -491,12 +491,23 @@ impl Drop for Volume {
 
 #[test]
 fn a_full_disk_is_freed_by_an_early_snapshot() {
+    write_through_a_small_volume(false);
+}
+
+/// Only a write that finds no room ends a subscriber's hold.
+#[test]
+fn a_full_disk_is_freed_although_a_subscriber_holds_the_log() {
+    write_through_a_small_volume(true);
+}
+
+fn write_through_a_small_volume(is_held: bool) {
     let Some(volume) = Volume::of("4m") else {
         return;
     };
     let node = start(volume.0.path(), &Hold::default(), false, |builder| {
         builder.trailing_entries(1 << 20)
     });
+    let _feed = is_held.then(|| node.subscribe(1).expect("it runs").hold_log(1 << 30));
     // Three times the volume, whose three long segments take 384 commands. The node asks for a
     // snapshot after 372 at most, and the wait gives its threads the time for that.
     for _ in 0..1500 {
