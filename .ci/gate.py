@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import plan
-from plan import FOREGROUND, Step
+from plan import FOREGROUND, NICE, Step
 
 ROOT = Path(__file__).resolve().parents[1]
 FOLDER = ROOT / "target/gate"
@@ -35,7 +35,10 @@ def log_of(step: Step) -> Path:
     return FOLDER / f"{step.name}.log"
 
 
-def become_idle() -> None:
+def set_priority(lane: str) -> None:
+    if lane in NICE:
+        os.nice(NICE[lane])
+        return
     try:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     except (AttributeError, OSError):
@@ -51,13 +54,13 @@ class Run:
         self.failed: list[Step] = []
 
     def execute(self) -> None:
-        """Ends at the first failure. A step in the foreground may finish, so that the next run need not repeat it."""
+        """Ends at the first failure. A step of full priority may finish, so that the next run need not repeat it."""
         try:
             while self.remaining and not self.failed:
                 for step in filter(self.is_ready, self.remaining):
                     self.start(step)
                 self.wait()
-            while any(job.step.lane == FOREGROUND for job in self.running.values()):
+            while any(NICE.get(job.step.lane) == 0 for job in self.running.values()):
                 self.wait()
         finally:
             for pid in self.running:
@@ -80,7 +83,7 @@ class Run:
             stdin=subprocess.DEVNULL,
             stdout=None if is_shown else subprocess.DEVNULL,
             process_group=0,
-            preexec_fn=None if is_shown else become_idle,  # noqa: PLW1509 (there are no threads)
+            preexec_fn=lambda: set_priority(step.lane),  # noqa: PLW1509 (there are no threads)
         )
         self.running[process.pid] = Job(step, process, time.monotonic())
 
@@ -103,7 +106,7 @@ class Run:
                 (OPEN / step.name).unlink(missing_ok=True)
 
     def report(self) -> None:
-        """Prints the output of the idle lanes with a failure last, the times, and what was skipped."""
+        """Prints the output of the other lanes with a failure last, the times, and what was skipped."""
         outputs = {job.step: log_of(job.step).read_text(errors="replace") for job in self.ended}
         for step in sorted(outputs, key=lambda step: step in self.failed):
             if step.lane != FOREGROUND:

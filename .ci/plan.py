@@ -5,6 +5,9 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 FOREGROUND = "foreground"
+# The nice value of each lane that has one. The others get only idle CPU time. The seeds can fill
+# any gap, and Cargo's steps cannot, so these go first.
+NICE = {FOREGROUND: 0, "processes": 0, "debug": 19}
 
 
 @dataclass(frozen=True)
@@ -13,7 +16,7 @@ class Step:
     title: str
     # The steps that install or build for this one. They run before it, also if they have passed.
     needs: tuple[str, ...] = ("tools",)
-    # The steps of a lane run one at a time. All lanes but the foreground get only idle CPU time.
+    # The steps of a lane run one at a time.
     lane: str = FOREGROUND
     # It waits for those of these steps that the run has.
     after: tuple[str, ...] = ()
@@ -22,11 +25,12 @@ class Step:
 
 
 BUILD = ("build",)
-# These take Cargo's lock of `target/debug`, which an idle lane could hold for minutes.
+# These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes.
 LOCKING = (
-    *("build", "tests", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
+    *("build", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
     *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo"),
 )
+TESTS = (*LOCKING, "tests")
 
 STEPS = [
     Step("tools", "Debian's packages and the crates of others", ()),
@@ -41,8 +45,6 @@ STEPS = [
     Step("seeds-clusters", "3,000 simulated clusters", BUILD, "seeds"),
     Step("loom", "wake-ups under loom", lane="other"),
     Step("seeds-operator", "500 simulated sites whose operator errs", BUILD, "other"),
-    Step("seeds-capacities", "160 simulated clusters with capacities", BUILD, "other"),
-    Step("tests", "the README's test command", BUILD),
     Step("tests-manual", "the tests that read the manual or the sources", BUILD, part_of="tests"),
     Step("tests-counter", "the tests that run the counter server", BUILD, part_of="tests"),
     Step("tests-zookeeper", "the tests that run the ZooKeeper server", BUILD, part_of="tests"),
@@ -51,15 +53,18 @@ STEPS = [
     Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
     Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
     Step("demo", "the README's first command", after=BUILD),
+    Step("tests", "the README's test command", BUILD),
+    # While this runs, `tests` takes the lock and releases it.
+    Step("seeds-capacities", "160 simulated clusters with capacities", BUILD, "debug", after=LOCKING),
     Step("clippy", "Clippy, with each set of features", lane="debug", after=LOCKING),
     Step("rustdoc", "the documentation of the API", lane="debug", after=LOCKING),
-    Step("released-api", "the API of the released commits", lane="debug", after=LOCKING),
+    Step("released-api", "the API of the released commits", lane="debug", after=TESTS),
     Step("flush-thread", "the library's tests with the flush thread", BUILD),
     Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD),
+    Step("chaos", "faults on real processes", ("build-chaos",), "processes", after=TESTS),
     Step("clients-redis", "the counter's demo, and Redis clients", BUILD),
-    Step("chaos", "faults on real processes", ("build-chaos",)),
     Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",)),
-    Step("released-clients", "the clients of the released commits", after=("build", "clippy", "rustdoc", "released-api")),
+    Step("released-clients", "the clients of the released commits", lane="processes", after=(*TESTS, "clippy", "rustdoc", "released-api")),
 ]
 
 ALL = [step.name for step in STEPS]

@@ -108,7 +108,8 @@ class Plan(unittest.TestCase):
 
     def test_the_plan_names_only_earlier_steps(self):
         for at, step in enumerate(plan.STEPS):
-            self.assertLessEqual({*step.needs, *step.after, step.part_of}, {*plan.ALL[:at], None}, step.name)
+            self.assertLessEqual({*step.needs, *step.after}, set(plan.ALL[:at]), step.name)
+            self.assertIn(step.part_of, [*WHOLE, None])
         for pattern, names in plan.PATHS:
             self.assertLessEqual(set(names), set(plan.ALL), pattern)
 

@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if !sandbox::is_inside() {
-        return sandbox::enter(Some(&programs::build(&["--bins", "--test", "deploy"])));
+        return sandbox::enter(Some(&programs::servers()));
     }
     let image = Image::build(&sandbox::server());
     Network::create(plays.iter().map(|(_, play, _)| play.1).sum()).expect("a network");

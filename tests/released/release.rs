@@ -93,13 +93,7 @@ impl Build {
     /// the first call does.
     pub(crate) fn current() -> &'static Self {
         static BUILT: OnceLock<Build> = OnceLock::new();
-        BUILT.get_or_init(|| {
-            Self(test_support::programs::build(&[
-                "--bins",
-                "--example",
-                "counter",
-            ]))
-        })
+        BUILT.get_or_init(|| Self(test_support::programs::servers()))
     }
 
     /// The build of the release that the script `run` has named.

@@ -23,6 +23,20 @@ pub fn example(name: &str) -> PathBuf {
     current(&format!("examples/{name}"), &["--example", name])
 }
 
+/// The folder with the tool, the three servers and the example `counter`.
+pub fn servers() -> PathBuf {
+    for name in [
+        "ringraft",
+        "ringraft-counter",
+        "ringraft-zookeeper",
+        "ringraft-nacos",
+        "examples/counter",
+    ] {
+        current(name, &["--bins", "--example", "counter"]);
+    }
+    folder()
+}
+
 fn current(name: &str, targets: &[&str]) -> PathBuf {
     static BUILT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,11 +50,11 @@ fn current(name: &str, targets: &[&str]) -> PathBuf {
     path
 }
 
-/// Brings these targets up to date, in the profile of this test, and returns their folder.
+/// Brings these targets up to date, in the profile of this test.
 ///
 /// Name an example or a test among them. Cargo then chooses the features of
 /// `cargo test --workspace`, after which it has nothing to do.
-pub fn build(targets: &[&str]) -> PathBuf {
+fn build(targets: &[&str]) {
     let folder = folder();
     let profile = match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "test",
@@ -59,7 +73,6 @@ pub fn build(targets: &[&str]) -> PathBuf {
     cargo.env("CARGO_TARGET_DIR", folder.parent().expect("target"));
     let status = cargo.status().expect("cargo runs");
     assert!(status.success(), "building {targets:?}: {status}");
-    folder
 }
 
 fn folder() -> PathBuf {
