@@ -30,12 +30,28 @@ fn the_thread_of_consensus_waits_for_no_flush() {
     }
     fs::remove_file(delay).expect("removed");
 
-    // The leader returns with an entry that it has to truncate. Its disk is quick by now.
+    // Consensus writes the log itself only if the last flush was quick, which a busy disk prevents
+    // now and then.
+    for key in ["a", "b", "c", "d"] {
+        truncate_the_leaders_log(&mut cluster, key);
+    }
+
+    let mut logs = String::new();
+    for id in cluster.ids() {
+        assert!(cluster.terminate(id).success());
+        logs += &cluster.log(id);
+    }
+    let has_flushed = |name| (1..=3).any(|id| logs.contains(&format!("flush on rr{id}-{name}")));
+    assert!(has_flushed("disk") && !has_flushed("node"), "{logs}");
+}
+
+/// The leader returns with an increment of `key` that it has to truncate.
+fn truncate_the_leaders_log(cluster: &mut Cluster, key: &'static str) {
     let leader = cluster.until_leader();
     let others: Vec<_> = cluster.ids().filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.pause(*id));
     let mut client = cluster.client(leader);
-    let lost = std::thread::spawn(move || incr(&mut client, "lost"));
+    let lost = std::thread::spawn(move || incr(&mut client, key));
     until("the leader steps down", || {
         cluster
             .info(leader)
@@ -45,16 +61,8 @@ fn the_thread_of_consensus_waits_for_no_flush() {
     others.iter().for_each(|id| cluster.kill(*id));
     others.iter().for_each(|id| cluster.start_node(*id));
     let successor = cluster.until_leader_of(&others);
-    assert_eq!(cluster.get(successor, "lost"), 0);
+    assert_eq!(cluster.get(successor, key), 0);
     cluster.resume(leader);
     lost.join().expect("no panic");
     cluster.until_caught_up();
-
-    let mut logs = String::new();
-    for id in cluster.ids() {
-        assert!(cluster.terminate(id).success());
-        logs += &cluster.log(id);
-    }
-    let has_flushed = |name| (1..=3).any(|id| logs.contains(&format!("flush on rr{id}-{name}")));
-    assert!(has_flushed("disk") && !has_flushed("node"), "{logs}");
 }
