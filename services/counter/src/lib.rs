@@ -406,6 +406,7 @@ pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCod
 }
 
 fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
+    common::memory::map_large_buffers();
     let stop = process::handle_signals()?;
     args.take_pod()?;
     if args.no_sync {
