@@ -9,6 +9,10 @@
 //! - Forwarded proposals are refused, and their callers get `Busy`.
 //! - A small message takes the place of the oldest: a newer acknowledgement or heartbeat covers the
 //!   earlier ones.
+//! - If only changes wait, such as those of connections, the last of each kind and peer stay.
+
+use std::collections::HashMap;
+use std::mem::discriminant;
 
 use ringbuf::Sender;
 
@@ -17,7 +21,7 @@ use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
 use crate::lazy_deque::LazyDeque;
 
-/// Maximum small messages that wait. Changes of connections come on top.
+/// The most small messages and changes that wait.
 const MAX_SMALL: usize = 4096;
 
 /// The memory that a waiting message needs besides its payload.
@@ -69,9 +73,6 @@ impl Backlog {
             return;
         }
         if self.waiting_small.len() >= MAX_SMALL {
-            if self.extends_undecided(event) {
-                return;
-            }
             let is_message = |slot: &InSmall| {
                 matches!(
                     slot.event,
@@ -83,26 +84,25 @@ impl Backlog {
                         | PeerEvent::Delays(_)
                 )
             };
-            self.waiting_small.remove_first(is_message);
+            if self.waiting_small.remove_first(is_message).is_none() {
+                self.drop_outdated_changes();
+            }
         }
         let mut slot = InSmall::slot();
         fill(&mut slot);
         self.waiting_small.push_back(slot);
     }
 
-    /// Each refused dial moves the end of `Undecided`. The waiting event takes the later end and
-    /// keeps its place, because it also holds for the messages behind it.
-    fn extends_undecided(&mut self, event: PeerEvent) -> bool {
-        let PeerEvent::Undecided { until_us: new_us } = event else {
-            return false;
-        };
-        for slot in self.waiting_small.iter_mut().rev() {
-            if let PeerEvent::Undecided { until_us } = &mut slot.event {
-                *until_us = new_us.max(*until_us);
-                return *until_us == new_us;
-            }
-        }
-        false
+    /// Keeps only the last change of each kind and peer. No small message waits, so none depends
+    /// on an earlier one.
+    fn drop_outdated_changes(&mut self) {
+        let key = |slot: &InSmall| (slot.from, discriminant(&slot.event));
+        let last: HashMap<_, usize> = self.waiting_small.iter().map(key).zip(1..).collect();
+        let mut position = 0;
+        self.waiting_small.retain(|slot| {
+            position += 1;
+            last[&key(slot)] == position
+        });
     }
 
     /// Whether a bulk message with a payload of this length can be passed on, now or later.
@@ -304,15 +304,39 @@ mod tests {
     }
 
     #[test]
-    fn refused_dials_keep_a_bounded_backlog() {
+    fn changes_keep_a_bounded_backlog_and_the_last_ones_arrive_in_order() {
+        let up = |incarnation| PeerEvent::Up {
+            incarnation,
+            has_joined: false,
+        };
+        let reconnection = |round| {
+            [
+                (2, PeerEvent::Down),
+                (1, PeerEvent::Undecided { until_us: round }),
+                (2, up(round)),
+                (2, PeerEvent::MemberStatus),
+                (2, PeerEvent::KeepsNumber),
+            ]
+        };
+        let once = [(3, PeerEvent::Down), (1, PeerEvent::Reset), (4, up(7))];
         let (mut backlog, _small, _bulk) = start(10_000);
-        let last = 2 * MAX_SMALL as u64;
-        for until_us in (1..=last).chain([0]) {
-            backlog.small(1, PeerEvent::Undecided { until_us }, &[]);
+        for (from, event) in [(2, heartbeat(0)); 2].into_iter().chain(once) {
+            backlog.small(from, event, &[]);
         }
-        assert_eq!(backlog.waiting_small.len(), MAX_SMALL + 1);
-        for (slot, end_us) in backlog.waiting_small.iter().rev().zip([0, last]) {
-            assert!(matches!(slot.event, PeerEvent::Undecided { until_us } if until_us == end_us));
+        for round in (0..MAX_SMALL as u64 / 2).rev() {
+            backlog.small(2, heartbeat(round), &[]);
+            for (from, event) in reconnection(round) {
+                backlog.small(from, event, &[]);
+                assert!(backlog.waiting_small.len() <= MAX_SMALL);
+            }
         }
+        // The last reconnection has to outlast a full backlog too.
+        for _ in 0..MAX_SMALL {
+            backlog.small(5, PeerEvent::MemberStatus, &[]);
+        }
+        let others = backlog.waiting_small.iter().filter(|slot| slot.from != 5);
+        let kept: Vec<_> = others.map(|slot| (slot.from, slot.event)).collect();
+        let expected = [&once[..], &reconnection(0)].concat();
+        assert_eq!(format!("{kept:?}"), format!("{expected:?}"));
     }
 }
