@@ -9,6 +9,7 @@ mod admin;
 mod backup;
 mod dump;
 mod info;
+mod lag;
 mod new_file;
 mod out;
 mod probe;

@@ -8,6 +8,7 @@ use ringraft::admin::{AdminError, Answer, Command, GroupReport, Hosts, Request, 
 use serde_json::json;
 
 use super::{AdminArgs, Failure, retry};
+use crate::lag::lag;
 use crate::out::Output;
 use crate::table::Table;
 
@@ -48,11 +49,8 @@ pub(super) fn show(
         "LOG_BYTES",
     ]);
     for group in survey.groups() {
-        let reports = || survey.group(group).map(|(_, report)| report);
         for (node, report) in survey.group(group) {
-            let peers = reports().filter(|it| it.founding == report.founding || report.last == 0);
-            let committed = peers.map(|it| it.committed).max().unwrap_or(0);
-            table.row(row(node, report, committed));
+            table.row(row(node, report, lag(&survey, report)));
         }
     }
     table.print(out)?;
@@ -100,7 +98,7 @@ pub(super) fn require(survey: &Survey, group: u32) -> Result<(), Failure> {
     }
 }
 
-fn row(node: u32, report: &GroupReport, committed: u64) -> [String; 15] {
+fn row(node: u32, report: &GroupReport, lag: u64) -> [String; 15] {
     let snapshot = report.snapshot.index;
     [
         report.group.to_string(),
@@ -112,7 +110,7 @@ fn row(node: u32, report: &GroupReport, committed: u64) -> [String; 15] {
         report.durable.to_string(),
         report.committed.to_string(),
         report.applied.to_string(),
-        committed.saturating_sub(report.applied).to_string(),
+        lag.to_string(),
         snapshot.map_or("-".into(), |index| index.to_string()),
         match (report.format_level, report.common_format_level) {
             (own, common) if common < own => format!("{own}(all:{common})"),

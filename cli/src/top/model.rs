@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use ringraft::admin::{GroupReport, HopReport, Survey};
 
+use crate::lag::lag;
+
 /// Rates that are kept for the sparkline.
 const HISTORY: usize = 120;
 
@@ -49,8 +51,8 @@ pub(super) enum Order {
 #[derive(Debug, Default)]
 pub(super) struct Model {
     rows: Vec<Row>,
-    /// The commit index of each group, and when it was read.
-    committed: BTreeMap<u32, (Instant, u64)>,
+    /// The commit index of each history of each group, and when it was read.
+    committed: BTreeMap<(u32, String), (Instant, u64)>,
     /// Commits per second of all groups, the latest last.
     pub(super) history: VecDeque<u64>,
     pub(super) hosts: usize,
@@ -74,21 +76,21 @@ impl Model {
         let mut rows = Vec::new();
         let mut sum = None;
         for group in survey.groups() {
-            let reports = || survey.group(group);
-            let committed = reports().map(|(_, report)| report.committed).max();
-            let committed = committed.unwrap_or(0);
-            let rate = self.rate(group, at, committed);
-            sum = sum
-                .or(Some(0))
-                .zip(rate)
-                .map(|(sum, rate)| sum + rate)
-                .or(sum);
-            rows.extend(reports().map(|(node, report)| Row {
-                node,
-                report: report.clone(),
-                rate: rate.unwrap_or(0),
-                lag: committed.saturating_sub(report.applied),
-            }));
+            let mut histories = BTreeMap::<&str, Vec<_>>::new();
+            for member @ (_, report) in survey.group(group) {
+                histories.entry(&report.founding).or_default().push(member);
+            }
+            for (founding, members) in histories {
+                let committed = members.iter().map(|(_, report)| report.committed).max();
+                let rate = self.rate((group, founding.into()), at, committed.unwrap_or(0));
+                sum = rate.map(|rate| sum.unwrap_or(0) + rate).or(sum);
+                rows.extend(members.into_iter().map(|(node, report)| Row {
+                    node,
+                    report: report.clone(),
+                    rate: rate.unwrap_or(0),
+                    lag: lag(&survey, report),
+                }));
+            }
         }
         self.history.extend(sum);
         let surplus = self.history.len().saturating_sub(HISTORY);
@@ -98,8 +100,8 @@ impl Model {
     }
 
     /// Commits per second since the last look; `None` at the first one.
-    fn rate(&mut self, group: u32, at: Instant, committed: u64) -> Option<u64> {
-        let (before, earlier) = self.committed.insert(group, (at, committed))?;
+    fn rate(&mut self, history: (u32, String), at: Instant, committed: u64) -> Option<u64> {
+        let (before, earlier) = self.committed.insert(history, (at, committed))?;
         let seconds = at.duration_since(before).as_secs_f64().max(0.001);
         Some((committed.saturating_sub(earlier) as f64 / seconds) as u64)
     }
@@ -155,5 +157,36 @@ impl Model {
 
     pub(super) fn toggle_pause(&mut self) {
         self.is_paused = !self.is_paused;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The members of one group, each with its history and its index.
+    fn survey(members: [(&str, u64); 5]) -> Survey {
+        let mut survey = Survey::default();
+        for (node, (founding, index)) in (1..).zip(members) {
+            let mut report = GroupReport::default();
+            (report.last, report.committed, report.applied) = (index, index, index);
+            report.founding = founding.into();
+            survey.hosts.entry(node).or_default().groups.push(report);
+        }
+        survey
+    }
+
+    #[test]
+    fn rate_and_lag_are_those_of_a_members_own_history() {
+        let (mut model, start) = (Model::default(), Instant::now());
+        for (seconds, index) in [(0, 3), (1, 5)] {
+            let members = [("b", 900), ("b", 890), ("a", index), ("a", 1), ("", 0)];
+            model.add(start + Duration::from_secs(seconds), survey(members));
+        }
+        let shown: Vec<_> = model.rows().iter().map(|row| (row.rate, row.lag)).collect();
+        assert_eq!(shown, [(0, 0), (0, 10), (2, 0), (2, 4), (0, 900)]);
+        assert_eq!(model.history, [2]);
     }
 }
