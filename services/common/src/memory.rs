@@ -14,10 +14,15 @@ pub fn release() {
 /// Gives large buffers mappings of their own, which end when they are freed. Otherwise glibc raises
 /// its threshold for that, and the batches of a catch-up leave their pages in the arenas.
 ///
-/// Call it at the start, and only if requests allocate no large buffers: ZooKeeper's server would
-/// need five times the CPU time to read a long value.
+/// Call it before any thread starts, and only if requests allocate no large buffers: ZooKeeper's
+/// server would need five times the CPU time to read a long value. It keeps a threshold that the
+/// environment has set.
 pub fn map_large_buffers() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: This sets a parameter to its initial value, which `free` may change at any time too.
-    let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
+    if std::env::var_os("MALLOC_MMAP_THRESHOLD_").is_none()
+        && !std::env::var("GLIBC_TUNABLES").is_ok_and(|it| it.contains("malloc.mmap_threshold="))
+    {
+        // SAFETY: This sets a parameter to its initial value. `free` may change it at any time too.
+        let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
+    }
 }

@@ -394,6 +394,9 @@ pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCod
         .mut_arg("log_format", |arg| arg.global(true));
     let mut cli = Cli::from_arg_matches(&command.get_matches_mut())
         .unwrap_or_else(|error| error.format(&mut command).exit());
+    if cli.command.is_some() {
+        common::memory::map_large_buffers();
+    }
     // The demonstration kills a leader on purpose, and tells its own story.
     let level = cli.command.as_ref().map_or(Level::ERROR, |_| Level::INFO);
     cli.log.run(program, level, |log| {
@@ -406,7 +409,6 @@ pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCod
 }
 
 fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
-    common::memory::map_large_buffers();
     let stop = process::handle_signals()?;
     args.take_pod()?;
     if args.no_sync {
