@@ -25,29 +25,35 @@ pub fn example(name: &str) -> PathBuf {
 
 /// The folder with the tool, the three servers and the example `counter`.
 pub fn servers() -> PathBuf {
-    for name in [
+    let names = [
         "ringraft",
         "ringraft-counter",
         "ringraft-zookeeper",
         "ringraft-nacos",
         "examples/counter",
-    ] {
-        current(name, &["--bins", "--example", "counter"]);
-    }
+    ];
+    update(&names, &["--bins", "--example", "counter"]);
     folder()
 }
 
 fn current(name: &str, targets: &[&str]) -> PathBuf {
+    update(&[name], targets);
+    folder().join(name)
+}
+
+/// Builds the targets, unless all of these executables are known to be up to date.
+fn update(names: &[&str], targets: &[&str]) {
     static BUILT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
-    let path = folder().join(name);
-    let is_current = env::var_os(ARE_CURRENT).is_some() && path.exists();
-    if !is_current && !built.contains(&path) {
+    let paths = || names.iter().map(|name| folder().join(name));
+    let are_current = env::var_os(ARE_CURRENT).is_some();
+    if !paths().all(|path| built.contains(&path) || are_current && path.exists()) {
         build(targets);
-        built.insert(path.clone());
+        built.extend(paths());
     }
-    assert!(path.exists(), "{} was not built", path.display());
-    path
+    for path in paths() {
+        assert!(path.exists(), "{} was not built", path.display());
+    }
 }
 
 /// Brings these targets up to date, in the profile of this test.
