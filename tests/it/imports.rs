@@ -105,7 +105,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "cli/src",
         order: &[
-            "new_file out",
+            "lag new_file out",
             "probe table target",
             "admin dump repair verify",
             "backup info top",
