@@ -23,6 +23,10 @@ pub(super) struct Row {
 }
 
 impl Row {
+    pub(super) fn has_problem(&self) -> bool {
+        !self.report.problems.is_empty() || self.report.healing
+    }
+
     fn id(&self) -> (u32, u32) {
         (self.report.group, self.node)
     }

@@ -44,7 +44,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
 
 fn draw_head(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let [text, rates] =
-        Layout::horizontal([Constraint::Length(50), Constraint::Min(10)]).areas(area);
+        Layout::horizontal([Constraint::Length(60), Constraint::Min(10)]).areas(area);
     let rate = model.history.back().copied().unwrap_or(0);
     let mut first = vec![
         Span::from(format!("{} hosts up", model.hosts)).bold(),
@@ -56,6 +56,9 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, model: &Model) {
                 .red()
                 .bold(),
         );
+    }
+    if let count @ 1.. = model.rows().iter().filter(|row| row.has_problem()).count() {
+        first.push(Span::from(format!("  alarms: {count}")).red().bold());
     }
     if model.is_paused {
         first.push("  PAUSED".yellow().bold());
@@ -97,7 +100,7 @@ fn draw_groups(frame: &mut Frame<'_>, area: Rect, model: &Model, rows: &[&model:
             total.map_or(String::new(), |hop| time(hop.p99_us)),
         ];
         let style = match report.role.as_str() {
-            _ if !report.problems.is_empty() || report.healing => Style::new().fg(Color::Red),
+            _ if row.has_problem() => Style::new().fg(Color::Red),
             "leader" => Style::new().fg(Color::Green),
             _ => Style::new(),
         };

@@ -23,7 +23,7 @@ pub(crate) fn admin(cluster: &Cluster, via: usize, line: &str) -> (i32, String) 
     (output.status.code().expect("no signal"), text)
 }
 
-fn top(cluster: &Cluster, via: usize) -> String {
+pub(crate) fn top(cluster: &Cluster, via: usize) -> String {
     let peers = format!("127.0.0.1:{}", cluster.raft_port(via));
     let mut command = Command::new(ringraft());
     let output = command.args(["top", "--once", "--peers", &peers]).output();

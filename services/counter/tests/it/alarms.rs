@@ -1,7 +1,7 @@
 //! Tests that the alarms of `docs/alarms.md` begin and end with their cause, in the metrics and in
 //! `admin status`. The nodes that show an alarm run on until it has ended.
 
-use crate::admin::{admin, done};
+use crate::admin::{admin, done, top};
 use crate::cluster::Cluster;
 use crate::corruption::{Damage, KEEP, files, segments};
 use crate::monitoring::Monitored;
@@ -124,9 +124,10 @@ fn the_alarms_for_a_late_founder_end_when_it_runs() {
         let text = admin(&cluster, 1, "status").1;
         text.contains("has no leader") && text.contains("the seats of 3 are open")
     });
+    until("top counts it", || top(&cluster, 1).contains("alarms: 1"));
     (2..=3).for_each(|id| cluster.start_node(id));
     until("the cluster is sound", || {
-        admin(&cluster, 1, "status").0 == 0
+        admin(&cluster, 1, "status").0 == 0 && !top(&cluster, 1).contains("alarms: ")
     });
     cluster.until_info(1, "common_format_level", info.text("format_level"));
 }
