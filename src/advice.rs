@@ -104,8 +104,8 @@ pub(crate) fn restore_waits(ids: &str) -> String {
 /// Founders have not run yet.
 pub(crate) fn open_seats(ids: &str) -> String {
     format!(
-        "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start them, and all other voters: \
-         until then the group tolerates fewer failures. See docs/life-cycle.md#seats"
+        "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start every voter that is \
+         down: until then the group tolerates fewer failures. See docs/life-cycle.md#seats"
     )
 }
 
@@ -124,7 +124,9 @@ impl Deployment {
     /// Too few voters have the changed list.
     pub(crate) fn too_few_lists(self, count: usize, enough: usize) -> String {
         let step = match self {
-            Self::Machines => format!("restart the others with the same list. See {LIST}"),
+            Self::Machines => format!(
+                "restart the others that stay with the same list. If too few stay, use `ringraft admin remove`. See {LIST}"
+            ),
             Self::StatefulSet => format!("if the others were deleted, scale up again. See {PODS}"),
         };
         format!(

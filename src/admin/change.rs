@@ -233,6 +233,6 @@ fn silent_learner(report: &GroupReport, node: u32) -> String {
     let why = refusal_of(report, node);
     let why = why.unwrap_or("start it so that it joins, and compare its raft address");
     format!(
-        "node {node} does not answer ({why}). It is a learner now: promote it later, or remove it"
+        "node {node} does not answer ({why}). It is a learner now: repeat this change once it runs, or remove it"
     )
 }
