@@ -39,13 +39,18 @@ class Spread(NamedTuple):
         """The quotient of the medians, unless the ranges overlap."""
         if self.overlaps(other):
             return NOISE
-        return f"{number(self.median / other.median, 2)} x" if other.median else ""
+        return factor(self.median / other.median) if other.median else ""
 
 
 def number(value: float, digits: int = 3) -> str:
     """Rounds to a few digits: a shared machine is not more precise."""
     value = float(f"{value:.{digits}g}")
     return f"{value / 1e6:,g} M" if value >= 1e6 else f"{value:,g}"
+
+
+def factor(value: float) -> str:
+    """A small difference gets a third digit, so that it does not read as none."""
+    return f"{number(value, 3 if 0.99 < value <= 1.1 else 2)} x"
 
 
 def table(head: list[str], rows: list[list[str]], labels: int = 1) -> str:
@@ -113,7 +118,8 @@ def systems(output: str) -> str:
         notes["Rounds that were repeated because of stolen time"] = str(repeated)
     last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
     head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", "stolen", last]
-    return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items())
+    repeats = {(f"{name}, tuned for p99", note) for name, note in notes.items()}
+    return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items() if (name, note) not in repeats)
 
 
 def _verdict(own: Row, other: Row, figure: str) -> str:
@@ -123,7 +129,7 @@ def _verdict(own: Row, other: Row, figure: str) -> str:
     ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
     is_better = (ours.median > theirs.median) == (figure == "ops_per_s")
     low, high = sorted([ours.median, theirs.median])
-    verdict = NOISE if ours.overlaps(theirs) else f"{number(high / low, 2 if high > 1.1 * low else 3)} x {'better' if is_better else '**worse**'}"
+    verdict = NOISE if ours.overlaps(theirs) else f"{factor(high / low)} {'better' if is_better else '**worse**'}"
     if figure == "p99_us" and any(row["stolen_share"]["median"] >= STOLEN_SHARE_IN_P99 for row in (own, other)):
         return "shows the machine" if is_better else f"{verdict}; shows the machine"
     return verdict
