@@ -14,9 +14,9 @@ pub fn release() {
 /// Gives large buffers mappings of their own, which end when they are freed. Otherwise glibc raises
 /// its threshold for that, and the batches of a catch-up leave their pages in the arenas.
 ///
-/// Call it before any thread starts, and only if requests allocate no large buffers: ZooKeeper's
-/// server would need five times the CPU time to read a long value. It keeps a threshold that the
-/// environment has set.
+/// Call it before any thread starts, and only if few requests allocate large buffers: ZooKeeper's
+/// server would need five times the CPU time to read a long value. A threshold in the environment
+/// takes precedence.
 pub fn map_large_buffers() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if std::env::var_os("MALLOC_MMAP_THRESHOLD_").is_none()
