@@ -29,8 +29,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
         Constraint::Length(9),
     ])
     .areas(frame.area());
-    draw_head(frame, head, model);
     let rows = model.rows();
+    draw_head(frame, head, model, &rows);
     draw_groups(frame, groups, model, &rows);
     let Some(selected) = rows.get(model.selected()) else {
         return;
@@ -42,7 +42,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
     draw_events(frame, events, model, selected);
 }
 
-fn draw_head(frame: &mut Frame<'_>, area: Rect, model: &Model) {
+fn draw_head(frame: &mut Frame<'_>, area: Rect, model: &Model, rows: &[&model::Row]) {
     let [text, rates] =
         Layout::horizontal([Constraint::Length(60), Constraint::Min(10)]).areas(area);
     let rate = model.history.back().copied().unwrap_or(0);
@@ -57,7 +57,7 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, model: &Model) {
                 .bold(),
         );
     }
-    if let count @ 1.. = model.rows().iter().filter(|row| row.has_problem()).count() {
+    if let count @ 1.. = rows.iter().filter(|row| row.has_problem()).count() {
         first.push(Span::from(format!("  alarms: {count}")).red().bold());
     }
     if model.is_paused {
