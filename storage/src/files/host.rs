@@ -206,13 +206,14 @@ impl HostDirectory {
         if is_old {
             groups.clear();
         }
-        if (may_reassign || is_old) && groups.is_empty() && Self::exists(&root) {
-            let path = root.join(HOST_NAME);
-            std::fs::remove_file(&path).doing("remove", &path)?;
-        }
-        if sync && !Self::exists(&root) {
+        let reassigns = (may_reassign || is_old) && groups.is_empty();
+        if sync && (reassigns || !Self::exists(&root)) {
             disk.sync_parents()
                 .doing("flush the folders above", &root)?;
+        }
+        if reassigns {
+            // In one step: the next attempt may take the name of the cluster from this file.
+            small_file::replace_copies(&disk, HOST_NAME, &host.encode(), sync)?;
         }
         let identity = host.claim(&disk, &groups, sync)?;
         Ok(Self {
@@ -425,6 +426,11 @@ mod tests {
             ..host()
         };
         drop(HostDirectory::open(disk(), &other, true).expect("created"));
+        let obstacle = dir.path().join("host.tmp");
+        std::fs::create_dir(&obstacle).expect("created");
+        HostDirectory::open_to_found(disk(), &host()).expect_err("the file cannot be written");
+        assert_eq!(HostIdentity::read(&disk()).expect("it stays").0, other);
+        std::fs::remove_dir(obstacle).expect("removed");
         let directory = HostDirectory::open_to_found(disk(), &host()).expect("there is no group");
         assert_eq!(directory.identity(), &host());
         std::fs::create_dir(directory.group_path(7)).expect("created");
