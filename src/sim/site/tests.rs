@@ -79,6 +79,45 @@ fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_
     Ok(())
 }
 
+/// Server 2 starts with an empty directory. Its power fails at each step of its disk in turn, up to
+/// the first one after it has become a voter.
+fn returns_after_any_power_cut(fits: fn(&Plan) -> bool, rejoins: bool) -> CheckResult {
+    for step in 0..1000 {
+        let mut site = site_of_three(fits);
+        site.calm_down()?;
+        site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+        site.settle(true, true)?;
+        site.empty_directory(2)?;
+        site.servers[2].dir.rejoins = rejoins;
+        site.start(2)?;
+        let disk = &site.servers[2].dir.disk;
+        disk.fail_at(disk.steps() + step, Fault::PowerOff);
+        site.servers[2].is_armed = true;
+        let until_us = site.now_us + 30_000_000;
+        while site.servers[2].is_armed {
+            let status = site.status(2).expect("it runs");
+            if status.applied > 0 && status.is_member && status.role == Role::Follower {
+                assert!(step > 20, "{step} steps");
+                return Ok(());
+            }
+            assert!(site.now_us < until_us, "it has not become a voter");
+            site.run_for(10_000)?;
+        }
+        site.settle(true, true)?;
+    }
+    panic!("it has never become a voter before the power cut");
+}
+
+#[test]
+fn a_node_that_rejoins_becomes_a_voter_after_any_power_cut() -> CheckResult {
+    returns_after_any_power_cut(|plan| !plan.follows && plan.is_named, true)
+}
+
+#[test]
+fn an_empty_listed_node_becomes_a_voter_after_any_power_cut() -> CheckResult {
+    returns_after_any_power_cut(|plan| plan.follows && !plan.is_named, false)
+}
+
 /// Only server 2 runs. It announces the history of its reset, but its log has the former members.
 fn site_with_an_interrupted_reset() -> Result<Site<'static>, Violation> {
     for step in 0..20 {

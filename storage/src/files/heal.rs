@@ -9,7 +9,8 @@
 //! and votes as if nothing had happened. Together with a second node that never had entry 100 it
 //! elects a leader without it, and a committed entry is gone. So this file is durable before
 //! anything is cut off. Every start reads it, and while it exists the node does not campaign, and
-//! compares candidates with the log that it may have had. Only [`Log::healed`] removes it.
+//! compares candidates with the log that it may have had. [`Log::healed`] removes it. So does
+//! giving up founding: a node that joins is a new member, which has lost nothing.
 //!
 //! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows
 //! nothing of what the old one acknowledged. A damaged file still says that data is missing, but
@@ -20,7 +21,7 @@
 
 use crate::damage::{Damage, DataLoss, LostRecords};
 use crate::error::{Doing, StorageError};
-use crate::files::identity::Identity;
+use crate::files::identity::{Identity, IdentityFile};
 use crate::files::meta::{META_NAME, Vote};
 use crate::files::{needs_journal, small_file};
 use crate::medium::bad_sector::BesideBadSector;
@@ -38,6 +39,8 @@ const VOTE_LOST: u8 = 1;
 const CUTTING: u8 = 2;
 /// The directory replaces a lost one.
 const REPLACES: u8 = 4;
+/// The directory was about to give up founding.
+const GIVING_UP: u8 = 8;
 
 /// The file, and what a start adds to it.
 #[derive(Debug)]
@@ -75,9 +78,9 @@ impl<D: Dir> HealFile<D> {
         if names.iter().any(|name| name == HEAL_NAME) {
             let found = read_file(dir, identity.incarnation)?;
             healing.damaged = found.is_none();
-            let (loss, cutting) = found.unwrap_or((UNKNOWN, false));
+            let (loss, progress) = found.unwrap_or((UNKNOWN, 0));
             healing.loss = Some(loss);
-            healing.cutting = cutting;
+            healing.cutting = progress & CUTTING != 0;
         }
         Ok(healing)
     }
@@ -98,7 +101,7 @@ impl<D: Dir> HealFile<D> {
     /// Records that the damaged records are cut off, durably.
     pub(crate) fn finish_cut(&mut self) -> Result<(), StorageError> {
         if let (true, Some(loss)) = (std::mem::take(&mut self.cutting), &self.loss) {
-            publish(&self.dir, loss, false, self.incarnation, self.sync)?;
+            publish(&self.dir, loss, 0, self.incarnation, self.sync)?;
         }
         Ok(())
     }
@@ -155,7 +158,8 @@ impl<D: Dir> HealFile<D> {
         loss.upto = loss.upto.max(upto);
         loss.term = loss.term.max(term).max(self.vote_term);
         loss.vote_lost |= vote;
-        let published = publish(&self.dir, &loss, self.cutting, self.incarnation, self.sync);
+        let progress = if self.cutting { CUTTING } else { 0 };
+        let published = publish(&self.dir, &loss, progress, self.incarnation, self.sync);
         loss.damage.push(damage);
         self.loss = Some(loss);
         published
@@ -185,24 +189,47 @@ pub(crate) fn remove<D: Dir>(dir: &D, sync: bool) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Marks the file, if there is one, as older than the giving up that follows. Returns whether the
+/// directory replaces a lost one. Durable when it returns.
+pub(crate) fn begin_giving_up<D: Dir>(
+    dir: &D,
+    incarnation: u64,
+    sync: bool,
+) -> Result<bool, StorageError> {
+    let names = dir.list("").doing("list", &dir.path(""))?;
+    if !names.iter().any(|name| name == HEAL_NAME) {
+        return Ok(false);
+    }
+    let (loss, progress) = read_file(dir, incarnation)?.unwrap_or((UNKNOWN, 0));
+    publish(dir, &loss, progress | GIVING_UP, incarnation, sync)?;
+    Ok(loss.replaces)
+}
+
+/// Whether the file, which exists, is left from an interrupted giving up. A start has to remove it:
+/// the node knows no members any more, so it could never settle a lost vote.
+pub(crate) fn is_leftover<D: Dir>(dir: &D, incarnation: u64) -> Result<bool, StorageError> {
+    // Earlier releases set no mark, but the file of a replacement is as old as its directory.
+    let is_older = |(loss, progress): (DataLoss, u8)| progress & GIVING_UP != 0 || loss.replaces;
+    Ok(read_file(dir, incarnation)?.is_some_and(is_older)
+        && IdentityFile::read_origin(dir, "")?.gave_up_with.is_some())
+}
+
+/// `progress`: the flags [`CUTTING`] and [`GIVING_UP`].
 fn publish<D: Dir>(
     dir: &D,
     loss: &DataLoss,
-    cutting: bool,
+    progress: u8,
     incarnation: u64,
     sync: bool,
 ) -> Result<(), StorageError> {
-    let bytes = encode(loss, cutting, incarnation);
+    let bytes = encode(loss, progress, incarnation);
     small_file::replace_file(dir, HEAL_NAME, LEN as u64, &bytes, &[0], sync)
 }
 
-fn encode(loss: &DataLoss, cutting: bool, incarnation: u64) -> [u8; LEN] {
+fn encode(loss: &DataLoss, progress: u8, incarnation: u64) -> [u8; LEN] {
     let mut out = [0; LEN];
-    for (is_set, flag) in [
-        (loss.vote_lost, VOTE_LOST),
-        (cutting, CUTTING),
-        (loss.replaces, REPLACES),
-    ] {
+    out[14] = progress;
+    for (is_set, flag) in [(loss.vote_lost, VOTE_LOST), (loss.replaces, REPLACES)] {
         out[14] |= if is_set { flag } else { 0 };
     }
     out[16..24].copy_from_slice(&loss.upto.to_le_bytes());
@@ -231,7 +258,7 @@ pub(crate) fn create_for_replacement<D: Dir>(
         replaces: true,
         ..UNKNOWN
     };
-    publish(dir, &loss, false, incarnation, sync)
+    publish(dir, &loss, 0, incarnation, sync)
 }
 
 /// Writes the file of a running log that lacks acknowledged records, up to `upto` and of terms up
@@ -248,15 +275,15 @@ pub(crate) fn create_for_lost_records<D: Dir>(
         vote_lost: false,
         ..UNKNOWN
     };
-    publish(dir, &loss, false, incarnation, sync)
+    publish(dir, &loss, 0, incarnation, sync)
 }
 
-/// Reads the recorded loss, and whether its records were still being cut off. `Ok(None)`: the file
-/// is damaged.
+/// Reads the recorded loss, and the flags [`CUTTING`] and [`GIVING_UP`]. `Ok(None)`: the file is
+/// damaged.
 pub(crate) fn read_file<D: Dir>(
     dir: &D,
     incarnation: u64,
-) -> Result<Option<(DataLoss, bool)>, StorageError> {
+) -> Result<Option<(DataLoss, u8)>, StorageError> {
     let path = dir.path(HEAL_NAME);
     let file = dir.open(HEAL_NAME).doing("open", &path)?;
     if file.length().doing("read the length of", &path)? != LEN as u64 {
@@ -280,5 +307,5 @@ pub(crate) fn read_file<D: Dir>(
         replaces: bytes[14] & REPLACES != 0,
         damage: Vec::new(),
     };
-    Ok(is_own.then_some((loss, bytes[14] & CUTTING != 0)))
+    Ok(is_own.then_some((loss, bytes[14] & (CUTTING | GIVING_UP))))
 }

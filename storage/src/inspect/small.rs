@@ -140,7 +140,12 @@ pub(super) fn heal<D: Dir>(
     if !there {
         return Ok(SmallFile::Missing);
     }
-    match heal::read_file(dir, incarnation.unwrap_or(0)) {
+    let incarnation = incarnation.unwrap_or(0);
+    match heal::read_file(dir, incarnation) {
+        // An identity that cannot be read has a report of its own.
+        Ok(Some(_)) if matches!(heal::is_leftover(dir, incarnation), Ok(true)) => {
+            Ok(SmallFile::Missing)
+        }
         Ok(Some((heal, _))) => Ok(SmallFile::Intact(heal)),
         Ok(None) => Ok(SmallFile::Damaged(
             "how much has to be refetched is unknown".to_owned(),

@@ -41,7 +41,7 @@ impl<D: Dir> OriginFiles<D> {
     /// A file could not be written. The directory is as before, or as after.
     pub fn give_up_founding(&self, cluster_id: u64, list: u32) -> Result<(), StorageError> {
         self.rewrite(cluster_id, None, Some(list))?;
-        // A node that joins is a new member, which has lost nothing.
+        // After a crash here, the next start removes the file.
         let (dir, sync) = self.snapshots.dir();
         heal::remove(dir, sync)
     }
@@ -93,11 +93,7 @@ impl<D: Dir> OriginFiles<D> {
         origin.has_changed_cluster |= file.identity.cluster_id != cluster_id;
         origin.gave_up_with = gave_up_with;
         if gave_up_with.is_some() {
-            let names = dir.list("").doing("list", &dir.path(""))?;
-            if names.iter().any(|name| name == heal::HEAL_NAME) {
-                let loss = heal::read_file(dir, file.identity.incarnation)?;
-                origin.replaces |= loss.is_some_and(|loss| loss.0.replaces);
-            }
+            origin.replaces |= heal::begin_giving_up(dir, file.identity.incarnation, sync)?;
         }
         (file.identity.cluster_id, file.founding) = (cluster_id, founding);
         file.publish(dir, origin, sync)?;

@@ -82,6 +82,12 @@ impl<D: Dir> Log<D> {
 
         let mut known_peers = KnownPeers::open(dir.clone(), &names, options.sync)?;
         skip_command::finish(&dir, &names, &mut known_peers)?;
+        if let Some(at) = names.iter().position(|name| name == HEAL_NAME)
+            && heal::is_leftover(&dir, identity.incarnation)?
+        {
+            heal::remove(&dir, options.sync)?;
+            names.remove(at);
+        }
         let healing = HealFile::read(&dir, &names, &identity, options.sync)?;
         let snapshots = scan_folder(&dir, &identity, &options, &lock)?;
         // A stored membership that is older than the log may be wrong about this. Then the node

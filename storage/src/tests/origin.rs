@@ -2,7 +2,9 @@
 //! list, and of a loss found at run time.
 
 use super::*;
-use crate::inspect::{ReadOnly, inspect_in};
+use crate::files::heal::{self, HEAL_NAME};
+use crate::files::small_file::replace_file;
+use crate::inspect::{ReadOnly, SmallFile, inspect_in};
 use crate::medium::memory::{Fault, Loss};
 use crate::{
     Disk, Exclusion, ExclusionCause, Founders, HostDirectory, HostIdentity, IdentityFile, StartList,
@@ -13,6 +15,15 @@ const OTHER_CLUSTER: u64 = 0xAD;
 fn founder<D: Dir>(dir: &D) -> Log<D> {
     let options = Options {
         created_us: 77,
+        ..small()
+    };
+    let opened = Log::open(dir.clone(), options, CLUSTER, GROUP, NODE);
+    opened.expect("an empty directory").0
+}
+
+fn replacement(dir: &Memory) -> Log<Memory> {
+    let options = Options {
+        replaces: true,
         ..small()
     };
     let opened = Log::open(dir.clone(), options, CLUSTER, GROUP, NODE);
@@ -66,6 +77,56 @@ fn a_directory_has_given_up_founding_as_a_whole_or_not_at_all() {
             (77, incarnation)
         );
     });
+}
+
+/// A node that waits to join knows no voter, so it could never settle a lost vote.
+#[test]
+fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
+    let with_lost_records = |dir: &Memory| {
+        let mut log = founder(dir);
+        log.lost_records(9, 2).expect("written");
+        log
+    };
+    let with_damaged_file = |dir: &Memory| {
+        let log = founder(dir);
+        replace_file(dir, HEAL_NAME, 64, &[7; 64], &[0], true).expect("written");
+        log
+    };
+    let give_up = |log: &mut Log<Memory>| log.origin_files().give_up_founding(CLUSTER, 5);
+    for (prepare, replaces) in [
+        (replacement as fn(&Memory) -> Log<Memory>, true),
+        (with_lost_records, false),
+        (with_damaged_file, false),
+    ] {
+        let memory = Memory::new(1);
+        drop(prepare(&memory));
+        let before = reopen(&memory).1.data_loss.expect("it is recorded");
+        with_power_cuts(prepare, give_up, |left, _| {
+            let inspection = inspect_in(&ReadOnly::of(left.clone())).expect("readable");
+            let (log, found) = reopen(left);
+            let is_missing = matches!(inspection.heal, SmallFile::Missing);
+            assert_eq!(is_missing, found.data_loss.is_none());
+            let origin = log.origin_files().origin().expect("sound");
+            assert_eq!(origin.replaces, replaces && found.founding.is_none());
+            assert_eq!(found.data_loss, found.founding.map(|_| before.clone()));
+        });
+    }
+}
+
+/// Earlier releases leave the file as it was created.
+#[test]
+fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_one() {
+    let memory = Memory::new(1);
+    let log = replacement(&memory);
+    let given_up = log.origin_files().give_up_founding(CLUSTER, 5);
+    given_up.expect("written");
+    heal::create_for_replacement(&memory, log.identity().incarnation, true).expect("written");
+    drop(log);
+    let (mut log, found) = reopen(&memory);
+    assert_eq!(found.data_loss, None);
+    log.lost_records(9, 2).expect("written");
+    drop(log);
+    assert_eq!(reopen(&memory).1.data_loss.map(|it| it.upto), Some(9));
 }
 
 #[test]
