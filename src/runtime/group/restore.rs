@@ -174,8 +174,10 @@ pub(crate) fn restore_state<D: Dir>(
         let applied = opened.last.0;
         return Err(StartError::StateAheadOfLog { applied, last });
     }
+    let waits_to_rejoin =
+        recovered.founding.is_none() && last == 0 && log.origin_files().origin()?.replaces;
     for entry in [opened.last, opened.resumes] {
-        let evidence = foreign_evidence(entry, log, recovered, config);
+        let evidence = foreign_evidence(entry, log, recovered, config, waits_to_rejoin);
         if let Some(evidence) = evidence.filter(|_| reaches_log(entry.0)) {
             let applied = entry.0;
             return Err(StartError::ForeignState { applied, evidence });
@@ -301,12 +303,14 @@ fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
 }
 
 /// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this
-/// log.
+/// log. A node that `waits_to_rejoin` has given up founding, and so has forgotten both its peers
+/// and the loss of its directory.
 fn foreign_evidence<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,
     recovered: &Recovered,
     config: &Config,
+    waits_to_rejoin: bool,
 ) -> Option<&'static str> {
     if own == 0 {
         return None;
@@ -319,14 +323,15 @@ fn foreign_evidence<D: Dir>(
             .data_loss
             .as_ref()
             .is_some_and(|loss| loss.replaces);
-    if !has_run && !rejoins {
+    if !has_run && !rejoins && !waits_to_rejoin {
         return Some(
             "the data directory is new, or was restored from a backup, and nothing has been applied from it",
         );
     }
-    let most = match recovered.data_loss {
-        Some(_) => MOST_ENTRIES,
-        None => recovered.last_index + MOST_UNFLUSHED,
+    let most = if recovered.data_loss.is_some() || waits_to_rejoin {
+        MOST_ENTRIES
+    } else {
+        recovered.last_index + MOST_UNFLUSHED
     };
     if own > most {
         return Some("the log has never come near that index");

@@ -201,6 +201,35 @@ fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
 }
 
 #[test]
+fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
+    let places = Places::new();
+    let (machines, nodes) = running(&places, false);
+    for node in &nodes[1..] {
+        node.shutdown().expect("an orderly end");
+    }
+    places.wipe(2);
+    // Far more entries than a log can lack by a power failure.
+    let index = std::mem::replace(&mut machines[2].saved().index, 1 << 40);
+    let builder = places.founder(2).rejoin_with_empty_dir(true);
+    let node = builder.start(machines[2].clone()).expect("it starts");
+    until("it waits to join", || node.members().list.is_empty());
+    node.shutdown().expect("an orderly end");
+
+    // As after a crash before it has met a peer again.
+    let disk = storage::Disk::new(places.data_dir(2).join("group-0"));
+    let (options, cluster) = (storage::Options::default(), node.status().cluster);
+    let (log, _) = storage::Log::open(disk, options, cluster, 0, 3).expect("an intact log");
+    log.known_peers().reset(0).expect("written");
+    log.close().expect("it is closed");
+    let node = places.start(2, machines[2].clone());
+    node.shutdown().expect("an orderly end");
+
+    machines[2].saved().index = index;
+    let [_other, node] = [1, 2].map(|at| places.start(at, machines[at].clone()));
+    assert_eq!(read(&node, Consistency::Linearizable), 2);
+}
+
+#[test]
 fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() {
     let places = Places::new();
     let (machines, nodes) = running(&places, false);
