@@ -83,13 +83,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
             config.longest_request()
         );
     }
-    if !config.has_node() && migration::has_data(&config.data_dir) {
-        return Err(format!(
-            "{} has data of ZooKeeper's own server, and this server would begin without it. Import it first \
-             (docs/zookeeper/migrating.md), or name another dataDir",
-            config.data_dir.display()
-        ));
-    }
+    migration::guard::check_start(config)?;
     let metrics = config
         .metrics_addr
         .as_deref()

@@ -65,7 +65,7 @@ fn without_log(data_dir: &Path, log_dir: &Path) -> String {
 
 /// Whether a `dataDir` has snapshots or logs of ZooKeeper's own server. Scripts make an empty
 /// `version-2`, too.
-pub(crate) fn has_data(data_dir: &Path) -> bool {
+pub(super) fn has_data(data_dir: &Path) -> bool {
     match fs::read_dir(data_dir.join("version-2")) {
         Ok(files) => files.flatten().any(|file| {
             let name = file.file_name().to_string_lossy().into_owned();

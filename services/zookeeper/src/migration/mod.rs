@@ -6,6 +6,7 @@
 mod checksum;
 mod compression;
 mod files;
+pub(crate) mod guard;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -35,7 +36,6 @@ use crate::store::query::{EXPORT, Query};
 use crate::store::state::State;
 
 pub use files::find_log_dir;
-pub(crate) use files::has_data;
 
 /// Nodes are proposed in pieces of about this size.
 const PIECE: usize = 256 << 10;
@@ -83,8 +83,10 @@ impl Setup {
         let data = Files::find(data_dir, log_dir, !self.settings.trusts_log_alone)?.read()?;
         check_sizes(&data, &self.config)?;
         self.warn_of_unreadable(&data);
-        with_node(self, |node, _| {
-            in_steps(&data, |step| propose(node, &Command::Import(step)))
+        guard::during_import(&self.config, || {
+            with_node(self, |node, _| {
+                in_steps(&data, |step| propose(node, &Command::Import(step)))
+            })
         })
     }
 

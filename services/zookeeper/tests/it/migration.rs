@@ -95,6 +95,38 @@ fn data_of_zookeeper_moves_in_and_out() {
 }
 
 #[test]
+fn an_import_that_was_killed_before_its_first_entry_lets_no_server_begin_empty() {
+    let mut servers = Servers::start(2);
+    servers.leader();
+    for at in [0, 1] {
+        servers.kill(at);
+        fs::remove_dir_all(servers.processes.path(at).join("ringraft")).expect("it has run");
+    }
+    let data = servers.processes.path(0);
+    fs::create_dir(data.join("version-2")).expect("a new directory");
+    for file in fs::read_dir(Path::new(GOLDEN).join("version-2")).expect("a directory") {
+        let file = file.expect("a file");
+        fs::copy(file.path(), data.join("version-2").join(file.file_name())).expect("a copy");
+    }
+    let mut import = Command::new(env!("CARGO_BIN_EXE_ringraft-zookeeper"));
+    import
+        .args(["import", "--from"])
+        .arg(&data)
+        .arg(servers.config(0));
+    servers.processes.start(0, &mut import);
+    servers.until_logged("no leader yet: a majority");
+    servers.kill(0);
+    servers.restart(0);
+    assert!(!servers.processes.until_exit(0).success());
+    servers.until_logged("its import has not ended");
+
+    servers.restart(1);
+    run(&servers, 0, "import", "--from", &data);
+    servers.restart(0);
+    assert_same_nodes(&mut servers.connect(0, Session::default(), 30_000));
+}
+
+#[test]
 fn an_import_reads_the_log_directory_of_the_configuration() {
     let old = tempfile::tempdir().expect("a directory");
     for file in fs::read_dir(Path::new(GOLDEN).join("version-2")).expect("a directory") {
