@@ -133,6 +133,11 @@ fn resume(inspection: &Inspection) -> RepairPlan {
 
 fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     let (first, last, lost, decisions) = match (&inspection.alone, &inspection.with_peers) {
+        (Outcome::Opens { .. }, _) if !matches!(inspection.heal, SmallFile::Missing) => {
+            let reason = "nothing is left to cut, but the node waits to refetch lost data. Without peers it needs \
+                          `repair --unsafe-forget-heal`".to_owned();
+            return Ok(RepairPlan::Nothing { reason });
+        }
         (Outcome::Opens { .. } | Outcome::Empty, _) => {
             let reason = "the node starts as it is: there is nothing to repair".to_owned();
             return Ok(RepairPlan::Nothing { reason });

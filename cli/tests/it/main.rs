@@ -489,6 +489,9 @@ fn repair_can_forget_a_data_loss() {
         node.json(&["log", "info"], 1)["directories"][0]["heal"]["upto"],
         60
     );
+    // An interrupted cut leaves the same files.
+    let output = node.text(&["repair", "--unsafe-accept-shorter-log"], 0);
+    assert!(output.contains("--unsafe-forget-heal"), "{output}");
     let output = node.text(&["repair", "--unsafe-forget-heal"], 2);
     assert!(
         output.contains("may LACK acknowledged records up to 60"),
