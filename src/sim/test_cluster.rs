@@ -656,6 +656,17 @@ mod tests {
     }
 
     #[test]
+    fn the_status_shows_a_new_voter_as_active_at_once() {
+        for seed in 0..10 {
+            let mut cluster = TestCluster::new(seed, 3, Sum::default);
+            let (leader, added) = (cluster.leader(), cluster.add_node());
+            let peers = cluster.node(leader).status().peers;
+            let is_active = peers.iter().any(|peer| peer.id == added && peer.active);
+            assert!(is_active, "seed {seed}: {peers:?}");
+        }
+    }
+
+    #[test]
     fn acknowledged_commands_survive_each_node() {
         let snapshots = |group: &mut GroupConfig| group.snapshot_every_entries = Some(10);
         let mut cluster = TestCluster::configured(1, 3, Sum::default, snapshots);

@@ -115,6 +115,9 @@ impl Engine {
             is_committed: index <= self.core.commit(),
         });
         self.overload.reset_credits();
+        if joint {
+            self.publisher.expedite_peers(); // The last copy may predate a new voter's first reply.
+        }
         self.shared.report.members.publish(current);
         self.follow_levels();
         self.network.wake(); // It tells the connections whom to dial.
