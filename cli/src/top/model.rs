@@ -24,7 +24,8 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn has_problem(&self) -> bool {
-        !self.report.problems.is_empty() || self.report.healing
+        let report = &self.report;
+        !report.problems.is_empty() || !report.refusals.is_empty() || report.healing
     }
 
     fn id(&self) -> (u32, u32) {

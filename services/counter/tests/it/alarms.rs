@@ -94,6 +94,9 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
     swap(&mut servers);
     servers.until_alarm("refusals", 1, "incarnation");
     servers.until_alarm("excluded", 1, "excluded: ");
+    until("top counts the nodes that refuse too", || {
+        top(&servers.cluster, 1).contains("alarms: 3")
+    });
     swap(&mut servers);
     servers.until_sound();
 
