@@ -83,7 +83,14 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
             config.longest_request()
         );
     }
-    migration::guard::check_start(config)?;
+    if migration::needs_import(config) {
+        return Err(format!(
+            "{} has data of ZooKeeper's own server, and this server would begin without it. Import it first \
+             (docs/zookeeper/migrating.md), or name another dataDir. In an ensemble, import only the last leader's \
+             data, and give the other servers new directories",
+            config.data_dir.display()
+        ));
+    }
     let metrics = config
         .metrics_addr
         .as_deref()

@@ -6,7 +6,7 @@
 mod checksum;
 mod compression;
 mod files;
-pub(crate) mod guard;
+mod guard;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -36,6 +36,7 @@ use crate::store::query::{EXPORT, Query};
 use crate::store::state::State;
 
 pub use files::find_log_dir;
+pub(crate) use guard::needs_import;
 
 /// Nodes are proposed in pieces of about this size.
 const PIECE: usize = 256 << 10;
@@ -83,9 +84,15 @@ impl Setup {
         let data = Files::find(data_dir, log_dir, !self.settings.trusts_log_alone)?.read()?;
         check_sizes(&data, &self.config)?;
         self.warn_of_unreadable(&data);
-        guard::during_import(&self.config, || {
-            with_node(self, |node, _| {
-                in_steps(&data, |step| propose(node, &Command::Import(step)))
+        with_node(self, |node, _| {
+            in_steps(&data, |step| {
+                let is_first = matches!(step, Import::Begin);
+                let answer = propose(node, &Command::Import(step))?;
+                if is_first {
+                    // Now the ensemble serves no client before the last step, or it has data already.
+                    guard::unmark(&self.config)?;
+                }
+                answer
             })
         })
     }
@@ -198,7 +205,7 @@ pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
 pub(crate) fn restore(node: &Node, data: &Data) -> Result<i64, String> {
     let attempt = getrandom::u64().map_err(|error| error.to_string())? as i64;
     let moved = in_steps(data, |step| {
-        propose(node, &Command::Restore { attempt, step })
+        propose(node, &Command::Restore { attempt, step })?
     })?;
     Ok(moved.zxid)
 }
@@ -254,6 +261,7 @@ fn with_node<T>(
     (setup.config.client_addr, setup.config.tls) = (None, None);
     let setup = own_address::settle(setup, &AtomicBool::new(false))?.ok_or("it was stopped")?;
     let shared = Shared::default();
+    guard::mark(&setup.config)?;
     let node = start_node(&setup, Machine::new(shared.clone()))?;
     let done = work(&node, &shared);
     let stopped = node.shutdown().map_err(|error| error.to_string());
@@ -262,14 +270,14 @@ fn with_node<T>(
     Ok(done)
 }
 
-/// Waits until the command was applied here.
-fn propose(node: &Node, command: &Command<'_>) -> Result<(), String> {
+/// Waits until the command was applied here, and returns the answer of the state machine.
+fn propose(node: &Node, command: &Command<'_>) -> Result<Result<(), String>, String> {
     let mut encoded = Vec::new();
     command.write(&mut encoded);
     loop {
         match node.propose(&encoded).and_then(|pending| pending.wait()) {
-            Ok(reply) if reply.bytes.is_empty() => return Ok(()),
-            Ok(reply) => return Err(String::from_utf8_lossy(&reply.bytes).into_owned()),
+            Ok(reply) if reply.bytes.is_empty() => return Ok(Ok(())),
+            Ok(reply) => return Ok(Err(String::from_utf8_lossy(&reply.bytes).into_owned())),
             // It was not applied, and will not be.
             Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Dropped) => {
                 if node.leader().is_none() && common::clients::due("no leader").is_some() {

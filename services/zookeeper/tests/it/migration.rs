@@ -118,12 +118,21 @@ fn an_import_that_was_killed_before_its_first_entry_lets_no_server_begin_empty()
     servers.kill(0);
     servers.restart(0);
     assert!(!servers.processes.until_exit(0).success());
-    servers.until_logged("its import has not ended");
+    servers.until_logged("Import it first");
 
     servers.restart(1);
     run(&servers, 0, "import", "--from", &data);
     servers.restart(0);
     assert_same_nodes(&mut servers.connect(0, Session::default(), 30_000));
+
+    // A server starts if its import is refused, because another one has come first.
+    servers.kill(0);
+    fs::write(data.join("ringraft-needs-import"), "").expect("written");
+    servers.processes.start(0, &mut import);
+    assert!(!servers.processes.until_exit(0).success());
+    servers.until_logged("has sessions or nodes already");
+    servers.restart(0);
+    servers.connect(0, Session::default(), 30_000);
 }
 
 #[test]
