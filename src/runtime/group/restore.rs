@@ -174,10 +174,13 @@ pub(crate) fn restore_state<D: Dir>(
         let applied = opened.last.0;
         return Err(StartError::StateAheadOfLog { applied, last });
     }
-    let waits_to_rejoin =
-        recovered.founding.is_none() && last == 0 && log.origin_files().origin()?.replaces;
+    let loss = recovered.data_loss.as_ref();
+    let replaces = loss.is_some_and(|loss| loss.replaces);
+    // Giving up founding forgets the peers and the loss.
+    let waits_to_join = recovered.founding.is_none() && last == 0;
+    let rejoins = replaces || waits_to_join && log.origin_files().origin()?.replaces;
     for entry in [opened.last, opened.resumes] {
-        let evidence = foreign_evidence(entry, log, recovered, config, waits_to_rejoin);
+        let evidence = foreign_evidence(entry, log, recovered, rejoins);
         if let Some(evidence) = evidence.filter(|_| reaches_log(entry.0)) {
             let applied = entry.0;
             return Err(StartError::ForeignState { applied, evidence });
@@ -193,10 +196,6 @@ pub(crate) fn restore_state<D: Dir>(
     let owes_checkpoint = opened.is_durable && newest.is_some() && newest == with_state;
     let holds = read_holds(log, config)?;
     let has_sessions = machine.kind() == Kind::Sessions;
-    let replaces = recovered
-        .data_loss
-        .as_ref()
-        .is_some_and(|loss| loss.replaces);
     let open_feed = |applied| {
         log.snapshots().open_feed(FeedStart {
             applied,
@@ -303,32 +302,25 @@ fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
 }
 
 /// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this
-/// log. A node that `waits_to_rejoin` has given up founding, and so has forgotten both its peers
-/// and the loss of its directory.
+/// log. `rejoins`: the operator has said that this member has lost its log, so the state is the one
+/// that it had.
 fn foreign_evidence<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,
     recovered: &Recovered,
-    config: &Config,
-    waits_to_rejoin: bool,
+    rejoins: bool,
 ) -> Option<&'static str> {
     if own == 0 {
         return None;
     }
     // Before a node applies anything, it has durably recorded a peer, or voted for itself.
     let has_run = log.known_peers().has_history() || recovered.vote.voted_for.is_some();
-    // The operator has said that this member has lost its log, so the state is the one that it had.
-    let rejoins = config.group.rejoin_with_empty_dir
-        && recovered
-            .data_loss
-            .as_ref()
-            .is_some_and(|loss| loss.replaces);
-    if !has_run && !rejoins && !waits_to_rejoin {
+    if !has_run && !rejoins {
         return Some(
             "the data directory is new, or was restored from a backup, and nothing has been applied from it",
         );
     }
-    let most = if recovered.data_loss.is_some() || waits_to_rejoin {
+    let most = if recovered.data_loss.is_some() || rejoins {
         MOST_ENTRIES
     } else {
         recovered.last_index + MOST_UNFLUSHED

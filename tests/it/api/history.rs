@@ -204,7 +204,10 @@ fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
 fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     let places = Places::new();
     let (machines, nodes) = running(&places, false);
-    for node in &nodes[1..] {
+    until("all have their seats", || {
+        nodes.iter().all(|node| node.status().open_seats.is_empty())
+    });
+    for node in &nodes {
         node.shutdown().expect("an orderly end");
     }
     places.wipe(2);
@@ -212,6 +215,8 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     let index = std::mem::replace(&mut machines[2].saved().index, 1 << 40);
     let builder = places.founder(2).rejoin_with_empty_dir(true);
     let node = builder.start(machines[2].clone()).expect("it starts");
+    node.shutdown().expect("an orderly end");
+    let [_first, node] = [0, 2].map(|at| places.start(at, machines[at].clone()));
     until("it waits to join", || node.members().list.is_empty());
     node.shutdown().expect("an orderly end");
 
