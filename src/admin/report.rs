@@ -264,6 +264,12 @@ impl GroupReport {
         self.role == "leader"
     }
 
+    /// Whether [`Status::excluded`] is among the problems.
+    #[doc(hidden)]
+    pub fn is_excluded(&self) -> bool {
+        self.problems.iter().any(|it| it.starts_with("excluded: "))
+    }
+
     /// Reports a group without rings, latencies and events.
     pub fn new(group: u32, status: &Status) -> Self {
         Self {

@@ -131,15 +131,6 @@ fn problems(survey: &Survey) -> Vec<String> {
         );
     }
     for group in survey.groups() {
-        if survey.leader(group).is_none() {
-            let other = survey.group(group).find(|(_, report)| report.leads());
-            let other = other.map_or(String::new(), |(node, _)| {
-                format!(": node {node} leads another history")
-            });
-            lines.push(format!(
-                "group {group} has no leader among these nodes{other}"
-            ));
-        }
         // An empty directory is no second group.
         let mut foundings = survey.foundings(group);
         foundings.retain(|founding, _| {
@@ -147,6 +138,20 @@ fn problems(survey: &Survey) -> Vec<String> {
                 .group(group)
                 .any(|(_, report)| report.founding == *founding && report.last > 0)
         });
+        if survey.leader(group).is_none() {
+            let none = format!("group {group} has no leader among these nodes");
+            lines.push(
+                match survey.group(group).find(|(_, report)| report.leads()) {
+                    None => none,
+                    Some((node, _)) if foundings.len() > 1 => {
+                        format!("{none}: node {node} leads another history")
+                    }
+                    Some((node, _)) => format!(
+                        "node {node} leads group {group}, but the first node of --peers is empty"
+                    ),
+                },
+            );
+        }
         if foundings.len() > 1 {
             let nodes: Vec<&Vec<u32>> = foundings.values().collect();
             lines.push(format!(

@@ -87,10 +87,15 @@ fn draw_groups(frame: &mut Frame<'_>, area: Rect, model: &Model, rows: &[&model:
     let table = rows.iter().map(|row| {
         let report = &row.report;
         let total = row.hop("total");
+        let role = if report.is_excluded() {
+            "excluded"
+        } else {
+            &report.role
+        };
         let cells = [
             report.group.to_string(),
             row.node.to_string(),
-            report.role.clone(),
+            role.to_owned(),
             report.term.to_string(),
             count(row.rate),
             report.applied.to_string(),
@@ -213,11 +218,11 @@ fn progress(report: &GroupReport) -> Vec<String> {
     }
     for peer in report.peers.iter().filter(|peer| !peer.caught_up) {
         let (id, behind) = (peer.id, report.last.saturating_sub(peer.matched));
-        let state = if peer.active { "" } else { ", does not answer" };
-        lines.push(format!(
-            "node {id} is {} entries behind{state}",
-            count(behind)
-        ));
+        lines.push(if peer.active {
+            format!("node {id} is {} entries behind", count(behind))
+        } else {
+            format!("node {id} does not answer")
+        });
     }
     lines
 }

@@ -95,7 +95,18 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
     servers.until_alarm("refusals", 1, "incarnation");
     servers.until_alarm("excluded", 1, "excluded: ");
     until("top counts the nodes that refuse too", || {
-        top(&servers.cluster, 1).contains("alarms: 3")
+        let screen = top(&servers.cluster, 1);
+        screen.contains("alarms: 3") && screen.contains("3     excluded")
+    });
+    until("the empty node does not hide the leader", || {
+        admin(&servers.cluster, 3, "status")
+            .1
+            .contains("leads group 0, but")
+    });
+    until("a wait names the exclusion", || {
+        admin(&servers.cluster, 1, "--timeout 1 wait --member 3")
+            .1
+            .contains("node 3 is excluded")
     });
     swap(&mut servers);
     servers.until_sound();
