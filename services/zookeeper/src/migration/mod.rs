@@ -89,7 +89,7 @@ impl Setup {
                 let is_first = matches!(step, Import::Begin);
                 let answer = propose(node, &Command::Import(step))?;
                 if is_first {
-                    // Now the ensemble serves no client before the last step, or it has data already.
+                    // The ensemble now serves no client before the last step, or already has data.
                     guard::unmark(&self.config)?;
                 }
                 answer
