@@ -88,6 +88,16 @@ fn reached_us(reference_us: u64, steady_us: u64, wall_us: u64) -> u64 {
     }
 }
 
+/// The time until a timer is due. The last applied entry may be ahead of the log time that is
+/// `reached_us`, but its time stands still: a delay measured from there would repeat.
+fn delay_us(due_us: u64, applied_us: u64, reached_us: u64) -> u64 {
+    if due_us <= applied_us {
+        0
+    } else {
+        due_us.saturating_sub(reached_us)
+    }
+}
+
 impl Apply {
     /// Stops a node whose timers are not those of the others.
     #[cold]
@@ -123,8 +133,7 @@ impl Apply {
         }
         let offset_us = self.shared.log_offset_us.load(Ordering::Relaxed);
         let reference_us = self.shared.log_reference_us.load(Ordering::Relaxed);
-        let log_us =
-            reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us).max(self.time_us);
+        let log_us = reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us);
         let mut pause_us = u64::MAX;
         let most = ROUND.min(propose.gauge().capacity() / 4);
         for (due_us, key) in self.effects.timers.by_time().take(most) {
@@ -132,7 +141,7 @@ impl Apply {
                 (slot.kind, slot.token, slot.is_large) = (ProposalKind::Timer, key, false);
                 slot.inline.clear();
             };
-            pause_us = match due_us.saturating_sub(log_us) {
+            pause_us = match delay_us(due_us, self.time_us, log_us) {
                 0 if round.in_flight == 0 && !round.may_begin(&self.shared) => HELD_BACK_US,
                 0 if propose.try_send(fill).is_ok() => 0,
                 0 => RETRY_US,
@@ -162,6 +171,13 @@ mod tests {
             reached,
             [9_000_000, 8_500_000, 9_000_000, 9_000_000, 9_000_000]
         );
+    }
+
+    #[test]
+    fn a_timer_just_after_the_last_entry_needs_one_wake_up() {
+        let delays = [9_000, 9_001].map(|due_us| delay_us(due_us, 9_000, 4_000));
+        assert_eq!(delays, [0, 5_001]);
+        assert_eq!(delay_us(9_001, 9_000, 4_000 + 5_001), 0);
     }
 
     #[test]
