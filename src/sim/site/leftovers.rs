@@ -69,6 +69,13 @@ impl Site<'_> {
     /// but one member meanwhile.
     pub(super) fn run_copy(&mut self, original: usize, partner: usize) -> CheckResult {
         let at = self.copy_beside(original);
+        // A peer whose list has this line takes the copy for the member, which has moved.
+        let line = self.servers[at].line();
+        let mut lines = self.servers[..OWN].iter().flat_map(|server| &server.list);
+        if lines.any(|it| (it.id, &it.addr) == (line.id, &line.addr)) {
+            self.counts.add("exempt: copy at a listed address");
+            self.servers[at].address = format!("s{at}:60001");
+        }
         if self.rng.chance(500_000) {
             self.network.state().partition(1 << original | 1 << partner);
         }
