@@ -304,9 +304,12 @@ fn a_waiting_subscriber_is_told_that_its_node_was_removed() {
             .map_ok(drop)
     };
     assert_eq!(poll(), Poll::Pending);
-    let members = three.nodes[0].members();
-    let change = three.nodes[0].change_members(&members.list[..2], members.index);
-    change.and_then(answer).expect("changed");
+    // A new leader may still be writing the seats.
+    until("the node is removed", || {
+        let members = three.nodes[0].members();
+        let change = three.nodes[0].change_members(&members.list[..2], members.index);
+        change.and_then(answer).is_ok()
+    });
     until("it is told", || {
         woken.0.swap(false, SeqCst) && poll() == Poll::Ready(Err(SubscribeError::Removed))
     });
