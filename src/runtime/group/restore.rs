@@ -26,7 +26,7 @@ use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
 use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
-use crate::flow::context::StartState;
+use crate::flow::context::{StartState, replaces_lost_directory};
 use crate::flow::gap::Gap;
 use crate::state_machine::call::attempt;
 use crate::state_machine::changes::Changes;
@@ -174,8 +174,7 @@ pub(crate) fn restore_state<D: Dir>(
         let applied = opened.last.0;
         return Err(StartError::StateAheadOfLog { applied, last });
     }
-    let loss = recovered.data_loss.as_ref();
-    let replaces = loss.is_some_and(|loss| loss.replaces);
+    let replaces = replaces_lost_directory(recovered);
     // Giving up founding forgets the peers and the loss.
     let waits_to_join = recovered.founding.is_none() && last == 0;
     let rejoins = replaces || waits_to_join && log.origin_files().origin()?.replaces;
