@@ -308,7 +308,11 @@ fn a_waiting_subscriber_is_told_that_its_node_was_removed() {
     until("the node is removed", || {
         let members = three.nodes[0].members();
         let change = three.nodes[0].change_members(&members.list[..2], members.index);
-        change.and_then(answer).is_ok()
+        match change.and_then(answer) {
+            Ok(_) => true,
+            Err(ringraft::ChangeError::InProgress) => false,
+            Err(error) => panic!("{error}"),
+        }
     });
     until("it is told", || {
         woken.0.swap(false, SeqCst) && poll() == Poll::Ready(Err(SubscribeError::Removed))
