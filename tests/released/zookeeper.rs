@@ -13,7 +13,7 @@ use test_support::zookeeper::{
 
 use crate::cluster::{Cluster, Nodes, Outcome, Server};
 use crate::nacos::http_client;
-use crate::release::{Build, Release};
+use crate::release::{Build, Release, root, run};
 use crate::stored::read_back;
 
 const SET_ACL: i32 = 7;
@@ -29,6 +29,11 @@ const USERS: &str =
 const RESTORED: Nodes = Nodes {
     first_port: ZooKeeper::PORTS + 90,
     count: 1,
+};
+/// The ensemble of the archive `zookeeper-importing`. Only node 1 has run.
+const IMPORTING: Nodes = Nodes {
+    count: 3,
+    ..RESTORED
 };
 /// No session ends while a test runs.
 const SESSION_MS: i32 = 3_600_000;
@@ -275,4 +280,43 @@ fn record() {
     fs::write(dir.path().join("state.json"), format!("{state:#}\n")).expect("written");
     cluster.kill_all();
     release.pack("zookeeper-restored", dir.path());
+}
+
+#[test]
+fn a_server_does_not_begin_empty_after_the_interrupted_import_of_a_release() {
+    let releases = Release::all().into_iter();
+    for release in releases.filter(|release| release.includes("3b790237")) {
+        let golden = release.unpack("zookeeper-importing");
+        let mut cluster = Cluster::new(IMPORTING, golden.path());
+        // Without a node, the start would be refused anyway.
+        assert!(cluster.data(1).join("ringraft/group-0/identity").exists());
+        cluster.start::<ZooKeeper>(Build::current(), 1);
+        assert!(!cluster.processes.until_exit(1).success());
+        let log = cluster.processes.log();
+        assert!(log.contains("Import it first"), "{log}");
+    }
+}
+
+/// Kills an import that has created its node, and waits for a majority.
+#[test]
+#[ignore = "tests/released/run record"]
+fn record_import() {
+    let (release, build) = (Release::chosen(), Build::released());
+    if !release.includes("3b790237") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = Cluster::new(IMPORTING, dir.path());
+    let data = cluster.data(1);
+    ZooKeeper::command(&build, IMPORTING, 1, &data); // Writes the configuration.
+    let original = root().join("services/zookeeper/tests/golden/zookeeper-3.8/version-2");
+    run(Command::new("cp").arg("-r").args([&original, &data]));
+    let mut import = build.command("ringraft-zookeeper");
+    import.args(["import", "--from"]);
+    import.args([&data, &data.with_extension("cfg")]);
+    let processes = &mut cluster.processes;
+    processes.start(1, &mut import);
+    processes.until("the import waits", || processes.log().find("no leader yet"));
+    processes.kill(1);
+    release.pack("zookeeper-importing", dir.path());
 }

@@ -36,28 +36,39 @@
 //! |---|---|
 //! | `versions` | three nodes with a version of the commands and claimed sessions, both in the snapshot and after it; a file of `write_backup` |
 //! | `versions-on-disk` | the same on one node with a state on disk |
+//!
+//! From 3b790237 on, the journals have version 3, and there are these cases:
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `overlap` | a journal with overlapping rounds, and a hole among those that were in flight |
+//! | `changes` | a state on disk with saved changes: timers, outputs, sessions, claims and a version |
 
+mod changes;
 mod claims;
 mod client;
 mod conversation;
 mod feed;
+mod giving_up;
 mod notes;
+mod overlap;
 mod port;
 mod writer;
 
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::Duration;
 
 use ringraft::session::{Answer, Request, SessionLimits};
 use ringraft::{
-    Config, Consistency, GroupConfig, Host, Member, Node, NodeId, Sessions, StartError,
+    Builder, Config, Consistency, GroupConfig, Host, Member, Node, NodeId, Sessions, StartError,
     StartOptions,
 };
 use serde::{Deserialize, Serialize};
 use storage::inspect::{Dumped, ReadOnly, dump, inspect};
 use storage::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER};
-use storage::{Disk, Log};
+use storage::{Dir, Disk, Log, Recovered};
 use test_support::processes::{DEADLINE, Processes};
 
 use self::notes::{FIRED, Notes};
@@ -78,6 +89,7 @@ struct Case {
     nodes: Vec<u32>,
     sessions: bool,
     is_on_disk: bool,
+    saves_changes: bool,
     follows_list: bool,
     emits: bool,
     /// The whole feed of a state machine that emits.
@@ -151,13 +163,18 @@ impl Case {
                 let notes = Notes {
                     settings: self.settings.clone(),
                     file: self.is_on_disk.then(|| dir.join(format!("{id}.state"))),
+                    saves_changes: self.saves_changes,
                     emits: self.emits,
                     newest_version: group.version,
                     ..Notes::default()
                 };
                 let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
                 let node = when_free(|| {
-                    if self.sessions {
+                    if self.saves_changes {
+                        // An interim checkpoint would replace the changes.
+                        let builder = Builder::from(config.clone());
+                        builder.max_replay_time(Duration::MAX).start(sessions())
+                    } else if self.sessions {
                         options.clone().start(config.clone(), sessions())
                     } else {
                         options.clone().start(config.clone(), notes.clone())
@@ -522,14 +539,37 @@ fn the_stored_commit_indexes_and_confirmed_addresses_are_read() {
             // The host replays its journal, without which the log does not open.
             let host = when_free(|| Host::start(case.config(dir, id, 0).host));
             host.expect("it starts").shutdown().expect("no fault");
-            let stored = inspect(&group).expect("read");
-            let owner = &stored.identity.value().expect("intact").identity;
-            let mut options = storage::Options::default();
-            options.machine.clone_from(&owner.machine);
-            let opened = Log::open(Disk::new(&group), options, owner.cluster_id, 0, id.into());
-            assert_eq!(opened.expect("it opens").0.committed(), committed);
+            let (log, _) = open_log(Disk::new(&group), &group);
+            assert_eq!(log.committed(), committed);
         }
     });
+}
+
+/// Opens the log of group 0 without its node. `disk` stands for the folder `group`.
+fn open_log<D: Dir>(disk: D, group: &Path) -> (Log<D>, Recovered) {
+    let stored = inspect(group).expect("read");
+    let owner = &stored.identity.value().expect("intact").identity;
+    let mut options = storage::Options::default();
+    options.machine.clone_from(&owner.machine);
+    Log::open(disk, options, owner.cluster_id, 0, owner.node_id).expect("it opens")
+}
+
+fn find(bytes: &[u8], note: &str) -> Option<usize> {
+    let mut places = bytes.windows(note.len());
+    places.position(|place| place == note.as_bytes())
+}
+
+/// Zeroes a segment below `dir` from this note on. Returns whether a segment had the note.
+fn erase_from(dir: &Path, note: &str) -> bool {
+    for segment in files(dir, ".seg") {
+        let mut bytes = fs::read(&segment).expect("read");
+        if let Some(at) = find(&bytes, note) {
+            bytes[at..].fill(0);
+            fs::write(segment, bytes).expect("written");
+            return true;
+        }
+    }
+    false
 }
 
 /// Reads it by `docs/file_format.md`, without the code under test.

@@ -12,12 +12,14 @@
 //! An upgrade of the commands adds the note `version N`.
 
 use std::fs;
-use std::io::{self, Read};
-use std::path::PathBuf;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 use ringraft::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, SessionEnd, StateMachine,
+    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Index, SessionEnd,
+    StateMachine,
 };
+use serde::{Deserialize, Serialize};
 
 pub(super) const FIRED: &str = "fired ";
 pub(super) const VERSION: &str = "version ";
@@ -32,12 +34,41 @@ pub(super) struct Notes {
     pub(super) settings: Vec<String>,
     /// For a state on disk: the file with the last checkpoint and its text, in JSON.
     pub(super) file: Option<PathBuf>,
+    /// Whether a second file gets a [`SavedBatch`] for each batch since the checkpoint.
+    pub(super) saves_changes: bool,
+    /// The length of the text in both files.
+    pub(super) saved_bytes: usize,
     /// Whether each entry has the output `reply NUMBER`, and each end of a session `end of ID`.
     pub(super) emits: bool,
     pub(super) newest_version: u16,
 }
 
+/// A line of JSON in the file of the changes.
+#[derive(Deserialize, Serialize)]
+pub(super) struct SavedBatch {
+    pub(super) changes: Vec<u8>,
+    added_text: String,
+}
+
+/// Reads the batches that follow the checkpoint in `file`.
+pub(super) fn saved_batches(file: &Path) -> io::Result<Vec<SavedBatch>> {
+    let file = changes_file(file);
+    if !file.exists() {
+        return Ok(Vec::new());
+    }
+    let parse = |line: &str| Ok(serde_json::from_str(line)?);
+    fs::read_to_string(file)?.lines().map(parse).collect()
+}
+
+fn changes_file(file: &Path) -> PathBuf {
+    file.with_extension("changes")
+}
+
 impl Notes {
+    fn file(&self) -> &Path {
+        self.file.as_ref().expect("a state on disk")
+    }
+
     fn add(&mut self, note: &str) -> u64 {
         self.text.extend_from_slice(note.as_bytes());
         self.text.push(b'\n');
@@ -117,19 +148,46 @@ impl StateMachine for Notes {
     }
 }
 
-/// The process is killed only between two checkpoints, so the file needs no flush.
+/// The process is killed only between two saves, so the files need no flush.
 impl DurableState for Notes {
     fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
         let saved = serde_json::to_vec(&(checkpoint.to_bytes(), &self.text))?;
-        fs::write(self.file.as_ref().expect("a file"), saved).map(|()| None)
+        fs::write(self.file(), saved)?;
+        if self.saves_changes {
+            fs::write(changes_file(self.file()), "")?;
+        }
+        self.saved_bytes = self.text.len();
+        Ok(None)
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
-        let Some(file) = self.file.as_ref().filter(|file| file.exists()) else {
-            return Ok(None);
-        };
-        let (checkpoint, text): (Vec<u8>, _) = serde_json::from_slice(&fs::read(file)?)?;
-        self.text = text;
-        Checkpoint::from_bytes(&checkpoint).map(Some)
+        let mut checkpoint = None;
+        if self.file().exists() {
+            let (bytes, text): (Vec<u8>, _) = serde_json::from_slice(&fs::read(self.file())?)?;
+            self.text = text;
+            checkpoint = Some(Checkpoint::from_bytes(&bytes)?);
+        }
+        for batch in saved_batches(self.file())? {
+            self.text.extend_from_slice(batch.added_text.as_bytes());
+        }
+        self.saved_bytes = self.text.len();
+        Ok(checkpoint)
+    }
+
+    fn save_changes(&mut self, _index: Index, changes: &[u8]) -> io::Result<()> {
+        let line = serde_json::to_string(&SavedBatch {
+            changes: changes.into(),
+            added_text: String::from_utf8_lossy(&self.text[self.saved_bytes..]).into(),
+        })? + "\n";
+        self.saved_bytes = self.text.len();
+        let path = changes_file(self.file());
+        let mut file = fs::File::options().create(true).append(true).open(path)?;
+        file.write_all(line.as_bytes())
+    }
+
+    fn load_changes(&mut self) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let batches = saved_batches(self.file())?.into_iter();
+        let changes = batches.map(|batch| batch.changes).collect();
+        Ok(self.saves_changes.then_some(changes))
     }
 }

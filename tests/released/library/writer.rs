@@ -15,13 +15,13 @@ use test_support::wait::until;
 use super::claims::ClaimedSession;
 use super::notes::{FIRED, Notes, POISON, POISON_TIMER, VERSION};
 use super::{
-    Case, Group, Running, SOON_US, feed, members, open_session, propose, read_case, request,
-    stored_commit_index,
+    Case, Group, Running, SOON_US, erase_from, feed, find, members, open_session, overlap, propose,
+    read_case, request, stored_commit_index,
 };
-use crate::release::{Build, Release, files, from_script, run};
+use crate::release::{Build, Release, from_script, run};
 
 /// Each has ten ports.
-const CASES: [&str; 13] = [
+const CASES: [&str; 15] = [
     "plain",
     "sessions",
     "groups",
@@ -35,6 +35,8 @@ const CASES: [&str; 13] = [
     "seats",
     "versions",
     "versions-on-disk",
+    "overlap",
+    "changes",
 ];
 const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
 
@@ -66,6 +68,8 @@ fn record() {
         let mut case = read_case(&dir);
         if ["groups", "direct"].contains(&name) {
             keep_only_in_journal(&case, &dir);
+        } else if name == "overlap" {
+            overlap::cut_power(&dir);
         }
         if case.is_on_disk {
             continue; // Only a running node can back up such a state.
@@ -95,24 +99,13 @@ fn write_case(case: &Case, dir: &Path) {
 /// Does what a power failure may do: a segment that was not flushed loses its last note, which the
 /// journal has.
 fn keep_only_in_journal(case: &Case, dir: &Path) {
-    let find = |bytes: &[u8], note: &str| {
-        let mut places = bytes.windows(note.len());
-        places.position(|place| place == note.as_bytes())
-    };
     let journal = fs::read(dir.join("1/journal-0")).expect("a journal");
     let mut lost = 0;
     for group in &case.groups {
         let note = group.notes.last().expect("a note");
-        if find(&journal, note).is_none() {
-            continue;
-        }
-        for segment in files(&dir.join(format!("1/group-{}", group.id)), ".seg") {
-            let mut bytes = fs::read(&segment).expect("read");
-            if let Some(at) = find(&bytes, note) {
-                bytes[at..].fill(0);
-                fs::write(segment, bytes).expect("written");
-                lost += 1;
-            }
+        let folder = dir.join(format!("1/group-{}", group.id));
+        if find(&journal, note).is_some() && erase_from(&folder, note) {
+            lost += 1;
         }
     }
     let is_enough = lost >= case.groups.len().min(2);
@@ -158,6 +151,14 @@ fn write() {
             case.emits = true;
             case.holds = vec![("export".into(), 1 << 30), ("index".into(), 1 << 20)];
         }
+        "changes" => {
+            case.sessions = true;
+            case.is_on_disk = true;
+            case.saves_changes = true;
+            case.emits = true;
+            case.holds = vec![("export".into(), 1 << 30)];
+            raise_version(&mut case.groups[0]);
+        }
         _ => {}
     }
     case.follows_list = name == "list";
@@ -173,6 +174,10 @@ fn write() {
         group.members = members(&nodes[0]);
         group.founding = nodes[0].status().founding;
     }
+    if name == "overlap" {
+        running.shut_down();
+        overlap::write_rounds(&mut case, dir);
+    }
     write_case(&case, dir);
     kill_process(getpid(), Signal::KILL).expect("killed");
 }
@@ -183,7 +188,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
     if name == "groups" {
         delete_groups(case, &mut running, dir);
     }
-    let has_timers = ["timers", "checkpoints", "feed"].contains(&name);
+    let has_timers = ["timers", "checkpoints", "feed", "changes"].contains(&name);
     let first = &running.groups[0][0];
     for node in &running.groups[0] {
         for (name, max_bytes) in &case.holds {
@@ -201,7 +206,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
             case.subscribe_from = Some((next, case.groups[0].notes.len()));
         }
         write_round(case, &running, round);
-        if name.starts_with("versions") {
+        if name.starts_with("versions") || name == "changes" {
             let session = ClaimedSession::open(first, 0x4b00 + u64::from(round));
             case.groups[0].notes.push(session.note());
             case.groups[0].claimed.push(session);
@@ -253,10 +258,6 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
 
 /// The snapshots have version 1 of the commands, and the log after them switches to version 2.
 fn write_two_versions(case: &mut Case, name: &str, dir: &Path) -> Running {
-    let raise_version = |group: &mut Group| {
-        group.version += 1;
-        group.notes.push(format!("{VERSION}{}", group.version));
-    };
     raise_version(&mut case.groups[0]);
     let unwritten = case.groups[0].clone();
     write_with_snapshots(case, name, dir).shut_down();
@@ -274,6 +275,11 @@ fn write_two_versions(case: &mut Case, name: &str, dir: &Path) -> Running {
         });
     }
     running
+}
+
+fn raise_version(group: &mut Group) {
+    group.version += 1;
+    group.notes.push(format!("{VERSION}{}", group.version));
 }
 
 /// Adds a backup of a state that no node has run.

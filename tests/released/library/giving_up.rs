@@ -1,0 +1,58 @@
+//! `giving-up.tar.gz`: two directories of a group that had lost records, and crashed while it gave
+//! up founding. Both have a marked file `heal`. `before` has the old `identity`, and `after` the
+//! new one.
+
+use std::fs;
+
+use storage::{Disk, Log, Member, Membership, Options};
+
+use super::open_log;
+use crate::release::Release;
+
+const CLUSTER: u64 = 0xC1;
+const LOST_INDEX: u64 = 9;
+
+#[test]
+fn a_stored_loss_ends_only_if_the_directory_has_given_up_founding() {
+    let releases = Release::all().into_iter();
+    for release in releases.filter(|release| release.includes("3b790237")) {
+        let golden = release.unpack("giving-up");
+        for (name, expected) in [("before", Some(LOST_INDEX)), ("after", None)] {
+            let group = golden.path().join(name);
+            let heal = fs::read(group.join("heal")).expect("read");
+            assert_eq!(heal[14], 8, "the flags of {name}");
+            let (_log, found) = open_log(Disk::new(&group), &group);
+            assert_eq!(found.data_loss.map(|loss| loss.upto), expected, "{name}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "tests/released/run record"]
+fn record() {
+    let release = Release::chosen();
+    if !release.includes("3b790237") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    for name in ["before", "after"] {
+        let (group, mut options) = (dir.path().join(name), Options::default());
+        let founders = [1, 2, 3].map(|id| Member::voter(id, format!("127.0.0.1:{id}")));
+        options.founding = Some(Membership::new(1, 0, founders.into()).expect("valid"));
+        let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, 1);
+        let mut log = opened.expect("it opens").0;
+        log.lost_records(LOST_INDEX, 2).expect("written");
+        let give_up = || log.origin_files().give_up_founding(CLUSTER, 5);
+
+        let obstacle = group.join("identity.tmp");
+        fs::create_dir(&obstacle).expect("created");
+        give_up().expect_err("it ends after the mark");
+        fs::remove_dir(obstacle).expect("removed");
+        if name == "after" {
+            let marked = fs::read(group.join("heal")).expect("read");
+            give_up().expect("written");
+            fs::write(group.join("heal"), marked).expect("written");
+        }
+    }
+    release.pack("giving-up", dir.path());
+}
