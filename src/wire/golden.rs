@@ -17,7 +17,7 @@ use crate::wire::ready::{self, READY, ReadyMessage};
 use crate::wire::tests::every_message;
 use crate::wire::time::{self, TIME, TimeMessage};
 use crate::wire::transfer::{self, TransferMessage};
-use crate::wire::{FORWARD, Head, encode, forward};
+use crate::wire::{FORWARD, Head, MEMBER_MESSAGE, encode, forward};
 
 const GOLDEN: &str = include_str!("golden.txt");
 
@@ -182,6 +182,7 @@ fn lines() -> String {
         digest::encode_outputs(message).as_ref(),
         &message,
     );
+    add(MEMBER_MESSAGE, &[], &"message of the embedder");
     lines
 }
 
