@@ -1,20 +1,41 @@
 //! The checks of a site, and what each one exempts.
 //!
-//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in
-//! `docs/life-cycle-rules.md`.
+//! A *rollback* lets a majority forget a promise, which Raft cannot prevent: a voter returns from
+//! an earlier copy, or a group begins twice with one backup (`histories.rs`). Its history counts as
+//! rolled back for the rest of the run. A name in quotes is a counter, after `exempt:`. The other
+//! exemptions are not counted.
 //!
 //! | check | exempt, and why |
 //! |---|---|
-//! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone (`histories.rs`): Raft cannot prevent that |
+//! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
-//! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
+//! | *nodes that serve agree*: once the site is right, all members have the same state | a member that the digests stop during the check |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
-//! | the promises for a meeting of two histories | see `meetings.rs` |
-//! | *only a changed list changes the members*: a majority of the voters has it | none: an administrator's change, a reset and a replaced directory are other causes |
-//! | *no command is needed*: for one proper move on a site that was right | a history that was rolled back, or skips a command |
-//! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | none |
-//! | *the operator can put things right* (`remedies.rs`) | none |
+//! | *no fault without a cause*; *a node starts* (`server.rs`) | a disk whose power is about to fail; digests that differ after a rollback; a list that the start has to refuse |
+//! | *only a changed list changes the members*: a majority of the voters has it | a list still counts for a connection timeout after its end. An administrator's change, a reset and a replaced directory are other causes |
+//! | *no command is needed*: for one proper move (`moves.rs`) on a site that was right | every move after any rollback or skipped command; an empty clone at an address that any server lists for its id, even a stopped one |
+//! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | the directory of a node that a reset has excluded |
+//! | *the operator can put things right* (`remedies.rs`) | none, but a remedy may stop the cluster beside, or found either cluster anew |
+//! | *a settled group is not stopped*: no holder of one of its seats is excluded (`meetings.rs`, like the next rows) | the operator's reset on a member's directory; a rollback; a holder whose log lacks its seat, as an empty one does; a joint change of the members |
+//! | *a settled majority serves*: without faults, holders that run at their addresses and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands |
+//! | *a meeting is not silent*: both nodes show a refusal | a site that is right; nodes of which neither has the other's id and address as a voter; a node that is excluded, or has applied nothing |
+//! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | the same; the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
+//! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a site that is not right; an id that another running process has |
+//!
+//! The operator also avoids these cases (`moves.rs`, `leftovers.rs`), so no check sees them. Those
+//! with a copy are the limits of promise 3 in `docs/life-cycle-rules.md`.
+//!
+//! | avoided case | why |
+//! |---|---|
+//! | "copy at a listed address": a member lists the copy's address for the original's id. The copy gets another address | that member counts its vote, and acknowledged writes can be lost |
+//! | a copy in a group of one or two voters; the old machine of an only voter | it elects itself, or votes |
+//! | an old machine that boots before all members know of the move | they count its vote |
+//! | a copy that announces another address than its own, or whose seat has no confirmed address | no peer can tell it from the original |
+//! | an empty clone of an only voter | it would found a group of its own |
+//!
+//! The operator starts a copy, leaves a machine behind, or skips a command only while all members
+//! run, hold their seats and have the same members. The skipped entry is one that no run reaches.
 
 use std::sync::Arc;
 

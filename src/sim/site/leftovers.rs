@@ -34,7 +34,7 @@ impl Site<'_> {
     }
 
     /// Gives the machine beside `original` a copy of its directory, and returns that machine.
-    fn copy_beside(&mut self, original: usize) -> usize {
+    pub(super) fn copy_beside(&mut self, original: usize) -> usize {
         let server = &mut self.servers[original];
         server.look();
         let disk = server.dir.disk.power_cut(Loss::Nothing);
@@ -57,7 +57,7 @@ impl Site<'_> {
     }
 
     /// The wanted list, with the line of this server in place of the one with its id.
-    fn list_with(&self, at: usize) -> Vec<Member> {
+    pub(super) fn list_with(&self, at: usize) -> Vec<Member> {
         let own = self.servers[at].line();
         let lines = self.wanted_list().into_iter();
         lines
@@ -66,12 +66,13 @@ impl Site<'_> {
     }
 
     /// A copy of a member's directory runs on another machine. The original may be cut off from all
-    /// but one member meanwhile.
+    /// but one member meanwhile. The site [is steady](Self::is_steady).
     pub(super) fn run_copy(&mut self, original: usize, partner: usize) -> CheckResult {
         let at = self.copy_beside(original);
         // A peer whose list has this line takes the copy for the member, which has moved.
         let line = self.servers[at].line();
-        let mut lines = self.servers[..OWN].iter().flat_map(|server| &server.list);
+        let peers = self.wanted.iter().filter(|peer| **peer != original);
+        let mut lines = peers.flat_map(|peer| &self.servers[*peer].list);
         if lines.any(|it| (it.id, &it.addr) == (line.id, &line.addr)) {
             self.counts.add("exempt: copy at a listed address");
             self.servers[at].address = format!("s{at}:60001");

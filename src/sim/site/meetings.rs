@@ -1,13 +1,6 @@
 //! The promises for a meeting of two histories (`docs/life-cycle-rules.md`), checked by what the
-//! clients were told and what the operator has done.
-//!
-//! | check | exempt, and why |
-//! |---|---|
-//! | *a settled group is not stopped*: no holder of one of its seats is excluded | the operator's reset on a member's directory; a rollback |
-//! | *a settled majority serves*: without faults, holders that run at their addresses and list each other rightly | the same; holders that skip different commands |
-//! | *a meeting is not silent*: both nodes show a refusal | none |
-//! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | none |
-//! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | clusters with different names; a restored group beside a leftover that does not serve; a history beside its ancestor |
+//! clients were told and what the operator has done. `checks.rs` lists the checks and their
+//! exemptions.
 
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::site::Site;

@@ -184,6 +184,56 @@ fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> Che
     serve(&mut site)
 }
 
+const LISTED_COPY: &str = "exempt: copy at a listed address";
+
+/// Three steady members. Server `lister` has the machine beside server 0 in its list, as node 1.
+fn site_that_lists_a_copy(lister: usize) -> Result<Site<'static>, Violation> {
+    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.run_for(2_000_000)?;
+    let mut list = site.list_with(OWN);
+    if !site.wanted.contains(&lister) {
+        list.push(site.servers[lister].line());
+    }
+    site.restart_all(&[lister], &list)?;
+    site.run_for(1_000_000)?;
+    assert!(site.is_steady() && site.servers[lister].running.is_some());
+    Ok(site)
+}
+
+#[test]
+fn a_copy_is_exempt_only_if_a_member_lists_its_address() -> CheckResult {
+    for (lister, is_stopped, exemptions) in [(1, false, 1), (3, false, 0), (3, true, 0)] {
+        let mut site = site_that_lists_a_copy(lister)?;
+        if is_stopped {
+            site.stop(lister)?;
+        }
+        site.run_copy(0, 2)?;
+        let copy = (OWN, site.servers[0].dir.incarnation);
+        assert!(site.directories.contains(&copy), "the copy has not run");
+        assert_eq!(site.counts.of(LISTED_COPY), exemptions, "s{lister}");
+        site.settle(false, true)?;
+    }
+    Ok(())
+}
+
+/// The reason for that exemption.
+#[test]
+fn a_copy_forms_a_majority_only_with_a_member_that_lists_its_address() -> CheckResult {
+    for (partner, serves) in [(1, true), (2, false)] {
+        let mut site = site_that_lists_a_copy(1)?;
+        site.stop(0)?;
+        site.stop(3 - partner)?;
+        let copy = site.copy_beside(0);
+        site.restart_all(&[copy], &site.list_with(copy))?;
+        let since_us = site.now_us;
+        site.run_for(3_000_000)?;
+        let served = site.clients.served(partner, since_us);
+        assert_eq!(served.is_some(), serves, "s{partner}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
