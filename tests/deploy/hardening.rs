@@ -26,7 +26,7 @@ pub fn check_exposure(name: &str) {
     }
     let file = format!(
         "{}/deploy/systemd/{name}.service",
-        env!("CARGO_MANIFEST_DIR")
+        test_support::root().display()
     );
     let report = output(&["systemd-analyze", "security", "--offline=true", &file]);
     let report = report.expect("systemd-analyze rates the unit");

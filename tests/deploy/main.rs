@@ -16,7 +16,6 @@ mod pods;
 mod scenario;
 mod systemd;
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 use std::{env, fs, thread};
@@ -99,6 +98,6 @@ fn is_selected(name: &str) -> bool {
 
 /// The text of a file in `deploy/`.
 fn read(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    let path = test_support::root().join("deploy");
     fs::read_to_string(path.join(name)).unwrap_or_else(|error| panic!("deploy/{name}: {error}"))
 }

@@ -8,7 +8,6 @@
 mod targets;
 
 use std::fs;
-use std::path::Path;
 
 use targets::TARGETS;
 use test_support::replay::replay;
@@ -23,7 +22,7 @@ fn all_corpus_inputs_pass() {
 /// Each target needs a binary for the fuzzer.
 #[test]
 fn every_target_has_a_fuzzer_binary() {
-    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
+    let fuzz = test_support::root().join("fuzz");
     let manifest = fs::read_to_string(fuzz.join("Cargo.toml")).expect("the fuzz manifest");
     for target in TARGETS {
         let path = format!("fuzz_targets/{}.rs", target.name);

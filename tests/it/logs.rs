@@ -3,16 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::workspace::root;
+
 /// A `tracing` event in the sources.
 struct LogLine {
     place: String,
     level: String,
     fields: Vec<String>,
     text: String,
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The source files of the product, without the simulator and the tests.

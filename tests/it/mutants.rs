@@ -8,11 +8,9 @@
 )]
 mod list;
 
-use std::path::Path;
-
 #[test]
 fn every_planted_bug_applies_to_the_code() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = test_support::root();
     let mutants = list::read(root).unwrap_or_else(|error| panic!("{error}"));
     assert!(mutants.len() >= 20, "only {} planted bugs", mutants.len());
     for mutant in &mutants {

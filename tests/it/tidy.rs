@@ -162,6 +162,25 @@ fn no_test_is_in_a_target_that_is_never_tested() {
     assert!(seen > 30, "found only {seen} source files");
 }
 
+/// Cargo does not discover the targets of these two packages.
+#[test]
+fn every_example_and_integration_test_is_in_its_manifest() {
+    let targets = || CRATES.iter().flat_map(|member| &member.targets);
+    for folder in ["examples", "tests"] {
+        for entry in fs::read_dir(root().join(folder)).expect("a directory of the repository") {
+            let mut main = entry.expect("a directory entry").path();
+            if main.extension().is_none_or(|extension| extension != "rs") {
+                main.push("main.rs");
+            }
+            let is_listed = targets().any(|it| it["src_path"].as_str() == main.to_str());
+            assert!(
+                is_listed || !main.exists(),
+                "{folder}/Cargo.toml lacks {main:?}"
+            );
+        }
+    }
+}
+
 /// The paths in a document: link targets, and code spans that look like a path of the repository.
 fn paths_in(text: &str) -> Vec<String> {
     let mut found = Vec::new();

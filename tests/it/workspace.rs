@@ -5,20 +5,17 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use serde_json::Value;
+pub use test_support::root;
 
 /// A member of the workspace. Its paths begin at the root of the repository.
 pub struct Crate {
     pub manifest: String,
-    /// The folder of its library and its programs; `None` if it has only benchmarks.
+    /// The folder of its library and its programs; `None` if it has neither.
     sources: Option<String>,
     pub is_published: bool,
     /// The crate's libraries, programs, examples, tests and benchmarks, as `cargo metadata`
     /// describes them.
     pub targets: Vec<Value>,
-}
-
-pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The folders with the libraries and programs of all crates.
@@ -45,7 +42,9 @@ pub static CRATES: LazyLock<Vec<Crate>> = LazyLock::new(|| {
         let of_kind = |kind: &str| targets.iter().find(|target| target["kind"][0] == kind);
         let main = ["lib", "proc-macro", "bin"].into_iter().find_map(of_kind);
         let main = main.map(|main| path(&main["src_path"]));
-        assert!(main.is_some() || targets.iter().all(|target| target["kind"][0] == "bench"));
+        let is_auxiliary =
+            |it: &Value| matches!(it["kind"][0].as_str(), Some("bench" | "example" | "test"));
+        assert!(main.is_some() || targets.iter().all(is_auxiliary));
         Crate {
             manifest: inside(&path(&package["manifest_path"])),
             sources: main.map(|main| inside(main.parent().expect("a file is in a directory"))),

@@ -57,7 +57,11 @@ impl<'a> Builds<'a> {
     pub fn new(sandbox: &'a Sandbox, target: &Path, mutants: &[Mutant]) -> Self {
         let packages: BTreeSet<_> = tests_of(mutants).map(|tests| &tests.package).collect();
         let packages = match packages.first() {
-            Some(only) if packages.len() == 1 => format!("--package {only}"),
+            // Alone, these two lack features that some of their tests need.
+            Some(only) if packages.len() == 1 => match only.as_str() {
+                "ringraft" | "ringraft-net" => format!("--package {only} --all-features"),
+                _ => format!("--package {only}"),
+            },
             _ => "--workspace".to_owned(),
         };
         Self {

@@ -45,10 +45,10 @@ pub struct Tests {
 impl Tests {
     /// Parses arguments of `cargo test`.
     fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<Self> {
-        let (mut package, mut target, mut arguments) = ("ringraft", None, Vec::new());
+        let (mut package, mut target, mut arguments) = (None, None, Vec::new());
         while let Some(word) = words.next() {
             match word {
-                "-p" | "--package" => package = words.next()?,
+                "-p" | "--package" => package = Some(words.next()?),
                 "--lib" if target.is_none() => target = Some(None),
                 "--test" if target.is_none() => target = Some(Some(words.next()?.to_owned())),
                 "--" => arguments.extend(words.by_ref().map(str::to_owned)),
@@ -56,9 +56,11 @@ impl Tests {
                 filter => arguments.push(filter.to_owned()),
             }
         }
+        let target = target?;
+        let default = target.as_ref().map_or("ringraft", |_| "ringraft-tests");
         Some(Self {
-            package: package.to_owned(),
-            target: target?,
+            package: package.unwrap_or(default).to_owned(),
+            target,
             arguments,
         })
     }

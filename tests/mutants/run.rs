@@ -92,7 +92,7 @@ fn main() -> ExitCode {
 
 /// Returns whether all bugs were caught.
 fn run(options: &Options) -> Result<bool, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = test_support::root();
     let mut mutants = list::read(root)?;
     for name in &options.only {
         if !mutants.iter().any(|mutant| mutant.name == *name) {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use tempfile::TempDir;
+pub(crate) use test_support::root;
 
 /// A line of the file `commits`.
 #[derive(Clone, Copy, Debug)]
@@ -106,10 +107,6 @@ impl Build {
         let found = places.into_iter().find(|path| path.is_file());
         Command::new(found.unwrap_or_else(|| panic!("{} has no {program}", self.0.display())))
     }
-}
-
-pub(crate) fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 pub(crate) fn from_script(variable: &str) -> String {

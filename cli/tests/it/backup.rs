@@ -260,7 +260,7 @@ fn the_folders_that_lead_to_a_new_directory_are_flushed() {
             .is_ok_and(|done| done.status.success())
     };
     if !traced(&["true"]) {
-        crate::skip::skip("it needs strace");
+        test_support::skip::skip("it needs strace");
         return;
     }
     let (tool, new) = (env!("CARGO_BIN_EXE_ringraft"), path("a/b/data"));

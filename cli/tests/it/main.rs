@@ -6,8 +6,6 @@ mod journal;
 mod ownership;
 mod probe;
 mod running;
-#[path = "../../../tests/support/src/skip.rs"]
-mod skip;
 
 use std::collections::BTreeMap;
 use std::fs;

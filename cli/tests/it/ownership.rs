@@ -47,7 +47,7 @@ fn what_root_repairs_or_restores_belongs_to_the_owner_of_the_directory() {
         .iter()
         .all(give)
     {
-        crate::skip::skip("it needs root");
+        test_support::skip::skip("it needs root");
         return;
     }
     fs::remove_file(node.group().join("LOCK")).expect("removed");

@@ -10,13 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
-use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, date_time_ymd};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use rustls::version::TLS12;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use test_support::authority::Authority;
+use test_support::rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use test_support::rcgen::{BasicConstraints, CertificateParams, IsCa, date_time_ymd};
 
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame, listener};
 use crate::hello::PROOF;

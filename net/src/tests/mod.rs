@@ -4,6 +4,7 @@
 mod alloc;
 mod clients;
 mod flow;
+#[cfg(feature = "tls")]
 mod guards;
 mod handshake;
 mod harness;

@@ -1,10 +1,12 @@
 //! Code that the tests of several crates share. This crate is never published.
 //!
-//! - For any test: certificates (`authority`), `ports`, the workspace's `programs`, servers as
-//!   `processes`, a `wait` for a condition, the corpus of a fuzz target (`replay`), a client for
-//!   `zookeeper`, a counting `allocator`, a `small_disk`, and a way to `skip` a test.
+//! - For any test: `ports`, the workspace's `programs`, servers as `processes`, a `wait` for a
+//!   condition, the corpus of a fuzz target (`replay`), a client for `zookeeper`, a counting
+//!   `allocator`, a `small_disk`, and a way to `skip` a test. A program that links this crate
+//!   starts with a raised limit of `open_files`.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their
 //!   `tools`, `error` and `rng`; a `volume` that freezes, and other `hangs`.
+//! - With the feature `certificates`: an `authority` that issues them.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the
 //!   clients' `history` and of the promises during `stalls`; a transfer of `leadership`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
@@ -19,6 +21,7 @@
 )]
 
 pub mod allocator;
+#[cfg(feature = "certificates")]
 pub mod authority;
 pub mod error;
 #[cfg(feature = "grpc")]
@@ -29,6 +32,7 @@ pub mod history;
 #[cfg(feature = "histories")]
 pub mod leadership;
 pub mod network;
+mod open_files;
 pub mod ports;
 pub mod processes;
 pub mod programs;
@@ -49,3 +53,14 @@ pub mod trial;
 pub mod volume;
 pub mod wait;
 pub mod zookeeper;
+
+use std::path::Path;
+
+#[cfg(feature = "certificates")]
+pub use rcgen;
+
+/// The top folder of the repository.
+pub fn root() -> &'static Path {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is in tests/support")
+}

@@ -94,7 +94,7 @@ fn build() -> Result<PathBuf, String> {
         cargo.arg("--release");
     }
     cargo.env("CARGO_TARGET_DIR", target);
-    cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    cargo.current_dir(crate::root());
     match cargo.status() {
         Ok(status) if status.success() && path.exists() => Ok(path),
         Ok(status) => Err(format!("building the counter example failed: {status}")),

@@ -1,8 +1,8 @@
 //! Reports that a test is skipped because this machine lacks something. The gate counts these
 //! lines.
 //!
-//! Crates whose tests need nothing else from here include this file by its path, which spares them
-//! the build of the certificates.
+//! The tests of `storage` include this file by its path, so that their build does not wait for the
+//! library's.
 
 use std::fmt::Display;
 use std::io::Write;
