@@ -14,6 +14,9 @@ use crate::{Config, Event, Lane, Net, Reason, SendError};
 pub(super) const CLUSTER: u64 = 0xC1;
 /// A test that waits longer than this in real time fails.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The most that the clock advances between two polls of [`World::until`]. On a busy machine the
+/// test's thread stands still for longer, and no timer of the nodes may notice that.
+const MAX_STEP: Duration = Duration::from_millis(2);
 
 pub(super) type Body = Vec<u8>;
 
@@ -189,7 +192,8 @@ impl World {
         let addr = listener.local_addr().expect("bound");
         config.address = addr.to_string();
         (self.change)(&mut config);
-        let net = Net::new(config, listener).expect("the configuration is right");
+        let mut net = Net::new(config, listener).expect("the configuration is right");
+        net.now = self.clock;
         self.nodes.push(Node {
             id,
             net,
@@ -235,15 +239,16 @@ impl World {
 
     /// Polls the nodes until the condition holds.
     pub(super) fn until(&mut self, what: &str, mut is_so: impl FnMut(&mut Self) -> bool) {
-        let (began, start, mut idle) = (Instant::now(), self.clock, 0);
+        let (began, mut idle) = (Instant::now(), 0);
         while !is_so(self) {
+            let step = Instant::now();
             idle = if self.poll_all() > 0 { 0 } else { idle + 1 };
             if idle > 100 {
                 // Only the kernel's own timers can still change anything.
                 std::thread::sleep(Duration::from_micros(100));
             }
             if !self.frozen {
-                self.clock = start + began.elapsed();
+                self.clock += step.elapsed().min(MAX_STEP);
             }
             if began.elapsed() > TIMEOUT {
                 for node in &self.nodes {
