@@ -363,6 +363,14 @@ impl Core {
         self.pause.is_some_and(|pause| self.now_us < pause.until_us)
     }
 
+    /// Whether the next leader may still need this node: for its election, or to commit the first
+    /// entry of its term. The wait ends with the time for the transfer.
+    pub(crate) fn is_needed_by_successor(&self) -> bool {
+        let is_reachable = self.leader.is_some_and(|id| self.is_connected(id));
+        let has_committed = self.log.term(self.commit) == Some(self.term);
+        self.is_paused() || self.is_changing_leader() && is_reachable && !has_committed
+    }
+
     pub(super) fn pause_deadline(&self) -> u64 {
         match self.pause {
             Some(pause) if self.is_paused() => pause.until_us,

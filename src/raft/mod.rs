@@ -657,6 +657,11 @@ impl Core {
         self.log.last()
     }
 
+    /// The number of the latest write that the core has asked for.
+    pub(crate) fn last_write(&self) -> u64 {
+        self.writes.last_issued()
+    }
+
     pub(crate) fn commit(&self) -> u64 {
         self.commit
     }

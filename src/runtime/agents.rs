@@ -138,7 +138,7 @@ impl Agent for CoreAgent {
     }
 
     fn drained(&mut self) -> bool {
-        !self.has_work() && !self.append.waits_for_disk() && !self.consensus.is_leaving()
+        self.consensus.drained() && !self.network.has_work()
     }
 
     fn release_memory(&mut self) {
@@ -171,7 +171,7 @@ impl Agent for Consensus {
         Consensus::deadline_us(self)
     }
     fn drained(&mut self) -> bool {
-        !Consensus::has_work(self) && !self.is_leaving()
+        self.is_drained()
     }
     fn release_memory(&mut self) {
         Consensus::release_memory(self);

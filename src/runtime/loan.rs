@@ -95,10 +95,6 @@ impl Lender {
         self.stage.as_ref().map_or(u64::MAX, |it| it.deadline_us())
     }
 
-    pub(super) fn waits_for_disk(&self) -> bool {
-        self.stage.as_ref().is_none_or(|it| it.flushing())
-    }
-
     pub(super) fn release_memory(&mut self) {
         if let Some(stage) = &mut self.stage {
             stage.release_memory();

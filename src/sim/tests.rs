@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use net::SendError;
 use storage::Memory;
+use storage::medium::memory::Fault;
 
 use super::*;
 use crate::flow::life_cycle::dialed::Dialed;
@@ -104,9 +105,31 @@ fn a_node_that_was_reset_empty_yields_to_the_data_and_can_be_resumed() {
 
 #[test]
 fn a_node_ends_if_the_notes_before_a_checkpoint_cannot_be_flushed() {
-    let report = run(&Options::new(8_401_565));
-    assert_eq!(report.failure, None);
-    assert_eq!(report.counts.of("path: group failed in a poll of apply"), 1);
+    let has_notes_and_checkpoints = |(_, world): &(u64, World<'_>)| {
+        let workload = &world.groups[0].workload;
+        workload.has_subscribers && workload.has_checkpoints
+    };
+    for (_, mut world) in worlds_of_three().filter(has_notes_and_checkpoints).take(20) {
+        (world.hosts.iter_mut()).for_each(|host| host.is_driven = false);
+        world.end_faults().expect("nothing fails");
+        run_for_timeouts(&mut world, 10);
+        // The flush is one of the next operations of the disk, so each node tries another.
+        for host in 0..3 {
+            let node = &mut world.nodes[on(host)];
+            let _pending = node.process.as_ref().expect("it runs").node.snapshot();
+            node.armed.error = true;
+            node.disk
+                .fail_at(node.disk.steps() + host as u64, Fault::Io);
+            for task in [Task::Consensus, Task::Apply] {
+                world.poll(on(host), task).expect("no check fails");
+            }
+            if world.counts.of("path: group failed in a poll of apply") == 1 {
+                assert!(world.nodes[on(host)].process.is_none());
+                return run_for_timeouts(&mut world, 10);
+            }
+        }
+    }
+    panic!("no flush of the notes has failed");
 }
 
 /// A run whose hosts have a single group with fixed members.

@@ -24,6 +24,8 @@ pub(super) struct LeadershipTransfer {
     request: Option<(u64, Token)>,
     /// Attempts since the node has begun to shut down.
     attempts: u32,
+    /// The last write that the node still acknowledges before it shuts down.
+    final_write: Option<u64>,
 }
 
 impl Engine {
@@ -131,14 +133,24 @@ impl Engine {
         1
     }
 
-    /// Whether the node is shutting down and another one is to lead first. It stays until it knows
-    /// the new leader, which may need its vote.
-    pub(super) fn is_leaving(&self) -> bool {
+    /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
+    /// then. It does not wait for later ones: under load, a follower always has some in flight.
+    pub(super) fn has_left(&mut self) -> bool {
+        if self.is_leaving() {
+            self.leadership.final_write = None;
+            return false;
+        }
+        let last_write = self.core.last_write();
+        *self.leadership.final_write.get_or_insert(last_write) <= self.durable_write
+    }
+
+    /// Whether the node is shutting down and another one is to lead first.
+    fn is_leaving(&self) -> bool {
         let attempts = self.leadership.attempts;
         if self.core.is_leader() {
             self.core.is_transferring() || attempts < ATTEMPTS
         } else {
-            attempts > 0 && self.core.is_paused()
+            attempts > 0 && self.core.is_needed_by_successor()
         }
     }
 }

@@ -326,9 +326,10 @@ impl Consensus {
         &mut self.engine.core
     }
 
-    /// Whether the node is shutting down and another one is to lead first.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.engine.is_leaving()
+    /// Whether the stage of a node that shuts down may end. This is the rule of every thread layout
+    /// and of the simulator: append and network end after this stage, and finish what it has left.
+    pub(crate) fn is_drained(&mut self) -> bool {
+        self.engine.has_left() && !self.has_work()
     }
 
     /// Gives back the memory of rings and buffers that nothing is in.

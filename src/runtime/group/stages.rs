@@ -61,10 +61,7 @@ impl<D: Dir> Stages<D> {
 
     /// Whether all accepted work is done, so that a draining node may end.
     pub(crate) fn drained(&mut self) -> bool {
-        !self.has_work()
-            && !self.append.flushing()
-            && self.apply.caught_up()
-            && !self.consensus.is_leaving()
+        self.consensus.is_drained() && !self.has_work() && self.apply.caught_up()
     }
 
     /// Closes the stages in order. `settle`: writes and flushes everything that waits for the disk

@@ -1,0 +1,4 @@
+//! Tests of real nodes: threads, files and sockets. `tests/it` has many more.
+
+mod failover;
+mod locks;
