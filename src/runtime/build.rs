@@ -112,7 +112,7 @@ pub(crate) fn start_host(
     config: &HostConfig,
     surroundings: Surroundings,
 ) -> Result<HostThreads, StartError> {
-    let layout = Layout::of(&config.threads, layout::cores());
+    let layout = Layout::of(&config.threads)?;
     let parts = open_host(listener, config, layout, surroundings)?;
     let host = HostThreads::start(parts, layout, config)?;
     let threads = match (layout, &config.threads) {
@@ -198,8 +198,9 @@ fn open_host(
     let env = env.map_err(io_error("starting the flusher"))?;
     let cluster_id = directory.identity().cluster_id;
     let mut net = open_net(listener()?, config, cluster_id, &surroundings)?;
-    // An append thread waits for its flushes itself.
-    if let Some(fd) = env.completion_fd().filter(|_| layout != Layout::PerStage) {
+    if let Some(fd) = env.completion_fd()
+        && layout.appends_on_network_thread()
+    {
         net.watch(fd)
             .map_err(io_error("watching io_uring completions"))?;
     }

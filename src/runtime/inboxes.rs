@@ -21,6 +21,7 @@ use crate::runtime::group::stages::{BackgroundStages, Stages};
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::loan::{self, Borrower};
 use crate::runtime::scheduler::{Agent, Label, Part};
+use crate::runtime::watchdog::TurnStart;
 use crate::runtime::worker::Inbox;
 
 /// The ways to the threads that run the stages on the path of an entry.
@@ -42,6 +43,19 @@ pub(super) enum StageInboxes {
         apply: Inbox<Apply>,
         reply: Inbox<ReplyStage>,
     },
+}
+
+impl StageInboxes {
+    /// The threads without which no heartbeat leaves: those of consensus and of the network.
+    pub(super) fn heartbeat_threads(&self) -> Vec<TurnStart> {
+        match self {
+            Self::Shared { node, .. } => vec![node.turn_start.clone()],
+            Self::SeparateApply { core, .. } => vec![core.turn_start.clone()],
+            Self::PerStage {
+                consensus, network, ..
+            } => vec![consensus.turn_start.clone(), network.turn_start.clone()],
+        }
+    }
 }
 
 /// The ways to all threads of a host.

@@ -311,7 +311,7 @@ impl<'a> Starter<'a> {
         layout: Layout,
     ) -> Result<Inboxes, StartError> {
         let sleeper = network_sleeper(&net);
-        let flushes = (layout != Layout::PerStage).then(|| self.env.clone());
+        let flushes = layout.appends_on_network_thread().then(|| self.env.clone());
         let connections = Connections::new(self.config.id.0, net, on_client, flushes);
         let stages = match layout {
             Layout::Shared => StageInboxes::Shared {
@@ -374,11 +374,7 @@ impl<'a> Starter<'a> {
     /// Each background stage has a thread of its own: worker and transfer wait for disks, and
     /// `limits` must wait for nothing. They are not pinned, and sleep whenever they have no work.
     fn start_background(&mut self, stages: StageInboxes) -> Result<Inboxes, StartError> {
-        let watchdog = Watchdog::new(match &stages {
-            StageInboxes::SeparateApply { core, .. } => Some(core.turn_start.clone()),
-            StageInboxes::Shared { node, .. } => Some(node.turn_start.clone()),
-            StageInboxes::PerStage { .. } => None,
-        });
+        let watchdog = Watchdog::new(stages.heartbeat_threads());
         Ok(Inboxes {
             stages,
             limits: self.start_sleepy("limits", CpuShare::Full, watchdog)?,
@@ -491,18 +487,4 @@ fn idle<A: Agent>(config: &HostConfig) -> Idle {
 fn network_sleeper(net: &Net<Body>) -> Sleeper {
     let waker = net.waker();
     Sleeper::new(move || waker.wake())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn user_code_shares_the_consensus_thread_only_on_request() {
-        for cores in [1, 2, 4, 7, 8, 64] {
-            let layout = Layout::of(&Threads::Auto, cores);
-            assert_ne!(layout, Layout::Shared, "{cores} cores");
-            assert_eq!(Layout::of(&Threads::Shared, cores), Layout::Shared);
-        }
-    }
 }

@@ -1,5 +1,5 @@
-//! Notices from the thread `limits` that the thread `node` is stuck in a turn, as in a write to a
-//! frozen volume. All groups of the host then count as stalled, also the quiescent ones.
+//! Notices from the thread `limits` that the thread of consensus or of the network is stuck in a
+//! turn, as on a frozen volume. All groups of the host then count as stalled, also quiescent ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,11 +26,17 @@ impl TurnStart {
     pub(super) fn clear(&self) {
         self.set(0);
     }
+
+    fn elapsed_us(&self, now_us: u64) -> u64 {
+        match self.0.load(Ordering::Relaxed) {
+            0 => 0,
+            began_us => now_us.saturating_sub(began_us),
+        }
+    }
 }
 
 pub(crate) struct Watchdog {
-    /// `None` if consensus shares no thread with the log.
-    watched: Option<TurnStart>,
+    watched: Vec<TurnStart>,
     /// The shortest election timeout of the groups; `None` after these have changed.
     limit_us: Option<u64>,
     due_us: u64,
@@ -38,7 +44,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) fn new(watched: Option<TurnStart>) -> Self {
+    pub(super) fn new(watched: Vec<TurnStart>) -> Self {
         Self {
             watched,
             limit_us: None,
@@ -69,9 +75,7 @@ impl Common<Limits> for Watchdog {
     fn opened(&mut self, limits: &mut Limits) {
         let timeout_us = limits.election_timeout_us;
         self.limit_us = self.limit_us.map(|limit_us| limit_us.min(timeout_us));
-        if self.watched.is_some() {
-            self.due_us = 0;
-        }
+        self.due_us = 0;
     }
 
     fn closed(&mut self, _: u32) {
@@ -83,17 +87,15 @@ impl Common<Limits> for Watchdog {
     }
 
     fn tick(&mut self, groups: &mut Groups<Limits>, now_us: u64) -> usize {
-        let Some(watched) = self.watched.as_ref().filter(|_| self.due_us <= now_us) else {
+        if now_us < self.due_us {
             return 0;
-        };
+        }
         let timeouts = groups.parts().map(|part| part.agent.election_timeout_us);
         let limit_us = *self
             .limit_us
             .get_or_insert_with(|| timeouts.fold(u64::MAX, u64::min));
-        let stuck_us = match watched.0.load(Ordering::Relaxed) {
-            0 => 0,
-            began_us => now_us.saturating_sub(began_us),
-        };
+        let turns_us = self.watched.iter().map(|turn| turn.elapsed_us(now_us));
+        let stuck_us = turns_us.max().unwrap_or(0);
         // If this thread is late too, the whole process has stood still.
         let is_on_time = now_us - self.due_us < limit_us / 2;
         if self.is_stuck || stuck_us >= limit_us && is_on_time {

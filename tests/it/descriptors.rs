@@ -4,13 +4,12 @@ use std::fs::File;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use ringraft::{Batch, Builder, Member, Node, NodeId, StartError, StateMachine};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::DEADLINE;
+use crate::{DEADLINE, in_its_own_process};
 
 /// A state machine without state.
 struct Nothing;
@@ -35,19 +34,6 @@ fn single_node(dir: &Path) -> Builder {
         .listener(listener)
 }
 
-/// Runs a test of this file in a separate process.
-fn in_its_own_process(test: &str) {
-    let output = Command::new(std::env::current_exe().expect("the path of this executable"))
-        .args(["--exact", &format!("descriptors::{test}"), "--ignored"])
-        .output()
-        .expect("the process starts");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success() && text.contains("1 passed"),
-        "{text}"
-    );
-}
-
 fn limit_descriptors(to: u64) {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let current = Some(to);
@@ -56,7 +42,7 @@ fn limit_descriptors(to: u64) {
 
 #[test]
 fn a_node_keeps_running_when_all_descriptors_are_taken() {
-    in_its_own_process("all_are_taken");
+    in_its_own_process("descriptors::all_are_taken");
 }
 
 #[test]
@@ -87,7 +73,7 @@ fn all_are_taken() {
 
 #[test]
 fn a_limit_that_is_too_low_is_refused_with_the_required_number() {
-    in_its_own_process("too_few");
+    in_its_own_process("descriptors::too_few");
 }
 
 #[test]

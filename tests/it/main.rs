@@ -20,4 +20,19 @@ mod tidy;
 mod transitions;
 mod workspace;
 
+use std::process::Command;
+
 use test_support::wait::{DEADLINE, until, until_some};
+
+/// Runs an ignored test, which changes a setting of the whole process, by its full name.
+fn in_its_own_process(test: &str) {
+    let output = Command::new(std::env::current_exe().expect("the path of this executable"))
+        .args(["--exact", test, "--ignored"])
+        .output()
+        .expect("the process starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && text.contains("1 passed"),
+        "{text}"
+    );
+}

@@ -302,7 +302,7 @@ fn parse_time(text: &str) -> Result<Duration, humantime::DurationError> {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum ThreadsArg {
-    /// `driven` on fewer than 8 cores, otherwise `per-stage`.
+    /// `driven` on fewer than 8 cores, otherwise `per-stage`, unless RINGRAFT_THREADS is set.
     Auto,
     /// The thread that serves the clients also runs all stages.
     Driven,
@@ -317,7 +317,10 @@ enum ThreadsArg {
 impl ThreadsArg {
     fn is_driven(self) -> bool {
         match self {
-            Self::Auto => std::thread::available_parallelism().map_or(1, usize::from) < 8,
+            Self::Auto => {
+                matches!(Threads::from_env(), Ok(None))
+                    && Threads::for_this_machine() == Threads::SeparateApply
+            }
             Self::Driven => true,
             Self::SeparateApply | Self::Shared | Self::PerStage => false,
         }

@@ -12,15 +12,12 @@ use super::*;
 /// Heartbeats that must be answered while user code blocks.
 const ROUNDS: u64 = 50;
 
-/// The default thread plan of this machine, and that of others.
+/// The default thread plans of small and of large machines.
 fn plans() -> [Threads; 2] {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let other = if cores >= 8 {
-        Threads::SeparateApply
-    } else {
-        Threads::PerStage { cores: Vec::new() }
-    };
-    [Threads::Auto, other]
+    [
+        Threads::SeparateApply,
+        Threads::PerStage { cores: Vec::new() },
+    ]
 }
 
 /// Runs a test with each plan, side by side.

@@ -131,3 +131,35 @@ fn another_thread_notices_that_the_thread_of_consensus_is_stuck() {
     node.shutdown().expect("it ends");
     polling.join().expect("no panic");
 }
+
+#[test]
+fn a_stuck_thread_of_consensus_is_logged_in_every_layout() {
+    crate::in_its_own_process("api::fitness::consensus_is_stuck_in_the_global_subscriber");
+}
+
+#[test]
+#[ignore = "runs in a process of its own"]
+fn consensus_is_stuck_in_the_global_subscriber() {
+    static VOLUME: Mutex<()> = Mutex::new(());
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    let subscriber = tracing_subscriber::fmt().with_writer(|| {
+        match std::thread::current().name() {
+            Some("rr1-node" | "rr1-consensus") => drop(VOLUME.lock()),
+            Some("rr1-limits") => HAS_WARNED.store(true, Ordering::SeqCst),
+            _ => {}
+        }
+        io::sink()
+    });
+    subscriber.init();
+    for threads in PLANS {
+        HAS_WARNED.store(false, Ordering::SeqCst);
+        let dir = TempDir::new().expect("a temporary directory");
+        let frozen = VOLUME.lock();
+        let (node, _) = start_alone(dir.path(), |it| it.threads(threads)).expect("it starts");
+        until("the watchdog warns", || HAS_WARNED.load(Ordering::SeqCst));
+        assert_eq!(node.fitness(), Err(Unfit::Unresponsive));
+        drop(frozen);
+        until("it is fit", || node.fitness().is_ok());
+        node.shutdown().expect("it ends");
+    }
+}

@@ -35,6 +35,7 @@ macro_rules! server_suite {
             a_server_lives_while_it_waits_for_its_own_name
             every_port_probes_or_disconnects_a_silent_client
             the_election_timeout_and_the_rate_of_snapshots_can_be_set
+            the_environment_chooses_the_thread_layout
         );
     };
     ($program:expr => $($test:ident)*) => {
@@ -196,6 +197,29 @@ pub fn a_closed_or_stuck_log_stops_nothing(program: &Program) {
         server.until_ready();
         server.stop(Signal::TERM);
     }
+}
+
+pub fn the_environment_chooses_the_thread_layout(program: &Program) {
+    let mut server = Server::prepare(1);
+    let mut command = server.command(program);
+    command.arg("--log=info");
+    for (layout, threads) in [
+        ("per-stage", "consensus append network apply reply"),
+        ("separate-apply", "node (consensus, append, network)"),
+        ("shared", "one for all stages"),
+    ] {
+        server
+            .processes
+            .start(0, command.env("RINGRAFT_THREADS", layout));
+        server.until_logged(threads);
+        server.until_ready();
+        server.stop(Signal::TERM);
+    }
+    server
+        .processes
+        .start(0, command.env("RINGRAFT_THREADS", "PerStage"));
+    assert!(!server.processes.until_exit(0).success());
+    server.until_logged("is no thread layout");
 }
 
 pub fn the_log_is_json_and_names_clients_that_are_cut_off(program: &Program) {
