@@ -43,7 +43,7 @@ STEPS = [
     Step("dependencies", "lock files, licences, sources and known vulnerabilities"),
     Step("packages", "the archives of the published crates"),
     Step("seeds-clusters", "3,000 simulated clusters", BUILD, "seeds"),
-    Step("loom", "wake-ups under loom", lane="other"),
+    Step("loom", "lock-free code under loom", lane="other"),
     Step("seeds-operator", "500 simulated sites whose operator errs", BUILD, "other"),
     Step("tests-manual", "the tests that read the manual or the sources", BUILD, part_of="tests"),
     Step("tests-counter", "the tests that run the counter server", BUILD, part_of="tests"),

@@ -8,7 +8,7 @@
 //!
 //! The program fails if a race is reported. One run sees only the interleavings that happened, so
 //! run it several times. Memory reorderings that this machine does not produce are covered by loom
-//! (`src/tests/loom.rs`).
+//! (`tests/loom`).
 
 use std::thread;
 use std::time::Duration;

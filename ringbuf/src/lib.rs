@@ -56,37 +56,26 @@
 #![forbid(unsafe_code)]
 
 mod backoff;
+mod gauge;
 mod list;
+mod many;
 mod marks;
 mod ready;
+mod receiver;
+mod ring;
 mod ring_set;
 mod sleeper;
 mod sync;
-
-// Under loom only the wake-up protocol is compiled: the rings use std's atomics, which loom cannot
-// track.
-#[cfg(not(all(loom, test)))]
-mod gauge;
-#[cfg(not(all(loom, test)))]
-mod many;
-#[cfg(not(all(loom, test)))]
-mod receiver;
-#[cfg(not(all(loom, test)))]
-mod ring;
 
 #[cfg(test)]
 mod tests;
 
 pub use backoff::{Backoff, Idle, IdleAction};
+pub use gauge::{Gauge, Line, STRIPES};
 pub use list::{Link, List};
+pub use many::{MIN_MANY_CAPACITY, ManySender, own_stripe, ring_many};
 pub use ready::ReadySet;
+pub use receiver::{Receiver, Take};
+pub use ring::{Full, Sender, ring};
 pub use ring_set::RingSet;
 pub use sleeper::{Notify, Sleeper, Waker};
-
-#[cfg(not(all(loom, test)))]
-pub use self::{
-    gauge::{Gauge, Line, STRIPES},
-    many::{MIN_MANY_CAPACITY, ManySender, own_stripe, ring_many},
-    receiver::{Receiver, Take},
-    ring::{Full, Sender, ring},
-};

@@ -18,7 +18,7 @@
 //! Why it is cheap: while the reader is awake, a writer pays for a fence and a load of a cache line
 //! that no thread writes.
 //!
-//! `tests/loom.rs` runs this code through every interleaving with up to three preemptions, and
+//! `tests/loom` runs this code through every interleaving with up to three preemptions, and
 //! shows that the protocol fails without (2) or (3).
 
 use std::cell::Cell;

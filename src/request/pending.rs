@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use crate::request::token::{Reply, Token};
 use crate::types::{NewLeader, NodeId};
 use crate::util::clock::deadline;
 use crate::util::panic;
+use crate::util::sync::{AtomicU32, Ordering, spin_loop};
 
 type Callback<E, T> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
@@ -209,7 +209,7 @@ impl<E, T> Drop for Pending<E, T> {
                     self.table.discard(self.token);
                 }
                 // FILLING: the answer is being written at this moment.
-                Err(_) => std::hint::spin_loop(),
+                Err(_) => spin_loop(),
             }
         }
     }

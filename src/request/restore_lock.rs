@@ -3,9 +3,8 @@
 //! Neither side blocks. A reader counts itself and then looks at `restore`; the apply stage sets
 //! `restore` and then looks at the count. So at least one of them sees the other, and gives way.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-
 use crate::types::Index;
+use crate::util::sync::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct RestoreLock {

@@ -13,7 +13,6 @@
 //! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it while the
 //! node runs: no waker, no callback, no `notify`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use once_cell::race::OnceBox;
@@ -22,6 +21,7 @@ use ringbuf::{Link, List, ManySender, Notify, Receiver, Sleeper, Waker};
 use crate::request::own_thread;
 use crate::request::token::Token;
 use crate::util::panic;
+use crate::util::sync::{AtomicBool, AtomicU64, Ordering, fence};
 
 /// The most answers delivered in one turn. A ring with many writers is read best in large batches.
 pub(crate) const TURN: usize = 4096;

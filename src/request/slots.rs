@@ -11,9 +11,10 @@
 
 use std::ops::Index;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use ringbuf::{Line, Link, STRIPES, own_stripe};
+
+use crate::util::sync::{AtomicU64, AtomicUsize, Ordering};
 
 /// Slots that are made for the first request.
 const FIRST: usize = 4;
@@ -295,6 +296,7 @@ impl<T> Index<usize> for Slots<T> {
     }
 }
 
+#[cfg(not(loom))]
 #[cfg(test)]
 mod tests {
     use super::*;

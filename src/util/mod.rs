@@ -8,3 +8,4 @@ pub(crate) mod panic;
 pub(crate) mod rate_limit;
 pub(crate) mod shared_window;
 pub(crate) mod sparse;
+pub(crate) mod sync;

@@ -87,6 +87,7 @@ mod recovery;
 mod run_payload;
 pub mod scrub;
 pub mod snapshot;
+mod sync;
 mod warnings;
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum run_payload warnings",
+            "buffer checksum run_payload sync warnings",
             "damage decision medium record",
             "entries membership",
             "error",

@@ -20,9 +20,9 @@ const SIMULATE: &str = "build --workspace --example simulate --config build.incr
     --config profile.dev.package.ringraft-storage.opt-level=3 --config profile.dev.package.ringraft-storage.codegen-units=1 \
     --config profile.dev.package.ringraft-ringbuf.opt-level=3 --config profile.dev.package.ringraft-net.opt-level=3";
 /// The gate's build of the loom tests.
-const LOOM: &str = "test --no-run --package ringraft-ringbuf --lib --release \
+const LOOM: &str = "test --no-run --package ringraft-loom --lib --release \
     --config profile.release.debug=false --config profile.release.opt-level=0 \
-    --config profile.release.package.ringraft-ringbuf.opt-level=3 --config profile.release.package.disruptor.opt-level=3 \
+    --config profile.release.package.ringraft-loom.opt-level=1 \
     --config profile.release.package.loom.opt-level=3 --config profile.release.package.generator.opt-level=3";
 
 pub type Programs = BTreeMap<Catcher, Program>;

@@ -17,7 +17,7 @@
 //! | catcher | runs |
 //! |---|---|
 //! | `simulate …` | `examples/simulate`, with these options and the seeds of the run |
-//! | `loom` | the wake-up tests of `ringbuf` under loom |
+//! | `loom` | the models in `tests/loom` |
 //! | `test [-p PACKAGE] --lib …`, or `--test NAME …` | these tests, with the filters of `cargo test`, for bugs that the simulator cannot find; the description says why |
 
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The commit bound: a time, and an index beyond which nothing was committed anywhere at that time.
 //! Each confirmed round of reads gives one (`raft/read.rs`).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use crate::util::sync::{AtomicU64, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitBound {

@@ -18,18 +18,15 @@
 //! `Pending`, or the reader of the completion queue, accesses the answer. A slot is freed exactly
 //! once per round.
 //!
-//! The commands of one call can share a slot (`run.rs`).
+//! The commands of one call can share a slot (`run.rs`). `tests/loom` model-checks both files.
 
 pub(crate) mod run;
 
-use std::cell::UnsafeCell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, atomic};
 use std::time::Duration;
 
-use atomic_waker::AtomicWaker;
 use crossbeam_utils::CachePadded;
 use ringbuf::Link;
 
@@ -45,6 +42,9 @@ use crate::request::table::run::{Replies, RunProgress, Unread};
 use crate::request::token::{ROUND_MASK, Reply, SLOT_BITS, Token};
 use crate::types::Index;
 use crate::util::panic;
+use crate::util::sync::{
+    AtomicBool, AtomicU64, AtomicUsize, AtomicWaker, ExclusiveCell, Ordering, fence, spin_loop,
+};
 
 pub(super) const FREE: u64 = 0;
 pub(super) const OPEN: u64 = 1;
@@ -53,8 +53,8 @@ pub(super) const DONE: u64 = 3;
 pub(super) const LEFT: u64 = 4;
 const PHASE: u64 = 0xff;
 
-/// `Slot::term` while the consensus stage has not yet taken the request.
-pub(crate) const NOT_SENT: u64 = u64::MAX;
+/// The term of a request that the consensus stage has not yet taken. It is no round either.
+const NOT_SENT: u64 = u64::MAX;
 
 /// `Slot::deadline_us` of a request without a timeout.
 const NO_LIMIT: u64 = u64::MAX;
@@ -84,13 +84,14 @@ impl Caller {
 
 #[repr(C)] // The first two fields are all that a command in a run uses, and share a cache line.
 pub(super) struct Slot {
-    answer: UnsafeCell<Answer>,
+    answer: ExclusiveCell<Answer>,
     /// [`Caller::tag`].
     tag: AtomicU64,
     pub(super) state: AtomicU64,
-    /// The term of the leader that got the request; `NOT_SENT` before. A read keeps `NOT_SENT`: a
-    /// new term does not end it.
-    term: AtomicU64,
+    /// The last round that was sent to a leader, and the term of that leader. Only the consensus
+    /// stage writes them, possibly after the round has ended.
+    sent_round: AtomicU64,
+    sent_term: AtomicU64,
     /// When it was taken, by the node's clock.
     since_us: AtomicU64,
     /// When its timeout expires, by the same clock.
@@ -121,18 +122,27 @@ impl Slot {
     ) -> Token {
         let round = ((self.state.load(Ordering::Acquire) >> 8) + 1) & ROUND_MASK;
         self.count.store(count, Ordering::Release);
-        self.term.store(NOT_SENT, Ordering::Relaxed);
         self.since_us.store(now_us, Ordering::Relaxed);
         self.deadline_us.store(deadline_us, Ordering::Relaxed);
         self.sink.store(caller.sink, Ordering::Relaxed);
         self.tag.store(caller.tag, Ordering::Relaxed);
         self.is_read.store(caller.is_read, Ordering::Relaxed);
         // SAFETY: the slot was free, so no other thread accesses it until OPEN is stored below.
-        let answer = unsafe { &mut *self.answer.get() };
+        let mut answer = unsafe { self.answer.access() };
         answer.bytes.clear();
         answer.bytes.extend_from_slice(query);
         self.state.store(round << 8 | OPEN, Ordering::Release);
         Token(round << SLOT_BITS | at as u64)
+    }
+
+    /// The term of the leader that got this request. A read keeps `NOT_SENT`: a new term does not
+    /// end it.
+    fn term(&self, token: Token) -> u64 {
+        if self.sent_round.load(Ordering::Acquire) == token.round() {
+            self.sent_term.load(Ordering::Acquire)
+        } else {
+            NOT_SENT
+        }
     }
 
     /// Wakes the thread, the task or the callback that waits for the answer.
@@ -214,7 +224,8 @@ impl Table {
         let slot = move || {
             CachePadded::new(Slot {
                 state: AtomicU64::new(u64::from(first_round) << 8 | FREE),
-                term: AtomicU64::new(NOT_SENT),
+                sent_round: AtomicU64::new(NOT_SENT),
+                sent_term: AtomicU64::new(NOT_SENT),
                 since_us: AtomicU64::new(0),
                 deadline_us: AtomicU64::new(NO_LIMIT),
                 sink: AtomicU64::new(WAITING_CALLER),
@@ -224,13 +235,13 @@ impl Table {
                 is_read: AtomicBool::new(false),
                 waker: AtomicWaker::new(),
                 unpark: AtomicWaker::new(),
-                answer: UnsafeCell::new(Answer {
+                answer: ExclusiveCell::new(Answer {
                     outcome: Err(Failure::Stopped),
                     bytes: Vec::with_capacity(keep_bytes),
                 }),
             })
         };
-        static TABLES: AtomicU64 = AtomicU64::new(1);
+        static TABLES: atomic::AtomicU64 = atomic::AtomicU64::new(1);
         Self {
             id: TABLES.fetch_add(1, Ordering::Relaxed),
             host,
@@ -356,11 +367,10 @@ impl Table {
     #[inline]
     pub(crate) fn sent(&self, token: Token, term: u64) {
         let slot = &self.slots[token.slot()];
-        // If the round is over already (dropped, or answered by a sweep), this must not change the
-        // slot's next request. A race with that is harmless: the same stage calls `sent` for the
-        // next request later, which overwrites the term.
+        // A request that has expired in the ring must not replace the term of a later one.
         if slot.state.load(Ordering::Acquire) >> 8 == token.round() {
-            slot.term.store(term, Ordering::Release);
+            slot.sent_term.store(term, Ordering::Release);
+            slot.sent_round.store(token.round(), Ordering::Release);
         }
     }
 
@@ -394,7 +404,7 @@ impl Table {
         };
         let slot = found.slot;
         // SAFETY: this call moved the slot to FILLING, so the answer is ours until DONE.
-        let answer = unsafe { &mut *slot.answer.get() };
+        let mut answer = unsafe { slot.answer.access() };
         answer.bytes.clear();
         answer.bytes.extend_from_slice(reply);
         if let Err(failure) = &outcome {
@@ -429,7 +439,7 @@ impl Table {
             return false;
         };
         // SAFETY: `claim` moved the slot to FILLING, so the answer is ours until OPEN is stored.
-        let answer = unsafe { &mut *slot.answer.get() };
+        let mut answer = unsafe { slot.answer.access() };
         std::mem::swap(&mut answer.bytes, query);
         slot.state.store(token.state(OPEN), Ordering::Release);
         true
@@ -504,7 +514,7 @@ impl Table {
         );
         // SAFETY: the slot is DONE, and only the thread that took it from its sink accesses it
         // until FREE.
-        let answer = unsafe { &mut *slot.answer.get() };
+        let mut answer = unsafe { slot.answer.access() };
         let outcome = std::mem::replace(&mut answer.outcome, Ok(0));
         let caller = Caller {
             sink: slot.sink.load(Ordering::Relaxed),
@@ -535,24 +545,21 @@ impl Table {
     /// Answers every request that was sent to a leader of a term before `term` as dropped. The
     /// first entry of `term` was applied, and so was every entry of earlier terms in the log.
     pub(crate) fn replace_before(&self, term: u64) {
-        self.sweep(|slot| (slot.term.load(Ordering::Acquire) < term).then_some(Failure::Dropped));
+        self.sweep(|_, sent_term| (sent_term < term).then_some(Failure::Dropped));
     }
 
     /// Answers every request that was sent to a leader of `term` or an earlier one: a snapshot
     /// whose last entry is of `term` has replaced the state. It may contain their entries, but not
     /// their replies.
     pub(crate) fn leave_to_snapshot(&self, term: u64) {
-        self.sweep(|slot| {
-            (slot.term.load(Ordering::Acquire) <= term).then_some(Failure::AnswerLost)
-        });
+        self.sweep(|_, sent_term| (sent_term <= term).then_some(Failure::AnswerLost));
     }
 
     /// Answers every request that was taken before `before_us` and sent to the leader of `term`:
     /// nobody will say what has become of it.
     pub(crate) fn give_up_sent(&self, term: u64, before_us: u64) {
-        self.sweep(|slot| {
-            let is_lost = slot.term.load(Ordering::Acquire) == term
-                && slot.since_us.load(Ordering::Relaxed) < before_us;
+        self.sweep(|slot, sent_term| {
+            let is_lost = sent_term == term && slot.since_us.load(Ordering::Relaxed) < before_us;
             is_lost.then_some(Failure::AnswerLost)
         });
     }
@@ -599,8 +606,10 @@ impl Table {
     /// Removes the timeout of a request.
     pub(crate) fn lift_limit(&self, token: Token) {
         let slot = &self.slots[token.slot()];
-        if slot.state.load(Ordering::Acquire) >> 8 == token.round() {
+        // Outside of FILLING the round could end, and the next request would lose its timeout.
+        if let Some(phase) = begin_filling(slot, token) {
             slot.deadline_us.store(NO_LIMIT, Ordering::Relaxed);
+            slot.state.store(token.state(phase), Ordering::Release);
         }
     }
 
@@ -610,8 +619,8 @@ impl Table {
     pub(crate) fn abandon_all(&self, in_doubt: bool) {
         self.ended.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
-        self.sweep(|slot| {
-            Some(match slot.term.load(Ordering::Acquire) {
+        self.sweep(|_, sent_term| {
+            Some(match sent_term {
                 NOT_SENT if !in_doubt => Failure::Stopped,
                 _ => Failure::Interrupted,
             })
@@ -682,7 +691,8 @@ impl Table {
         self.ended.load(Ordering::SeqCst)
     }
 
-    fn sweep(&self, verdict: impl Fn(&Slot) -> Option<Failure>) {
+    /// Fails the open requests for whose slot and term `verdict` returns a failure.
+    fn sweep(&self, verdict: impl Fn(&Slot, u64) -> Option<Failure>) {
         if self.taken() == 0 {
             return;
         }
@@ -692,8 +702,8 @@ impl Table {
             if !matches!(state & PHASE, OPEN | LEFT | FILLING) {
                 continue;
             }
-            if let Some(failure) = verdict(slot) {
-                let token = Token::of(state, at);
+            let token = Token::of(state, at);
+            if let Some(failure) = verdict(slot, slot.term(token)) {
                 self.fail(token, failure);
             }
         }
@@ -710,28 +720,33 @@ fn release(found: &FoundSlot<'_>, token: Token) {
 /// Moves an open slot to FILLING; frees the slot of a dropped request.
 #[inline]
 fn claim(found: FoundSlot<'_>, token: Token) -> Option<FoundSlot<'_>> {
+    if begin_filling(found.slot, token)? == LEFT {
+        release(&found, token);
+        return None;
+    }
+    Some(found)
+}
+
+/// Moves a slot to FILLING. Returns the phase before, OPEN or LEFT; `None` if it was answered.
+#[inline]
+fn begin_filling(slot: &Slot, token: Token) -> Option<u64> {
     let mut from = token.state(OPEN);
-    let claimed = loop {
-        match found.slot.state.compare_exchange(
+    loop {
+        match slot.state.compare_exchange(
             from,
             token.state(FILLING),
             Ordering::AcqRel,
             Ordering::Acquire,
         ) {
-            Ok(phase) => break phase & PHASE,
+            Ok(before) => return Some(before & PHASE),
             // The `Pending` was dropped meanwhile.
             Err(now) if now == token.state(LEFT) => from = now,
             Err(now) if now == token.state(FILLING) => {
                 // Its query is being taken, or it is being answered.
-                std::hint::spin_loop();
+                spin_loop();
                 from = token.state(OPEN);
             }
             Err(_) => return None,
         }
-    };
-    if claimed == LEFT {
-        release(&found, token);
-        return None;
     }
-    Some(found)
 }

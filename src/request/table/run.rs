@@ -21,7 +21,6 @@
 //!   of all its commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam_utils::CachePadded;
 
@@ -31,6 +30,7 @@ use crate::request::slots::{BITS, low_bits};
 use crate::request::table::{Caller, DONE, FILLING, FREE, FoundSlot, OPEN, Slot, Table};
 use crate::request::token::{SLOT_BITS, Token};
 use crate::types::Index;
+use crate::util::sync::{AtomicU64, Ordering, spin_loop};
 
 /// The most commands of a run.
 pub(crate) const MAX_RUN: usize = BITS;
@@ -201,7 +201,7 @@ impl Table {
             if state != first.state(FILLING) {
                 return;
             }
-            std::hint::spin_loop();
+            spin_loop();
         }
         let unanswered = run.unanswered.load(Ordering::Relaxed);
         if unanswered & bit == 0 {
@@ -221,7 +221,7 @@ impl Table {
         }
         run.withheld.store(withheld, Ordering::Relaxed);
         // SAFETY: this call moved the run to FILLING, and the command had no answer.
-        let answer = unsafe { &mut *span[position].answer.get() };
+        let mut answer = unsafe { span[position].answer.access() };
         answer.bytes.clear();
         answer.bytes.extend_from_slice(reply);
         match (&mut answer.outcome, outcome) {
@@ -280,7 +280,7 @@ impl Table {
                 unread.positions &= unread.positions - 1;
                 // SAFETY: this thread has taken the command's bit from `unread`, and frees its slot
                 // only below.
-                let answer = unsafe { &mut *slot.answer.get() };
+                let mut answer = unsafe { slot.answer.access() };
                 let caller = Caller {
                     sink,
                     tag: slot.tag.load(Ordering::Relaxed),
@@ -322,14 +322,14 @@ impl Table {
 unsafe fn prefetch_ahead(span: &[CachePadded<Slot>], position: usize, owned: u64) {
     let ahead = |distance: usize| {
         let is_owned = (owned >> position) & (1 << distance) != 0;
-        is_owned.then(|| span[position + distance].answer.get())
+        is_owned.then(|| &span[position + distance].answer)
     };
     if let Some(answer) = ahead(2 * PREFETCH_DISTANCE) {
-        prefetch_for_write(answer.cast());
+        prefetch_for_write(std::ptr::from_ref(answer).cast());
     }
     if let Some(answer) = ahead(PREFETCH_DISTANCE) {
         // SAFETY: the caller promises that no other thread accesses this answer.
-        prefetch_for_write(unsafe { &*answer }.bytes.as_ptr());
+        prefetch_for_write(unsafe { answer.access() }.bytes.as_ptr());
     }
 }
 

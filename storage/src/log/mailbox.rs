@@ -3,7 +3,8 @@
 use std::marker::PhantomData;
 use std::ptr;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicPtr, Ordering};
+
+use crate::sync::{AtomicPtr, Ordering};
 
 pub(super) struct Mailbox<T> {
     /// Null, or a box that the mailbox owns.

@@ -1,8 +1,6 @@
 //! The sleep and wake-up protocol under loom, which runs the product's own [`Sleeper`] and
 //! [`Waker`] through every interleaving with a limited number of preemptions.
 //!
-//! `RUSTFLAGS="--cfg loom" LOOM_MAX_PREEMPTIONS=3 cargo test -p ringraft-ringbuf --lib --release`
-//!
 //! A counter stands in for the ring. Like the ring, it is published with Release and read with
 //! Acquire. A lost wake-up is a reader that parks forever, which loom reports as a deadlock, since
 //! time does not pass in a model. The last tests leave out a step of the protocol and must fail,
@@ -213,7 +211,7 @@ fn a_slot_for_a_marked_reader_is_seen() {
                 if is_marked {
                     taken = published.get();
                 } else {
-                    drop(sleeper.park(|| !ready.is_empty(), None));
+                    sleeper.park(|| !ready.is_empty(), None);
                 }
             }
         };
@@ -249,7 +247,7 @@ fn a_slot_in_a_ring_whose_bit_is_set_is_seen() {
                         false
                     })
                 } else {
-                    drop(sleeper.park(|| !ready.is_empty(), None))
+                    sleeper.park(|| !ready.is_empty(), None);
                 }
             }
         };
