@@ -16,6 +16,7 @@ use std::time::Instant;
 
 use mio::net::TcpStream;
 
+use crate::body::{FrameBody, RawSlice};
 use crate::event::Reason;
 use crate::frame::{HEADER_BYTES, Label, header};
 use crate::guard::{Guard, KeyExchange, Loaded};
@@ -200,7 +201,7 @@ impl Conn {
 
     /// Writes queued frames until the queue is empty or the socket would block. Returns the number
     /// of bytes written.
-    pub(crate) fn write<B: AsRef<[u8]>>(
+    pub(crate) fn write<B: FrameBody>(
         &mut self,
         out: &mut SendQueue<B>,
         now: Instant,
@@ -211,9 +212,9 @@ impl Conn {
                 self.flush()?;
                 continue;
             }
-            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let mut slices = [RawSlice::of(&[]); MAX_SLICES];
             let (count, bytes) = out.gather(&mut slices);
-            match self.stream.write(&slices[..count]) {
+            match self.stream.write_raw(&slices[..count]) {
                 Ok(count) => {
                     assert!(count <= bytes, "{count} bytes written of {bytes}");
                     out.written(count);

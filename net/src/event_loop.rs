@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use mio::Interest;
 use socket2::SockRef;
 
+use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::conns::{Key, LISTENER};
 use crate::event::{Event, LOG_TARGET, Reason};
@@ -30,7 +31,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// often than that.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     /// Runs one iteration of the event loop and passes its events to `on`. Returns the number of
     /// events.
     ///

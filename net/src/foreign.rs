@@ -5,6 +5,7 @@
 //! A note travels in the hello. So it counts only once the guard has accepted the other side, and a
 //! node that shows none is told nothing but the refusal.
 
+use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
 use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PROOF, Refusal};
@@ -14,7 +15,7 @@ use crate::net::Net;
 /// dial.
 const MAX_WAITING: usize = 64;
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     /// Sets the note for nodes of other clusters. An empty one, or one of more than 685 bytes, is
     /// not shown.
     pub fn set_note(&mut self, note: Vec<u8>) {

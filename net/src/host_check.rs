@@ -4,10 +4,11 @@
 //! resolve to the IP address of the connection. A client may use the certificate of any listed
 //! node. The IP address of the connection always counts.
 
+use crate::body::FrameBody;
 use crate::conn::Conn;
 use crate::net::Net;
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     /// Whether the certificate on a connection may belong to the node `id`, which has declared
     /// this address. The id 0 stands for a client. `None` while that address is looked up.
     pub(crate) fn is_certified(&mut self, conn: &Conn, id: u64, declared: &str) -> Option<bool> {

@@ -3,6 +3,7 @@
 
 use std::io::IoSlice;
 
+use crate::body::FrameBody;
 use crate::client::Client;
 use crate::conn::{Conn, State};
 use crate::conns::Key;
@@ -17,7 +18,7 @@ use crate::net::{Net, find};
 use crate::send_queue::Lane;
 use crate::stream::TLS_HANDSHAKE;
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     pub(crate) fn hello_to(&self, target: u64, guard: &Loaded) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,

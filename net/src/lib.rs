@@ -72,6 +72,7 @@ compile_error!(
     "ringraft runs on Linux and macOS, and not on Windows: use WSL or a container there. Clients can use `ringraft-session` on any system."
 );
 
+mod body;
 #[doc(hidden)]
 pub mod channel;
 mod client;
@@ -115,6 +116,8 @@ mod tls_server;
 mod unacknowledged;
 mod waker;
 
+#[doc(hidden)]
+pub use crate::body::{BodyBytes, FrameBody, RawSlice};
 pub use crate::client::{Client, Greeting};
 pub use crate::config::Config;
 pub use crate::event::{Event, Foreign, Reason, SendError, Stats, TlsProblem};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mio::Interest;
 
+use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::conns::Key;
 use crate::event::{LOG_TARGET, Reason};
@@ -27,7 +28,7 @@ const MAX_FINDS: u32 = 7;
 /// How long a peer may take to start, or to start again, before its absence is a warning.
 const START_TIME: Duration = Duration::from_secs(10);
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     /// The process that is connected as this peer may be a second one with its id. If the one that
     /// it has replaced still runs, that one gets the connection back when it dials. So does one at
     /// the listed address, which is dialed.

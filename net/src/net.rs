@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
 
+use crate::body::FrameBody;
 use crate::client::Client;
 use crate::config::Config;
 use crate::conns::{Conns, FOREIGN, LISTENER, WAKER};
@@ -51,8 +52,9 @@ pub(crate) enum Notice {
 
 /// All connections of one node. It has no threads: its owner calls [`Net::poll`].
 ///
-/// `B` holds the body of a frame. It is written without a copy, and dropped once written or when
-/// the connection ends. Its bytes and length must not change while it is queued.
+/// `B` holds the body of a frame, and may be any `AsRef<[u8]>`. It is written to a plain socket
+/// without a copy, and dropped once written or when the connection ends. Its bytes and length must
+/// not change while it is queued.
 pub struct Net<B> {
     pub(crate) config: Config,
     pub(crate) poll: Poll,
@@ -114,7 +116,7 @@ impl<B> fmt::Debug for Net<B> {
     }
 }
 
-impl<B: AsRef<[u8]>> Net<B> {
+impl<B: FrameBody> Net<B> {
     /// Creates a network without peers that accepts connections on `listener`.
     ///
     /// # Errors
@@ -328,7 +330,9 @@ impl<B: AsRef<[u8]>> Net<B> {
             kind < FIRST_RESERVED_KIND,
             "frame kind {kind:#04x} is reserved: use one below {FIRST_RESERVED_KIND:#04x}"
         );
-        let body_bytes = body.as_ref().map_or(0, |body| body.bytes.as_ref().len());
+        let body_bytes = body
+            .as_ref()
+            .map_or(0, |body| body.bytes.body_bytes().raw().len());
         let limit = match lane {
             Lane::Small => MAX_SMALL_FRAME_BYTES.min(self.config.max_frame_bytes),
             Lane::Bulk => self.config.max_frame_bytes,

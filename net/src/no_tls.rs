@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 
+use crate::body::RawSlice;
 use crate::secrets::GuardError;
 
 #[derive(Debug)]
@@ -38,6 +39,10 @@ impl Session {
     }
 
     pub(crate) fn write<S>(&mut self, _: &S, _: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self.0 {}
+    }
+
+    pub(crate) fn write_raw<S>(&mut self, _: &S, _: &[RawSlice<'_>]) -> io::Result<usize> {
         match self.0 {}
     }
 

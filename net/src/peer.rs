@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::body::FrameBody;
 use crate::config::Config;
 use crate::conns::Key;
 use crate::event::{Reason, Stats};
@@ -59,7 +60,7 @@ pub(crate) struct Peer<B> {
     pub(crate) connect_log_limiter: LogLimiter,
 }
 
-impl<B: AsRef<[u8]>> Peer<B> {
+impl<B: FrameBody> Peer<B> {
     pub(crate) fn new(id: u64, address: PeerAddress, dial_at: Instant, config: &Config) -> Self {
         Self {
             id,

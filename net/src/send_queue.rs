@@ -9,8 +9,8 @@
 //! while it is. Nothing here allocates after `new`.
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
 
+use crate::body::{BodyBytes, FrameBody, RawSlice};
 use crate::frame::{HEADER_BYTES, Label, MAX_HEAD_BYTES, frame_bytes, header};
 
 /// Maximum size of a frame on the small lane.
@@ -65,7 +65,7 @@ pub(crate) struct SendQueue<B> {
     max_bulk_frames: usize,
 }
 
-impl<B: AsRef<[u8]>> SendQueue<B> {
+impl<B: FrameBody> SendQueue<B> {
     pub(crate) fn new(small_bytes: usize, bulk_bytes: usize, bulk_frames: usize) -> Self {
         Self {
             small: Ring::new(small_bytes),
@@ -88,27 +88,32 @@ impl<B: AsRef<[u8]>> SendQueue<B> {
         head: &[u8],
         body: Option<Body<B>>,
     ) -> Result<(), Full> {
-        let bytes = body.as_ref().map_or(&[][..], |body| body.bytes.as_ref());
-        let covered = body.as_ref().filter(|body| body.covered).map(|_| bytes);
-        let total = frame_bytes(head.len(), bytes.len());
+        let bytes = body
+            .as_ref()
+            .map_or(BodyBytes::Stable(&[]), |body| body.bytes.body_bytes());
+        let body_bytes = bytes.raw().len();
+        let covered = body
+            .as_ref()
+            .filter(|body| body.covered)
+            .map(|_| bytes.stable());
+        let total = frame_bytes(head.len(), body_bytes);
         match lane {
             Lane::Small => {
                 if self.small.room() < total {
                     return Err(Full);
                 }
-                self.small.push(&header(label, head, bytes.len(), covered));
+                self.small.push(&header(label, head, body_bytes, covered));
                 self.small.push(head);
-                self.small.push(bytes);
+                self.small.push(bytes.stable());
             }
             Lane::Bulk => {
                 let head_bytes = HEADER_BYTES + head.len();
                 if self.bulk_room() < total || self.heads.room() < head_bytes {
                     return Err(Full);
                 }
-                self.heads.push(&header(label, head, bytes.len(), covered));
+                self.heads.push(&header(label, head, body_bytes, covered));
                 self.heads.push(head);
                 self.bulk_bytes += total;
-                let body_bytes = bytes.len();
                 self.bulk.push_back(Queued {
                     head_bytes,
                     body: body.map(|body| body.bytes),
@@ -148,7 +153,7 @@ impl<B: AsRef<[u8]>> SendQueue<B> {
 
     /// Fills the slices with the next bytes to write, in order. Returns the number of slices and of
     /// their bytes.
-    pub(crate) fn gather<'a>(&'a self, slices: &mut [IoSlice<'a>; MAX_SLICES]) -> (usize, usize) {
+    pub(crate) fn gather<'a>(&'a self, slices: &mut [RawSlice<'a>; MAX_SLICES]) -> (usize, usize) {
         let mut out = Gather {
             slices,
             count: 0,
@@ -209,27 +214,27 @@ impl<B: AsRef<[u8]>> SendQueue<B> {
 
 /// Fills an array of slices.
 struct Gather<'s, 'a> {
-    slices: &'s mut [IoSlice<'a>; MAX_SLICES],
+    slices: &'s mut [RawSlice<'a>; MAX_SLICES],
     count: usize,
     bytes: usize,
 }
 
 impl<'a> Gather<'_, 'a> {
-    fn push(&mut self, bytes: &'a [u8]) {
-        if !bytes.is_empty() {
-            self.slices[self.count] = IoSlice::new(bytes);
+    fn push(&mut self, bytes: RawSlice<'a>) {
+        if bytes.len() > 0 {
+            self.slices[self.count] = bytes;
             self.count += 1;
             self.bytes += bytes.len();
         }
     }
 
     fn push_pair(&mut self, (first, second): (&'a [u8], &'a [u8])) {
-        self.push(first);
-        self.push(second);
+        self.push(RawSlice::of(first));
+        self.push(RawSlice::of(second));
     }
 
     /// Adds the frame whose head begins at `head_at` in `heads`, without its first `done` bytes.
-    fn frame<B: AsRef<[u8]>>(
+    fn frame<B: FrameBody>(
         &mut self,
         heads: &'a Ring,
         head_at: usize,
@@ -239,13 +244,13 @@ impl<'a> Gather<'_, 'a> {
         let head_done = done.min(queued.head_bytes);
         self.push_pair(heads.slices(head_at + head_done, queued.head_bytes - head_done));
         if let Some(body) = &queued.body {
-            let body = body.as_ref();
+            let body = body.body_bytes().raw();
             assert_eq!(
                 body.len(),
                 queued.body_bytes,
                 "the length of a queued body has changed"
             );
-            self.push(&body[done - head_done..]);
+            self.push(body.skip(done - head_done));
         }
     }
 }
@@ -340,11 +345,15 @@ mod tests {
 
     /// Writes at most `most` bytes to `wire`, as a socket would accept them.
     fn write(queue: &mut SendQueue<Vec<u8>>, wire: &mut Vec<u8>, most: usize) -> usize {
-        let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+        let mut slices = [RawSlice::of(&[]); MAX_SLICES];
         let (count, bytes) = queue.gather(&mut slices);
         let gathered: Vec<u8> = slices[..count]
             .iter()
-            .flat_map(|slice| slice.iter().copied())
+            .flat_map(|slice| {
+                let mut copy = vec![0; slice.len()];
+                slice.copy_to(&mut copy);
+                copy
+            })
             .collect();
         assert_eq!(gathered.len(), bytes);
         let taken = bytes.min(most);

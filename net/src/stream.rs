@@ -7,6 +7,7 @@ use std::io::{self, IoSlice, Read};
 
 use mio::net::TcpStream;
 
+use crate::body::RawSlice;
 use crate::event::TlsProblem;
 use crate::frame::HEADER_BYTES;
 use crate::gather;
@@ -134,6 +135,14 @@ impl Stream {
         match &mut self.tls {
             None => gather::write(&self.socket, slices),
             Some(tls) => tls.write(&self.socket, slices),
+        }
+    }
+
+    /// Like [`Stream::write`], for bytes that may change meanwhile.
+    pub(crate) fn write_raw(&mut self, slices: &[RawSlice<'_>]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => gather::write_raw(&self.socket, slices),
+            Some(tls) => tls.write_raw(&self.socket, slices),
         }
     }
 

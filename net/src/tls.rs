@@ -22,10 +22,14 @@ use rustls::{
     SupportedProtocolVersion,
 };
 
+use crate::body::RawSlice;
 use crate::event::TlsProblem;
 use crate::gather;
 use crate::secrets::GuardError;
 use crate::tls_check::{self, Trust};
+
+/// Rustls accepts no more in one write.
+const MAX_PLAINTEXT_BYTES: usize = 64 << 10;
 
 /// The files for TLS, all in PEM format.
 #[derive(Clone, Debug)]
@@ -165,6 +169,7 @@ impl Tls {
         Session {
             partial_bytes: 0,
             sent_bytes: 0,
+            plaintext: Vec::new(),
             connection: connection.into(),
             cluster: self.cluster.clone(),
         }
@@ -314,6 +319,8 @@ pub(crate) struct Session {
     partial_bytes: usize,
     /// The bytes that the socket has accepted. The count wraps.
     sent_bytes: u32,
+    /// The buffer of `write_raw`, which its first call allocates.
+    plaintext: Vec<u8>,
     connection: Connection,
     cluster: Option<Arc<str>>,
 }
@@ -351,6 +358,7 @@ impl Session {
         Self {
             partial_bytes: 0,
             sent_bytes: 0,
+            plaintext: Vec::new(),
             connection: connection.into(),
             cluster,
         }
@@ -404,6 +412,26 @@ impl Session {
             Ok(()) if count == 0 => Err(io::ErrorKind::WouldBlock.into()),
             flushed => flushed.map(|()| count),
         }
+    }
+
+    /// Like [`Session::write`], for bytes that may change meanwhile. Rustls takes references, so it
+    /// gets a copy.
+    pub(crate) fn write_raw<S: AsFd>(
+        &mut self,
+        socket: &S,
+        slices: &[RawSlice<'_>],
+    ) -> io::Result<usize> {
+        let mut plaintext = std::mem::take(&mut self.plaintext);
+        if plaintext.is_empty() {
+            plaintext = vec![0; MAX_PLAINTEXT_BYTES];
+        }
+        let mut len = 0;
+        for slice in slices {
+            len += slice.copy_to(&mut plaintext[len..]);
+        }
+        let written = self.write(socket, &[IoSlice::new(&plaintext[..len])]);
+        self.plaintext = plaintext;
+        written
     }
 
     /// Writes all encrypted bytes.

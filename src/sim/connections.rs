@@ -35,9 +35,7 @@ impl Lanes for SimLanes<'_> {
             kind,
             is_small: lane == Lane::Small && kind != HOST_HEARTBEAT,
             head: outgoing.head.to_vec(),
-            body: outgoing
-                .body
-                .map_or_else(Vec::new, |body| body.as_ref().to_vec()),
+            body: outgoing.body.map_or_else(Vec::new, |body| body.to_vec()),
         };
         self.state.send(self.me, to, lane == Lane::Bulk, frame)
     }

@@ -118,6 +118,8 @@ pub use files::skipped::{Skipped, SkippedFile};
 pub use files::start_list::StartList;
 #[doc(hidden)]
 pub use files::timers::TimersFile;
+#[doc(hidden)]
+pub use log::mapped::MappedRecords;
 pub use log::origin::OriginFiles;
 pub use log::reader::{Extent, Reader, Slice};
 #[doc(hidden)]

@@ -88,6 +88,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
+            "body",
             "frame gather keepalive listener secrets tls_check unacknowledged",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame, listener};
 use crate::{Config, Lane, SendError};
 
-fn tiny_buffers(config: &mut Config) {
+pub(super) fn tiny_buffers(config: &mut Config) {
     // With less, the kernel waits for its own timers: a loopback segment has up to 64 KiB.
     config.socket_buffer_bytes = Some(16 << 10);
     config.read_buffer_bytes = 4096;

@@ -13,3 +13,4 @@ mod liveness;
 mod names;
 mod unidentified;
 mod unlisted;
+mod volatile;

@@ -1,10 +1,12 @@
 //! The body of a frame: the part that is not copied into its head, and the buffers that it is made
 //! of.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use storage::Slice;
+use net::{BodyBytes, FrameBody, RawSlice};
+use storage::MappedRecords;
 
 use crate::util::lazy_queue::Queue;
 
@@ -16,8 +18,10 @@ pub(crate) const POOLED_BYTES: usize = 16 << 20;
 
 /// The part of a frame that is not copied into its head.
 pub(crate) enum Body {
-    /// Records of the mapped log.
-    Log(Slice),
+    /// Records of the mapped log, which may be overwritten while the frame waits.
+    Log(MappedRecords),
+    /// Records that must not change while the frame waits (`send.rs`).
+    CopiedLog(Vec<u8>),
     /// Forwarded proposals, or the tokens of refused ones.
     Pooled(Pooled),
     /// A chunk of a snapshot, or records for a repair. The transfer stage reuses the buffer once it
@@ -25,12 +29,46 @@ pub(crate) enum Body {
     Transfer(Arc<Vec<u8>>),
 }
 
-impl AsRef<[u8]> for Body {
-    fn as_ref(&self) -> &[u8] {
+impl Body {
+    pub(crate) fn len(&self) -> usize {
+        self.stable()
+            .map_or_else(MappedRecords::byte_count, <[u8]>::len)
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        let mut bytes = vec![0; self.len()];
+        self.copy(0, &mut bytes);
+        bytes
+    }
+
+    /// Fills `out` from byte `at` on.
+    fn copy(&self, at: usize, out: &mut [u8]) {
+        match self.stable() {
+            Ok(bytes) => out.copy_from_slice(&bytes[at..at + out.len()]),
+            Err(records) => records.copy(at, out),
+        }
+    }
+
+    /// The bytes, unless they may change.
+    fn stable(&self) -> Result<&[u8], &MappedRecords> {
         match self {
-            Self::Log(slice) => slice.as_ref(),
-            Self::Pooled(pooled) => &pooled.bytes,
-            Self::Transfer(bytes) => bytes,
+            Self::Log(records) => Err(records),
+            Self::CopiedLog(bytes) => Ok(bytes),
+            Self::Pooled(pooled) => Ok(&pooled.bytes),
+            Self::Transfer(bytes) => Ok(bytes),
+        }
+    }
+}
+
+impl FrameBody for Body {
+    fn body_bytes(&self) -> BodyBytes<'_> {
+        match self.stable() {
+            Ok(bytes) => BodyBytes::Stable(bytes),
+            Err(records) => {
+                let address = records.address().expect("a host with sockets has files");
+                // SAFETY: `records` keeps these bytes mapped, and only the kernel writes them.
+                BodyBytes::Volatile(unsafe { RawSlice::new(address, records.byte_count()) })
+            }
         }
     }
 }
@@ -80,6 +118,20 @@ pub(crate) struct Pooled {
 }
 
 impl Pooled {
+    pub(super) fn part_of(body: &Body, range: Range<usize>, pool: &Arc<Pool>) -> Self {
+        let mut bytes = pool.take();
+        bytes.resize(range.len(), 0);
+        body.copy(range.start, &mut bytes);
+        Self {
+            bytes,
+            pool: pool.clone(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub(super) fn copy_of(bytes: &[u8], pool: &Arc<Pool>) -> Self {
         let mut buffer = pool.take();
         buffer.clear();

@@ -38,7 +38,7 @@ struct Waiting {
 
 impl Waiting {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.body.as_ref().map_or(0, |body| body.as_ref().len())
+        size_of::<Self>() + self.body.as_ref().map_or(0, Body::len)
     }
 
     fn is_append_before(&self, term: u64) -> bool {
@@ -266,7 +266,10 @@ impl Outbox {
                 return !frame.is_append_before(term);
             }
             self.copied_bytes -= frame.copied_bytes();
-            frame.body = frame.body.take().and_then(|body| refuse(body.as_ref()));
+            frame.body = match frame.body.take() {
+                Some(Body::Pooled(proposals)) => refuse(proposals.bytes()),
+                _ => None,
+            };
             self.copied_bytes += frame.copied_bytes();
             frame.body.is_some()
         });

@@ -45,7 +45,7 @@ impl Splitter {
     }
 
     pub(super) fn splits(&self, body: &Body) -> bool {
-        self.is_asked && body.as_ref().len() > MAX_WHOLE_BYTES
+        self.is_asked && body.len() > MAX_WHOLE_BYTES
     }
 
     /// Keeps a frame for [`Splitter::send_piece`].
@@ -64,7 +64,7 @@ impl Splitter {
         let Some(rest) = &mut self.rest else {
             return false;
         };
-        let whole = rest.body.as_ref();
+        let whole = &rest.body;
         let end = whole.len().min(rest.offset + PIECE_BYTES);
         let head = piece::encode(Piece {
             kind: rest.kind,
@@ -79,10 +79,7 @@ impl Splitter {
             lane: Lane::Bulk,
             kind: PIECE,
             head: head.as_ref(),
-            body: Some(Body::Pooled(Pooled::copy_of(
-                &whole[rest.offset..end],
-                pool,
-            ))),
+            body: Some(Body::Pooled(Pooled::part_of(whole, rest.offset..end, pool))),
         });
         rest.offset = end;
         if sent.is_err() || end == whole.len() {
@@ -170,7 +167,7 @@ mod tests {
     impl Lanes for Sent {
         fn push(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
             let body = frame.body.expect("a piece has one");
-            self.0.push((frame.head.to_vec(), body.as_ref().to_vec()));
+            self.0.push((frame.head.to_vec(), body.to_vec()));
             Ok(())
         }
 

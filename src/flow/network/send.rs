@@ -3,8 +3,13 @@
 //! An append names its entries by index. Their bytes are read from the mapped log when it is sent,
 //! without a copy, as soon as the append stage has written them; the leader's own flush runs
 //! meanwhile. Small messages have a ring and a lane of their own.
+//!
+//! A frame can wait beyond the end of its term, and a later leader can overwrite its records
+//! meanwhile. The receiver rejects torn records by their checksums, and others by index and term.
+//! The few frames for which that is not enough get a copy ([`needs_copy`]).
 
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 
 use net::{Lane, SendError};
 use ringbuf::Take;
@@ -98,7 +103,7 @@ impl Outbound {
             match slot.message {
                 BulkMessage::Append(append) => match state_of(&append, reader, shared) {
                     AppendState::Ready(append) => {
-                        send_append(link, reader, (slot.to, group), append);
+                        send_append(link, reader, (slot.to, group), append, || shared.term());
                     }
                     AppendState::Unwritten => return Take::Stop,
                     AppendState::Outdated => {}
@@ -292,7 +297,13 @@ fn state_of(message: &Message, reader: &Reader, shared: &Shared) -> AppendState 
 
 /// Sends an append; as several ones if its entries lie in more than one segment, or are too many
 /// for a frame.
-fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), mut append: Append) {
+fn send_append(
+    link: &mut impl Link,
+    reader: &Reader,
+    (to, group): (u64, u32),
+    mut append: Append,
+    current_term: impl Fn() -> u64,
+) {
     let mut send = |append: Append, body: Option<Body>| {
         let mut head = wire::Head::default();
         let kind = wire::encode(&Message::Append(append), &mut head);
@@ -311,24 +322,39 @@ fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), m
         send(append, None); // A probe, which must not overtake the entries before it.
     }
     while append.prev_index < last {
-        // SAFETY: a leader truncates nothing, and the slice reaches no user code. A frame can wait
-        // in its connection beyond the end of the term or of the group, but its bytes are borrowed
-        // only for the moment in which they are passed to the socket or the guard. A truncation,
-        // repair or later opening in that very moment is not excluded. No decision here depends on
-        // the bytes then, and the receiver verifies checksum, index and term of each record.
-        let slice =
-            unsafe { reader.slice_in_place(append.prev_index + 1, last, MAX_FRAME_BATCH as u64) };
-        let Some(slice) = slice else {
+        let Some(records) = reader.mapped(append.prev_index + 1, last, MAX_FRAME_BATCH as u64)
+        else {
             return; // Compacted or truncated meanwhile: the core finds out by a probe.
         };
-        append.last = slice.last();
-        let next_prev = (slice.last() < last)
-            .then(|| slice.records().last().map(|record| record.header.term))
-            .flatten();
-        send(append, Some(Body::Log(slice)));
+        append.last = records.last();
+        let next_prev = (append.last < last).then(|| records.last_term()).flatten();
+        let mut body = Body::Log(records);
+        if needs_copy(&append) {
+            body = Body::CopiedLog(body.to_vec());
+        }
+        // A later term is published before its truncation. So all that was read above is of this
+        // leader's log if the term is still the same afterwards.
+        fence(Ordering::Acquire);
+        if current_term() != append.term {
+            return;
+        }
+        send(append, Some(body));
         append.prev_index = append.last;
         append.prev_term = next_prev.unwrap_or(append.prev_term);
     }
+}
+
+/// Whether the receiver could accept the records of a later leader in place of these.
+///
+/// 1. The leader of term 5 queues entry 10 after entry 9, both of term 3.
+/// 2. The leader of term 6 replaces both by its own, which are of term 4.
+/// 3. A follower that is still in term 5 appends the new entry 10 to the old entry 9. Its log now
+///    seems to match that of term 6, so it applies the wrong entry 9.
+///
+/// Committed entries are not replaced. After an entry of the append's own term the receiver accepts
+/// only that term, in which an index has one entry. So only the first appends of a term remain.
+fn needs_copy(append: &Append) -> bool {
+    append.prev_term < append.term && append.commit < append.last
 }
 
 /// Sends the tokens of forwarded proposals that were not appended.
@@ -371,12 +397,19 @@ mod tests {
     use crate::entry::KIND_COMMAND;
     use crate::wire::presence::Announcement;
 
-    /// The bodies of the frames that were sent.
-    struct Bodies(Vec<Vec<u8>>);
+    /// The frames that wait for their connection.
+    struct Frames(Vec<(Append, Body)>);
 
-    impl Link for Bodies {
+    impl Link for Frames {
         fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
-            self.0.push(frame.body.expect("entries").as_ref().to_vec());
+            let Ok(wire::Frame::Message {
+                message: Message::Append(append),
+                ..
+            }) = wire::decode(frame.kind, frame.head)
+            else {
+                panic!("no append");
+            };
+            self.0.push((append, frame.body.expect("entries")));
             Ok(())
         }
         fn send_member_status(&mut self, _: u64, _: u32, _: &[u8]) {}
@@ -384,40 +417,90 @@ mod tests {
         fn amend(&mut self, _: Announcement) {}
     }
 
-    #[test]
-    fn a_long_append_is_split_into_frames_that_every_host_takes() {
+    fn empty_log() -> Log<Memory> {
         let log = Log::open(Memory::new(1), Options::default(), 1, 0, 1);
-        let (mut log, _) = log.expect("an empty directory");
-        let (mut records, last) = (Vec::new(), 20);
-        for index in 1..=last {
+        log.expect("an empty directory").0
+    }
+
+    /// Replaces all entries by ones of these terms, and returns their records.
+    fn rewrite(log: &mut Log<Memory>, terms: &[u64], payload_bytes: usize) -> Vec<u8> {
+        let mut records = Vec::new();
+        for (index, &term) in (1..).zip(terms) {
             let header = Header {
                 index,
-                term: 1,
+                term,
                 time_us: 0,
                 origin: 0,
                 token: 0,
                 kind: KIND_COMMAND,
             };
-            record::encode_into(&mut records, &header, &vec![7; MAX_FRAME_BATCH / 5]);
+            record::encode_into(&mut records, &header, &vec![7; payload_bytes]);
         }
-        log.append(&records, 1, last).expect("there is room");
-        let reader = log.reader();
-        let (_, in_one_segment) = reader.fit(last / 2, last, u64::MAX);
+        log.truncate_after(0).expect("the disk works");
+        log.append(&records, 1, terms.len() as u64)
+            .expect("there is room");
+        records
+    }
+
+    /// Entry 2 after an entry of term 3.
+    fn second_entry(term: u64, commit: u64) -> Append {
+        Append {
+            term,
+            prev_index: 1,
+            prev_term: 3,
+            last: 2,
+            commit,
+            round: 0,
+            bytes: 0,
+            spans: Default::default(),
+        }
+    }
+
+    fn queue(log: &Log<Memory>, append: Append, current_term: u64) -> Vec<(Append, Body)> {
+        let mut frames = Frames(Vec::new());
+        send_append(&mut frames, &log.reader(), (2, 0), append, || current_term);
+        frames.0
+    }
+
+    #[test]
+    fn a_long_append_is_split_into_frames_that_every_host_takes() {
+        let (mut log, last) = (empty_log(), 20);
+        let records = rewrite(&mut log, &Vec::from_iter(1..=last), MAX_FRAME_BATCH / 5);
+        let (_, in_one_segment) = log.reader().fit(last / 2, last, u64::MAX);
         assert!(in_one_segment as usize > MAX_FRAME_BATCH);
 
         let append = Append {
-            term: 1,
             prev_index: 0,
             prev_term: 0,
             last,
-            commit: 0,
-            round: 0,
-            bytes: records.len() as u64,
-            spans: Default::default(),
+            ..second_entry(last, last / 2)
         };
-        let mut sent = Bodies(Vec::new());
-        send_append(&mut sent, &reader, (2, 0), append);
-        assert!(sent.0.iter().all(|body| body.len() <= MAX_FRAME_BATCH));
-        assert!(sent.0.concat() == records, "each record is sent once");
+        let mut sent = Vec::new();
+        for (append, body) in queue(&log, append, last) {
+            assert_eq!(append.prev_term, append.prev_index);
+            assert!(body.len() <= MAX_FRAME_BATCH);
+            sent.append(&mut body.to_vec());
+        }
+        assert!(sent == records, "each record is sent once");
+    }
+
+    #[test]
+    fn a_waiting_frame_does_not_pass_off_the_entries_of_a_later_leader() {
+        let mut log = empty_log();
+        let own = rewrite(&mut log, &[3, 3], 8);
+        let frames = queue(&log, second_entry(5, 0), 5);
+        rewrite(&mut log, &[4, 4], 8);
+        assert_eq!(frames[0].1.to_vec(), own[own.len() / 2..]);
+        assert!(queue(&log, second_entry(5, 0), 6).is_empty());
+    }
+
+    #[test]
+    fn committed_entries_and_those_within_the_term_are_not_copied() {
+        let mut log = empty_log();
+        rewrite(&mut log, &[3, 3], 8);
+        for (term, commit) in [(5, 2), (3, 0)] {
+            let frames = queue(&log, second_entry(term, commit), term);
+            assert!(matches!(frames[..], [(_, Body::Log(_))]));
+        }
     }
 }

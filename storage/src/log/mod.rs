@@ -23,6 +23,7 @@ mod flush;
 pub(crate) mod handle;
 pub(crate) mod loaded;
 mod mailbox;
+pub(crate) mod mapped;
 pub(crate) mod origin;
 pub(crate) mod preallocate;
 mod purge;

@@ -8,7 +8,7 @@
 //!
 //! The bytes of a segment change when it is truncated, repaired or reused, also by a later opening
 //! of the directory that knows nothing of this one. So [`Reader::slice`] copies them. Only the
-//! `unsafe` [`Reader::slice_in_place`] does not.
+//! `unsafe` [`Reader::slice_in_place`] makes a reference to them.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use crate::entries::EntryReader;
+use crate::log::mapped::MappedRecords;
 use crate::log::segment::{COLD_BLOCK, View};
 use crate::medium::PAGE;
 use crate::record::{self, Records};
@@ -321,6 +322,16 @@ impl Reader {
                 first,
                 last: span.last,
             }
+        })
+    }
+
+    /// The records of [`Reader::slice_in_place`], for a caller that cannot keep them from changing.
+    #[doc(hidden)]
+    pub fn mapped(&self, first: u64, last: u64, max_bytes: u64) -> Option<MappedRecords> {
+        self.find_span(first, last, max_bytes, |span| MappedRecords {
+            view: span.view.clone(),
+            range: span.range.start as usize..span.range.end as usize,
+            last: span.last,
         })
     }
 

@@ -536,6 +536,16 @@ impl Map {
         u64::from_le_bytes(bytes)
     }
 
+    /// The address of the bytes in `range`, unless the file is in memory. Panics if the range ends
+    /// after the map.
+    #[inline]
+    pub(crate) fn address(&self, range: Range<usize>) -> Option<*const u8> {
+        match &self.kind {
+            MapKind::File(map) => Some(address_of(map, range.start, range.len())),
+            MapKind::Memory(_) => None,
+        }
+    }
+
     /// The bytes in `range`, not copied. Panics if the range ends after the map.
     ///
     /// # Safety
