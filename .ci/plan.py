@@ -28,7 +28,7 @@ BUILD = ("build",)
 # These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes.
 LOCKING = (
     *("build", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
-    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo"),
+    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo", "quick-test"),
 )
 TESTS = (*LOCKING, "tests")
 
@@ -53,7 +53,8 @@ STEPS = [
     Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
     Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
     Step("demo", "the README's first command", after=BUILD),
-    Step("tests", "the README's test command", BUILD),
+    Step("quick-test", "the README's short test command", after=BUILD),
+    Step("tests", "the README's full test command", BUILD),
     # While this runs, `tests` takes the lock and releases it.
     Step("seeds-capacities", "160 simulated clusters with capacities", BUILD, "debug", after=LOCKING),
     Step("clippy", "Clippy, with each set of features", lane="debug", after=LOCKING),
@@ -62,6 +63,7 @@ STEPS = [
     Step("flush-thread", "the library's tests with the flush thread", BUILD),
     Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD),
     Step("chaos", "faults on real processes", ("build-chaos",), "processes", after=TESTS),
+    Step("layouts", "a part of the tests in the other thread layouts", BUILD, "processes", after=TESTS),
     Step("clients-redis", "the counter's demo, and Redis clients", BUILD),
     Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",)),
     Step("released-clients", "the clients of the released commits", lane="processes", after=(*TESTS, "clippy", "rustdoc", "released-api")),
@@ -70,7 +72,7 @@ STEPS = [
 ALL = [step.name for step in STEPS]
 MANUAL = ["packages", "tests-manual"]
 SCRIPTS = ["scripts", "tests-manual"]
-SERVER = [*MANUAL, "format", "scripts", "clippy", "rustdoc", "released-api"]
+SERVER = [*MANUAL, "format", "scripts", "clippy", "rustdoc", "released-api", "layouts"]
 
 # The first pattern that matches a changed path names its steps. `*` also matches `/`.
 PATHS = [

@@ -6,7 +6,7 @@ duration as DURATION in seconds and as HOURS.
 
 import re
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 # As in the gate.
@@ -32,6 +32,9 @@ FUTURE = f"""export CARGO_TARGET_DIR=$PWD/target/unoptimised CARGO_INCREMENTAL=0
 {TESTS} --no-run
 cc -O2 -shared -fPIC tests/proof/future.c -o target/future.so
 CARGO_CACHE_AUTO_CLEAN_FREQUENCY=never LD_PRELOAD=$PWD/target/future.so {TESTS}"""
+WORKSTATION = f"""tests/proof/workstation cargo quick-test
+.ci/optimised {TESTS} --no-run
+tests/proof/workstation .ci/optimised {TESTS}"""
 PROGRAM_PASSED = r"^test result: ok\. [1-9]"
 CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
 SEEDS = r"^([1-9]\d* seeds) passed$"
@@ -64,6 +67,11 @@ def histories(server: str, stalls: bool = False) -> Part:
     return Part(f"histories-{server}", script, r"^(\d.*): passed$", 300)
 
 
+def per_stage(part: Part) -> Part:
+    """The same part with a thread for each stage, whatever the machine's cores."""
+    return replace(part, name=f"perstage-{part.name}", script=f"export RINGRAFT_THREADS=per-stage\n{part.script}")
+
+
 def upgrade(commit: str, binaries: Path | None) -> Part:
     script = f"{BUILD}\n.ci/optimised tests/released/run upgrade {commit}" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
     return Part(f"upgrade-{commit}", script, r"^(\w+) from \w+: (\d+) acknowledged (writes), none lost")
@@ -85,6 +93,10 @@ tests/proof/soak/run --counter {COUNTER} --seconds "$DURATION" --seed "$SEED\"""
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
 ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seconds "$DURATION\""""
+    faults = [
+        Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
+        *(histories(server, stalls) for stalls in (False, True) for server in ("zookeeper", "nacos")),
+    ]
     return [
         Part("seeds-clusters", f"{BUILD}\n{SIMULATE}", SEEDS, 600),
         Part("seeds-operator", f"{BUILD}\n{SIMULATE} --erring-operator", SEEDS, 300),
@@ -92,13 +104,11 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),
-        Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
+        Part("tests-workstation", WORKSTATION, PROGRAM_PASSED),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
         Part("soak", soak, r"^([1-9]\d* rounds .*): passed$", 900),
-        histories("zookeeper"),
-        histories("nacos"),
-        histories("zookeeper", stalls=True),
-        histories("nacos", stalls=True),
+        *faults,
+        *map(per_stage, [Part("tests", f".ci/optimised {TESTS}", PROGRAM_PASSED), *faults]),
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
         Part("bugs-simulated", f"{BUILD}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
         Part("bugs-tested", f"{BUILD}\n{MUTANTS} --caught-by tests", CAUGHT),
