@@ -330,7 +330,8 @@ impl Clients {
             }
         }
         self.sent_before += connection.packets_sent as i64;
-        self.counters.dropped += 1;
+        let has_hung_up = connection.socket.has_ended() && !connection.is_closing;
+        self.counters.dropped += u64::from(has_hung_up && !connection.is_admin);
         if connection.pace.is_heavy(Instant::now()) {
             self.departed = Some((connection.socket.peer.ip(), connection.pace));
         }

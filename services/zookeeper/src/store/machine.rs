@@ -126,11 +126,11 @@ impl Machine {
                 {
                     query.answer(&self.state, &mut watches, reply);
                 }
-                let figure = &self.shared.figures().watches;
-                figure.store(watches.len() as u64, Ordering::Relaxed);
             }
             Err(_) => {}
         }
+        let figure = &self.shared.figures().watches;
+        figure.store(watches.len() as u64, Ordering::Relaxed);
     }
 
     /// Decides on a command.

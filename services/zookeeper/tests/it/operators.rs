@@ -6,7 +6,7 @@ use std::io::Read;
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
-use test_support::zookeeper::{CLOSE, Packet, Session, create};
+use test_support::zookeeper::{CLOSE, EXISTS, Packet, Session, create};
 
 use crate::{NO_AUTH, Servers, add_auth, create_for, get, http, path};
 
@@ -106,6 +106,32 @@ fn mntr_and_prometheus_have_the_names_of_zookeeper() {
             "{name}"
         );
     }
+}
+
+#[test]
+fn mntr_counts_only_hang_ups_as_drops_and_no_watches_of_clients_that_have_left() {
+    let servers = Servers::start_with(1, |_| "maxSessionTimeout=600000".into());
+    let [other, mut watcher] = [(); 2].map(|()| servers.connect(0, Session::default(), 600_000));
+    let count = |name: &str| -> Option<u64> {
+        let text = servers.ask(0, "mntr")?;
+        let (_, rest) = text.split_once(&format!("zk_{name}_count\t"))?;
+        rest.lines().next()?.parse().ok()
+    };
+    let until = |name, value| servers.until(name, || count(name).filter(|it| *it == value));
+    servers.ask(0, "srvr").expect("an answer");
+    watcher
+        .call(EXISTS, path("/a").bool(true))
+        .expect("a reply");
+    until("watch", 1);
+    assert_eq!(
+        watcher.call(CLOSE, Packet::default()).expect("a reply").0,
+        0
+    );
+    drop(watcher);
+    until("watch", 0);
+    until("connection_drop", 0);
+    drop(other);
+    until("connection_drop", 1);
 }
 
 #[test]
