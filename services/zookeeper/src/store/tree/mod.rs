@@ -2,6 +2,7 @@
 //! order, so all have the same tree.
 
 mod entry;
+mod expiry;
 pub(super) mod quota;
 
 use std::borrow::Borrow;
@@ -18,6 +19,7 @@ use crate::store::access_list::AccessList;
 use crate::store::acl;
 use crate::store::command::Policy;
 use crate::store::tree::entry::Entry;
+use crate::store::tree::expiry::ExpiryIndex;
 use crate::store::tree::quota::Usage;
 use crate::store::znode::{Data, Node, Rules};
 
@@ -25,6 +27,8 @@ use crate::store::znode::{Data, Node, Rules};
 const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 /// The servers of the ensemble.
 pub(crate) const CONFIG: &str = "/zookeeper/config";
+/// The leader's node has no room for more deletions at once (`max_pending`).
+const MAX_EXPIRED_PATHS: usize = 16_384;
 
 /// The circumstances of a change.
 #[derive(Clone, Copy, Debug)]
@@ -85,8 +89,7 @@ pub(crate) struct Tree {
     nodes: OrdSet<Entry>,
     /// Session and key of each ephemeral node.
     ephemerals: OrdSet<(i64, Arc<str>)>,
-    /// The keys of containers and of nodes with a time limit.
-    mortals: OrdSet<Arc<str>>,
+    expiry: ExpiryIndex,
     /// Paths with a quota.
     quotas: usize,
     /// Bytes of all paths and data.
@@ -132,12 +135,16 @@ impl Tree {
     /// Changes a node. `None` if it does not exist.
     fn change<T>(&mut self, path: &str, change: impl FnOnce(&mut Node) -> T) -> Option<T> {
         let key = path::key(path);
-        let before = self.nodes.get(key.as_bytes())?.node();
+        let replaced = self.nodes.get(key.as_bytes())?;
+        let before = replaced.node();
         let mut node = before.clone();
         let result = change(&mut node);
         self.digest = self.digest.wrapping_add(node.digest_since(before, &key));
         self.acl_bytes = self.acl_bytes + node.acl().counted_bytes - before.acl().counted_bytes;
-        self.nodes.insert(Entry::new(&key, node));
+        let entry = Entry::new(&key, node);
+        self.expiry.remove(replaced);
+        self.expiry.insert(&entry);
+        self.nodes.insert(entry);
         Some(result)
     }
 
@@ -184,13 +191,13 @@ impl Tree {
     }
 
     /// The paths of containers that were left by their children, and of nodes whose time is over.
+    /// Returns at most [`MAX_EXPIRED_PATHS`].
     pub(crate) fn expired(&self, now: i64, max_unused_ms: Option<i64>) -> Vec<String> {
-        let is_expired = |key: &&Arc<str>| {
-            let node = self.get_by_key(key);
-            node.is_some_and(|node| node.is_expired(now, max_unused_ms))
-        };
-        let expired = self.mortals.iter().filter(is_expired);
-        expired.map(|key| path::path_of(key)).collect()
+        let expired = self
+            .expiry
+            .expired(now, max_unused_ms)
+            .take(MAX_EXPIRED_PATHS);
+        expired.map(|entry| path::path_of(entry.key())).collect()
     }
 
     /// Compares what is stored twice.
@@ -256,12 +263,12 @@ impl Tree {
         self.digest = self.digest.wrapping_add(node.digest(key));
         self.acl_bytes += node.acl().counted_bytes;
         self.quotas += usize::from(quota::is_limit(key));
-        match node.lifetime() {
-            Lifetime::Persistent => {}
-            Lifetime::Ephemeral => drop(self.ephemerals.insert((node.owner, key.into()))),
-            Lifetime::Container | Lifetime::Ttl(_) => drop(self.mortals.insert(key.into())),
+        if node.lifetime() == Lifetime::Ephemeral {
+            self.ephemerals.insert((node.owner, key.into()));
         }
-        self.nodes.insert(Entry::new(key, node));
+        let entry = Entry::new(key, node);
+        self.expiry.insert(&entry);
+        self.nodes.insert(entry);
     }
 
     fn remove(&mut self, path: &str, zxid: i64) {
@@ -274,11 +281,10 @@ impl Tree {
         self.digest = self.digest.wrapping_sub(node.digest(&key));
         self.acl_bytes -= node.acl().counted_bytes;
         self.quotas -= usize::from(quota::is_limit(&key));
-        match node.lifetime() {
-            Lifetime::Persistent => {}
-            Lifetime::Ephemeral => drop(self.ephemerals.remove(&(node.owner, key.into()))),
-            Lifetime::Container | Lifetime::Ttl(_) => drop(self.mortals.remove(&*key)),
+        if node.lifetime() == Lifetime::Ephemeral {
+            self.ephemerals.remove(&(node.owner, key.into()));
         }
+        self.expiry.remove(&entry);
         self.use_quota(
             path,
             Usage {
@@ -524,7 +530,7 @@ impl Tree {
         Self {
             nodes: OrdSet::new(),
             ephemerals: OrdSet::new(),
-            mortals: OrdSet::new(),
+            expiry: ExpiryIndex::default(),
             quotas: 0,
             bytes: 0,
             acl_bytes: 0,
@@ -583,7 +589,48 @@ fn next_version(present: i32, expected: i32) -> Result<i32, Code> {
 
 #[cfg(test)]
 mod tests {
+    use test_support::rng::Rng;
+
     use super::*;
+
+    #[test]
+    fn the_index_finds_the_same_expired_nodes_as_a_full_scan() {
+        let (mut tree, mut rng, mut found) = (Tree::new(), Rng::new(1, "expiry", 0), 0);
+        let open = Rules::new([acl::world(acl::ALL)]);
+        for now in 0..2000 {
+            let path = format!("/{}", rng.below(20));
+            match rng.below(4) {
+                kind if tree.get(&path).is_none() => {
+                    let rules = open.with_lifetime(match kind {
+                        0 => Lifetime::Persistent,
+                        1 => Lifetime::Container,
+                        _ => Lifetime::Ttl(1 + rng.below(60) as i64),
+                    });
+                    tree.insert(&path::key(&path), Node::new(None, rules, now, now));
+                }
+                0 => tree.remove(&path, now),
+                1 => tree.change(&path, |node| node.mtime = now).expect("a node"),
+                _ => {
+                    let toggle_child = |node: &mut Node| {
+                        node.children = 1 - node.children;
+                        node.created += node.children;
+                    };
+                    tree.change(&path, toggle_child);
+                }
+            }
+            for max_unused_ms in [None, Some(20)] {
+                let scanned = tree
+                    .nodes()
+                    .filter(|(_, it)| it.is_expired(now, max_unused_ms));
+                let scanned = Vec::from_iter(scanned.map(|(key, _)| path::path_of(key)));
+                let mut indexed = tree.expired(now, max_unused_ms);
+                indexed.sort();
+                assert_eq!(indexed, scanned, "at {now}");
+                found += indexed.len();
+            }
+        }
+        assert!(found > 1000, "{found}");
+    }
 
     #[test]
     fn decoded_nodes_keep_their_own_rules_and_none_is_added_twice() {
