@@ -3,7 +3,7 @@
 //! Invariant: commands go to the node in the order in which they were added. Those for which it has
 //! no room stay here.
 
-use ringraft::{Node, ProposeError, QueueId};
+use ringraft::{Node, ProposeError, QueueId, ReadError, RequestError};
 
 /// The most commands of one call.
 const MAX_COMMANDS_PER_CALL: usize = 128;
@@ -112,6 +112,20 @@ impl Outbox {
         self.commands.drain(..count);
         self.bytes.shrink_to(2 * self.full_bytes);
     }
+}
+
+/// Whether a request that has failed in this way had no effect, and may succeed if the same node
+/// gets it again: after an election, or when the leader has room.
+#[doc(hidden)]
+pub fn may_resubmit(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Propose(
+            ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy
+        ) | RequestError::Read(
+            ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy
+        )
+    )
 }
 
 fn len_of(commands: &[(u64, usize)]) -> usize {

@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use common::event_loop::Slots;
+use common::outbox::may_resubmit;
 use ringraft::{Consistency, Index, ProposeError, ReadError, RequestError};
 
 use crate::commands::write_reply;
@@ -48,11 +49,10 @@ impl Server {
                 connection.submitted(is_read, is_watch, &self.encoded);
                 true
             }
-            Err(
-                RequestError::Propose(ProposeError::Busy | ProposeError::NotLeader { .. })
-                | RequestError::Read(ReadError::Busy | ReadError::NotLeader { .. }),
-            ) if self.busy_since.get_or_insert_with(Instant::now).elapsed()
-                < self.retry_timeout =>
+            Err(error)
+                if may_resubmit(&error)
+                    && self.busy_since.get_or_insert_with(Instant::now).elapsed()
+                        < self.retry_timeout =>
             {
                 self.slots.retry_later(index);
                 false
@@ -144,16 +144,7 @@ pub(super) fn answer(
     };
     let resp3 = connection.client.resp3;
     match outcome {
-        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other
-        // nodes.
-        Err(
-            error @ (RequestError::Propose(
-                ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,
-            )
-            | RequestError::Read(
-                ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy,
-            )),
-        ) => connection.refuse(number, error),
+        Err(error) if may_resubmit(&error) => connection.refuse(number, error),
         _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
             connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
         }

@@ -11,6 +11,7 @@ use common::fairness::Pace;
 use ringraft::{Index, NodeId};
 
 use crate::auth::Login;
+use crate::clients::backlog::Backlog;
 use crate::clients::lane::Lane;
 use crate::clients::latency::{Answered, Latency};
 use crate::clients::memory::{Account, Use};
@@ -113,11 +114,13 @@ pub(crate) struct Connection {
     /// The bytes in `events`.
     waiting: usize,
     /// All of one kind: a change waits for earlier queries, which must not see it, and a query for
-    /// earlier changes. A `sync` or `reconfig` is alone.
+    /// earlier changes. A `sync`, `reconfig` or `closeSession` is alone.
     pub(crate) pending: VecDeque<Asked>,
     pending_bytes: usize,
     /// The queries among `pending`.
     pub(crate) lane: Lane,
+    /// The changes or the `sync` among `pending`, but no handshake.
+    pub(crate) backlog: Backlog,
     pub(crate) account: Account,
     pub(crate) pace: Pace,
     /// The cost of the next request, kept while the request waits.
@@ -186,6 +189,7 @@ impl Connection {
             pending: VecDeque::new(),
             pending_bytes: 0,
             lane: Lane::default(),
+            backlog: Backlog::default(),
             account,
             pace: Pace::default(),
             cost: None,
@@ -229,11 +233,13 @@ impl Connection {
         self.phase == Phase::New && !self.is_cut && (self.unsent() > 0 || !is_working)
     }
 
-    /// Whether a request of this kind has to wait for those in flight.
-    pub(crate) fn has_to_wait(&self, kind: Pending) -> bool {
+    /// Whether a request has to wait for those in flight.
+    pub(crate) fn has_to_wait(&self, asked: &Asked) -> bool {
+        let is_alone =
+            |it: &Asked| matches!(it.operation, op::SYNC | op::RECONFIG | op::CLOSE_SESSION);
         let latest = self.pending.back();
-        latest.is_some_and(|latest| latest.kind != kind || kind == Pending::Sync)
-            || self.is_reconfiguring()
+        latest
+            .is_some_and(|latest| latest.kind != asked.kind || is_alone(latest) || is_alone(asked))
     }
 
     /// Whether the request in flight is a `reconfig`.
@@ -308,7 +314,8 @@ impl Connection {
     pub(crate) fn settle(&mut self) {
         self.account
             .settle(Use::Input, self.socket.input.capacity());
-        let requests = charge_for(self.pending_bytes).max(self.lane.bytes.capacity());
+        let kept = self.lane.bytes.capacity() + self.backlog.bytes.capacity();
+        let requests = charge_for(self.pending_bytes).max(kept);
         self.account.settle(Use::Requests, requests);
         self.settle_output();
     }
@@ -330,6 +337,7 @@ impl Connection {
             &mut self.socket.input,
             &mut self.socket.out,
             &mut self.lane.bytes,
+            &mut self.backlog.bytes,
         ] {
             buffer.shrink_to(KEEP.max(2 * buffer.len()));
         }

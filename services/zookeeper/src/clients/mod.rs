@@ -2,6 +2,7 @@
 //! them.
 
 mod attempts;
+mod backlog;
 pub(crate) mod connection;
 pub(crate) mod counters;
 pub(crate) mod held;
@@ -15,15 +16,17 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use common::budget::SMALL_BYTES;
 use common::clients::{cut_off, cut_off_with};
 use common::event_loop::Slots;
 use common::fairness::{LightRequests, Pace};
+use common::outbox::may_resubmit;
 use ringraft::{Index, RequestError};
 
 use crate::clients::attempts::Attempts;
+use crate::clients::backlog::Failure;
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::clients::counters::Counters;
 use crate::clients::held::HeldReply;
@@ -52,6 +55,7 @@ const PASSWORD: usize = 16;
 const WATCH_REFUSED: &str = "a limit has refused its watch";
 const MOVED: &str = "its session has another connection";
 const EXPIRED: &str = "its session has expired";
+const REJECTED: &str = "its request is out of order or malformed, or an import runs";
 /// After this many checks, about three seconds, a connection that waits for memory gets that of
 /// another one.
 const MAX_STARVED_CHECKS: u32 = 60;
@@ -94,6 +98,8 @@ pub(crate) struct Clients {
     pub(crate) servers: Configured,
     /// Replies to `reconfig` that wait for the members, one for a connection at most.
     pub(crate) held: Vec<HeldReply>,
+    /// Connections whose backlog was refused, and waits for its rewind.
+    refused: Vec<ConnectionId>,
     /// Connections that have ended, and whose watches are to be removed.
     pub(crate) forgotten: Vec<ConnectionId>,
 }
@@ -550,11 +556,14 @@ impl Clients {
         now: Instant,
         zxid: i64,
     ) {
-        let is_resumed = |it: &Connection| it.moving.is_some() && it.attached().is_some();
-        if !self
-            .get(id)
-            .is_some_and(|(_, it)| is_resumed(it) && !it.is_cut)
-        {
+        let Some((_, connection)) = self.get(id) else {
+            return;
+        };
+        if !connection.backlog.is_empty() {
+            return self.complete_from_backlog(id, result, reply, now, zxid);
+        }
+        let is_resumed = connection.moving.is_some() && connection.attached().is_some();
+        if !is_resumed || connection.is_cut {
             return self.complete(id, result, reply, now, zxid);
         }
         if let (Ok(_), Some((Reply::Connected, fields))) = (result, Reply::read(reply))
@@ -563,6 +572,57 @@ impl Clients {
             self.attach(id, session, number);
         } else {
             self.cut(id, "the move of its session has failed");
+        }
+    }
+
+    fn complete_from_backlog(
+        &mut self,
+        id: ConnectionId,
+        result: Result<Index, RequestError>,
+        reply: &[u8],
+        now: Instant,
+        zxid: i64,
+    ) {
+        let Some((_, connection)) = self.get(id) else {
+            return;
+        };
+        let failure = match &result {
+            Ok(_) if reply == [Reply::Close as u8] => Some(Failure::Rejected),
+            Ok(_) => None,
+            Err(error) if may_resubmit(error) => Some(Failure::Refused),
+            Err(_) => return self.complete(id, result, reply, now, zxid),
+        };
+        match failure {
+            Some(failure) => connection.backlog.fail(failure),
+            None => connection.backlog.succeed(),
+        }
+        let final_failure = connection.backlog.final_failure();
+        if failure.is_none() {
+            self.complete(id, result, reply, now, zxid);
+        }
+        match final_failure {
+            Some(Failure::Refused) => self.refused.push(id),
+            Some(Failure::Rejected) => self.cut(id, REJECTED),
+            None => {}
+        }
+    }
+
+    /// Rewinds the refused backlogs if there is a leader. Ends the connections whose refused
+    /// request is older than `timeout`.
+    pub(crate) fn rewind_refused(&mut self, has_leader: bool, timeout: Duration, now: Instant) {
+        for id in std::mem::take(&mut self.refused) {
+            let Some((at, connection)) = self.get(id) else {
+                continue;
+            };
+            let oldest = connection.pending.front();
+            if oldest.is_some_and(|it| it.since + timeout < now) {
+                self.cut(id, "no leader has accepted its request in time");
+            } else if has_leader {
+                connection.backlog.rewind();
+                self.slots.mark_ready(at);
+            } else {
+                self.refused.push(id);
+            }
         }
     }
 
@@ -647,12 +707,7 @@ impl Clients {
                 connected(connection, 0, 0);
                 connection.is_closing = true;
             }
-            Some((Reply::Close, _)) | None => {
-                return self.cut(
-                    id,
-                    "its request is out of order or malformed, or an import runs",
-                );
-            }
+            Some((Reply::Close, _)) | None => return self.cut(id, REJECTED),
         }
         if let Some((_, connection)) = self.get(id) {
             connection.release_if_idle();
@@ -702,8 +757,59 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use common::event_loop::Socket;
+    use ringraft::ProposeError;
 
     use super::*;
+
+    #[test]
+    fn only_refused_changes_keep_their_connection_and_only_until_the_timeout() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let addr = listener.local_addr().expect("an address");
+        // `None`: the state machine rejects the change.
+        for (errors, stays) in [
+            ([Some(ProposeError::Dropped), None], true),
+            ([None, Some(ProposeError::Busy)], true),
+            (
+                [Some(ProposeError::Dropped), Some(ProposeError::Unknown)],
+                false,
+            ),
+            ([None, None], false),
+        ] {
+            let (mut clients, now) = (Clients::default(), Instant::now());
+            let socket = TcpStream::connect(addr).and_then(Socket::from_std);
+            let mut connection =
+                Connection::new(socket.expect("connected"), clients.memory.open_account());
+            for xid in 0..2 {
+                connection.backlog.push(|out| out.push(0));
+                connection.backlog.advance();
+                connection.push_pending(Asked {
+                    kind: Pending::Update,
+                    operation: 0,
+                    xid,
+                    since: now,
+                    bytes: 0,
+                    is_heavy: false,
+                });
+            }
+            let at = clients.slots.insert(connection);
+            let id = clients.id(at);
+            for error in errors.clone() {
+                let result = error.map_or(Ok(1), |it| Err(it.into()));
+                clients.complete_command(id, result, &[Reply::Close as u8], now, 0);
+            }
+            let timeout = Duration::from_secs(1);
+            clients.rewind_refused(false, timeout, now + timeout);
+            assert_eq!(clients.refused == [id], stays, "{errors:?}");
+            let (_, connection) = clients.get(id).expect("it was not served");
+            assert_eq!(
+                (connection.is_cut, connection.unsent()),
+                (!stays, 0),
+                "{errors:?}"
+            );
+            clients.rewind_refused(true, timeout, now + 2 * timeout);
+            assert!(clients.iter().all(|it| it.is_cut));
+        }
+    }
 
     #[test]
     fn a_request_to_reconnect_is_a_sign_of_life_only_with_the_password() {

@@ -15,6 +15,7 @@ mod reconfig;
 mod requests;
 mod sessions;
 mod snapshots;
+mod submit;
 mod traffic;
 mod transfers;
 mod workers;
@@ -315,6 +316,7 @@ impl Service for Server {
         turn: &mut Turn,
     ) -> io::Result<bool> {
         self.now = turn.now;
+        self.submit_backlog(connection, at);
         self.exchange(connection, at, &mut turn.buffer)
     }
 
@@ -335,6 +337,7 @@ impl Service for Server {
         let leads = state.role == Role::Leader;
         self.answer_reconfigs();
         self.check_leader(state.leader.is_some());
+        self.rewind_refused(state.leader.is_some());
         self.check_memory();
         self.clients.check_memory();
         self.forget_watches();

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use common::clients::{cut_off, cut_off_with, due};
-use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
@@ -248,7 +247,7 @@ impl Server {
                 };
                 let mut asked = self.asked(kind, operation, number);
                 (asked.bytes, asked.is_heavy) = (bytes, cost.is_heavy && kind == Pending::Sync);
-                self.query(connection, at, asked, attached.session, body)
+                Ok(self.query(connection, at, asked, attached.session, body))
             }
             _ => {
                 let taken = refuse(connection, number, Code::UNIMPLEMENTED);
@@ -384,7 +383,7 @@ impl Server {
         write: impl FnOnce(Ids<'_>, &mut Vec<u8>),
     ) -> Taken {
         let follows_heavy = connection.pending.back().is_some_and(|it| it.is_heavy);
-        if connection.has_to_wait(Pending::Update)
+        if connection.has_to_wait(&asked)
             || follows_heavy && connection.pace.competes(&self.clients.light, self.now)
         {
             return Taken::Later;
@@ -393,13 +392,20 @@ impl Server {
             self.clients.slots.retry_later(at);
             return Taken::Later;
         }
-        let (tag, ids) = (self.clients.id(at), connection.ids.get());
-        self.outbox.push(tag, |out| write(ids, out));
-        self.await_answer(connection, asked)
+        let ids = connection.ids.get();
+        if asked.operation == op::CREATE_SESSION {
+            // A handshake is not resubmitted. A move may have been answered on the strength of its
+            // place in the log, or its client may have connected elsewhere since.
+            self.outbox.push(self.clients.id(at), |out| write(ids, out));
+        } else {
+            connection.backlog.push(|out| write(ids, out));
+        }
+        self.await_answer(connection, at, asked)
     }
 
-    fn await_answer(&mut self, connection: &mut Connection, asked: Asked) -> Taken {
+    fn await_answer(&mut self, connection: &mut Connection, at: usize, asked: Asked) -> Taken {
         connection.push_pending(asked);
+        self.submit_backlog(connection, at);
         connection
             .pace
             .note_request(&mut self.clients.light, self.now);
@@ -415,9 +421,9 @@ impl Server {
         asked: Asked,
         session: i64,
         body: &[u8],
-    ) -> Result<Taken, Malformed> {
-        if connection.has_to_wait(asked.kind) {
-            return Ok(Taken::Later);
+    ) -> Taken {
+        if connection.has_to_wait(&asked) {
+            return Taken::Later;
         }
         let query = Query {
             connection: self.clients.id(at),
@@ -427,23 +433,12 @@ impl Server {
             operation: asked.operation,
             body,
         };
-        let submitted = if asked.kind == Pending::Sync {
-            self.encoded.clear();
-            query.write(&mut self.encoded);
-            let (to, tag) = (self.completions.id(), query.connection);
-            (self.node).read_to(to, tag, &self.encoded, Consistency::Linearizable)
+        if asked.kind == Pending::Sync {
+            connection.backlog.push(|out| query.write(out));
         } else {
             connection.lane.push(&query);
-            Ok(())
-        };
-        match submitted {
-            Ok(()) => Ok(self.await_answer(connection, asked)),
-            Err(ReadError::Busy) => {
-                self.clients.slots.retry_later(at);
-                Ok(Taken::Later)
-            }
-            Err(_) => Err(Malformed),
         }
+        self.await_answer(connection, at, asked)
     }
 }
 

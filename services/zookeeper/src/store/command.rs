@@ -275,7 +275,8 @@ pub(crate) enum Reply {
     Send = 1,
     /// Sends the rest to the client, and closes the connection.
     SendAndClose = 2,
-    /// Closes the connection: the session has ended or moved, or an earlier request was lost.
+    /// The request had no effect: the session has ended or moved, or an earlier request was lost.
+    /// Closes the connection, unless that earlier request is resubmitted.
     Close = 3,
     /// The session is connected: its id, the number of the connection, and the timeout.
     Connected = 4,

@@ -1,6 +1,7 @@
 //! Servers as processes, and clients that speak the protocol.
 
 mod addresses;
+mod elections;
 mod idle;
 mod limits;
 mod list;

@@ -1,0 +1,60 @@
+//! Submits the backlogs of connections to the node (`clients/backlog.rs`), and resubmits those that
+//! it has refused. So an election delays a client, and does not disconnect it.
+
+use std::time::{Duration, Instant};
+
+use common::clients::cut_off_with;
+use common::outbox::may_resubmit;
+use ringraft::{Consistency, ProposeError, RequestError};
+
+use super::Server;
+use crate::clients::connection::{Connection, Pending};
+
+/// A refused request of this age ends its connection. The node waits as long for an outcome.
+const RESUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Server {
+    /// Submits the requests of a connection that are due, as far as the node has room.
+    pub(super) fn submit_backlog(&mut self, connection: &mut Connection, at: usize) {
+        while !connection.is_cut
+            && let Some(request) = connection.backlog.due()
+            && let Some(oldest) = connection.pending.front()
+        {
+            match self.submit_request(self.clients.id(at), oldest.kind, request) {
+                Ok(()) => connection.backlog.advance(),
+                Err(error) if may_resubmit(&error) => return self.clients.slots.retry_later(at),
+                Err(error) => {
+                    cut_off_with(connection.socket.peer, "its request has failed", error);
+                    connection.is_closing = true;
+                    connection.is_cut = true;
+                }
+            }
+        }
+    }
+
+    /// Gives the refused backlogs their next attempt. The interval of the checks is the pause
+    /// between two attempts.
+    pub(super) fn rewind_refused(&mut self, has_leader: bool) {
+        let timeout = self.settings.timing.request_timeout(RESUBMIT_TIMEOUT);
+        self.clients
+            .rewind_refused(has_leader, timeout, Instant::now());
+    }
+
+    fn submit_request(
+        &mut self,
+        tag: u64,
+        kind: Pending,
+        request: &[u8],
+    ) -> Result<(), RequestError> {
+        let queue = self.completions.id();
+        if kind == Pending::Sync {
+            self.node
+                .read_to(queue, tag, request, Consistency::Linearizable)?;
+        } else if self.outbox.make_room(&self.node, queue) {
+            self.outbox.push(tag, |out| out.extend_from_slice(request));
+        } else {
+            return Err(ProposeError::Busy.into());
+        }
+        Ok(())
+    }
+}
