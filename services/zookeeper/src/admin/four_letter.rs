@@ -1,7 +1,6 @@
 //! The four-letter words with which operators and their tools ask a server for its state.
 
 use std::fmt::Write;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -9,7 +8,7 @@ use ringraft::{Role, Status};
 use serde_json::Value;
 
 use crate::admin::dump;
-use crate::admin::metrics::Sample;
+use crate::admin::metrics::{Descriptors, Sample};
 use crate::clients::Clients;
 use crate::clients::connection::Connection;
 use crate::clients::latency::short_name;
@@ -35,6 +34,9 @@ pub(crate) struct Context<'a> {
     pub(crate) clients: &'a Clients,
     pub(crate) status: Status,
     pub(crate) is_healthy: bool,
+    /// Bytes of the files with the log and the snapshots, which are in one place.
+    pub(crate) data_bytes: u64,
+    pub(crate) descriptors: Descriptors,
     pub(crate) received: u64,
     pub(crate) started: Instant,
 }
@@ -126,7 +128,7 @@ impl Context<'_> {
             "cons" => self.connections(true),
             "mntr" => self.mntr(),
             "dirs" => {
-                let bytes = self.data_bytes();
+                let bytes = self.data_bytes;
                 format!("datadir_size: {bytes}\nlogdir_size: {bytes}\n")
             }
             // What the state machine adds to this follows.
@@ -137,7 +139,7 @@ impl Context<'_> {
     }
 
     fn conf(&self) -> String {
-        let (config, bytes) = (self.config, self.data_bytes());
+        let (config, bytes) = (self.config, self.data_bytes);
         let dir = config.data_dir.display();
         let mut out = format!(
             "clientPort={}\nsecureClientPort={}\ndataDir={dir}\ndataDirSize={bytes}\ndataLogDir={dir}\ndataLogSize={bytes}\ntickTime={}\n\
@@ -171,21 +173,6 @@ impl Context<'_> {
             let _ = write!(out, "membership: \n{membership}");
         }
         out
-    }
-
-    /// Bytes of the files with the log and the snapshots, which are in one place.
-    pub(crate) fn data_bytes(&self) -> u64 {
-        fn size(dir: &Path) -> u64 {
-            let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-            let sizes = entries.map(|entry| match entry.metadata() {
-                Ok(about) if about.is_dir() => size(&entry.path()),
-                Ok(about) => about.len(),
-                // It was removed meanwhile.
-                Err(_) => 0,
-            });
-            sizes.sum()
-        }
-        size(&self.config.node_dir())
     }
 
     fn connections(&self, with_details: bool) -> String {
@@ -281,7 +268,9 @@ impl Context<'_> {
             ));
         }
         let sample = Sample::of(self.clients, self.received, self.started);
-        let figures = sample.figures(self.figures, &self.status).into_iter();
+        let figures = sample
+            .figures(self.figures, &self.status, self.descriptors)
+            .into_iter();
         rows.extend(figures.flat_map(|(name, figure)| figure.rows(name)));
         rows
     }

@@ -248,7 +248,7 @@ impl Context<'_> {
             "conf" => self.configuration(),
             "cons" => self.connection_lists(true),
             "dirs" => {
-                let bytes = self.data_bytes();
+                let bytes = self.data_bytes;
                 json!({ "datadir_size": bytes, "logdir_size": bytes })
             }
             "gtmk" => json!({ "tracemask": TRACE_MASK }),
@@ -343,7 +343,7 @@ impl Context<'_> {
 
     fn server_stats(&self) -> Value {
         let (figures, latency) = (self.figures, self.clients.latency());
-        let (counters, bytes) = (&self.clients.counters, self.data_bytes());
+        let (counters, bytes) = (&self.clients.counters, self.data_bytes);
         let mut stats = json!({
             "version": VERSION,
             "read_only": self.is_read_only(),

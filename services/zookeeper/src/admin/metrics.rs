@@ -2,6 +2,7 @@
 //! Prometheus.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -45,6 +46,13 @@ pub(crate) enum Figure {
     Summary(Box<Summary>, u64),
 }
 
+/// The file descriptors of the process. Other systems than Linux do not tell.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Descriptors {
+    open: Option<u64>,
+    max: Option<u64>,
+}
+
 impl Sample {
     pub(crate) fn of(clients: &Clients, received: u64, started: Instant) -> Self {
         let first = clients
@@ -62,7 +70,12 @@ impl Sample {
         }
     }
 
-    pub(crate) fn figures(&self, state: &Figures, status: &Status) -> Vec<(&'static str, Figure)> {
+    pub(crate) fn figures(
+        &self,
+        state: &Figures,
+        status: &Status,
+        descriptors: Descriptors,
+    ) -> Vec<(&'static str, Figure)> {
         let (counters, get) = (&self.counters, |figure: &AtomicU64| {
             figure.load(Ordering::Relaxed)
         });
@@ -112,7 +125,12 @@ impl Sample {
             ("digest_mismatches_count", status.state_mismatches),
             ("unrecoverable_error_count", status.error.is_some().into()),
         ];
-        whole.extend(descriptors());
+        whole.extend(
+            descriptors
+                .open
+                .map(|it| ("open_file_descriptor_count", it)),
+        );
+        whole.extend(descriptors.max.map(|it| ("max_file_descriptor_count", it)));
         let mut sizes = vec![(
             [
                 "last_client_response_size",
@@ -173,17 +191,31 @@ impl Sample {
     }
 }
 
-/// Other systems than Linux do not tell.
-fn descriptors() -> impl Iterator<Item = (&'static str, u64)> {
-    let open = std::fs::read_dir("/proc/self/fd")
-        .map(|files| ("open_file_descriptor_count", files.count() as u64));
-    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let limit = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"));
-    let soft = limit.and_then(|limit| limit.split_whitespace().next()?.parse().ok());
-    open.into_iter()
-        .chain(soft.map(|soft| ("max_file_descriptor_count", soft)))
+impl Descriptors {
+    /// Lists all descriptors, so the event loop must not call it.
+    pub(crate) fn count() -> Self {
+        let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+        let limit = limits
+            .lines()
+            .find_map(|line| line.strip_prefix("Max open files"));
+        let files = std::fs::read_dir("/proc/self/fd").ok();
+        Self {
+            open: files.map(|files| files.count() as u64),
+            max: limit.and_then(|limit| limit.split_whitespace().next()?.parse().ok()),
+        }
+    }
+}
+
+/// The bytes of all files below a directory. It may block, so the event loop must not call it.
+pub(crate) fn directory_bytes(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(about) if about.is_dir() => directory_bytes(&entry.path()),
+        Ok(about) => about.len(),
+        // It was removed meanwhile.
+        Err(_) => 0,
+    });
+    sizes.sum()
 }
 
 impl Figure {
@@ -274,7 +306,11 @@ impl Collector for Published {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let figures = sample.figures(self.shared.figures(), &self.node.status());
+        let figures = sample.figures(
+            self.shared.figures(),
+            &self.node.status(),
+            Descriptors::count(),
+        );
         (figures.iter()).try_for_each(|(name, figure)| figure.encode(name, &mut encoder))
     }
 }

@@ -7,6 +7,7 @@
 mod client_addresses;
 mod logins;
 mod maintenance;
+mod measurement;
 mod members;
 mod operators;
 mod queries;
@@ -31,10 +32,11 @@ use common::outbox::Outbox;
 use common::signs::Reporter;
 use ringraft::{CompletionQueue, Consistency, Guard, Index, Node, RequestError, Role, Watch};
 
+use self::measurement::Measurement;
 use self::queries::QueryQueue;
 use self::snapshots::SnapshotSchedule;
 use self::workers::{Outcome, Workers};
-use crate::admin::metrics::Published;
+use crate::admin::metrics::{Descriptors, Published, directory_bytes};
 use crate::auth::Sasl;
 use crate::clients::connection::Connection;
 use crate::clients::memory::Memory;
@@ -82,6 +84,8 @@ pub(crate) struct Server {
     snapshots: SnapshotSchedule,
     /// For the port of the metrics.
     published: Option<Published>,
+    data_bytes: Measurement<u64>,
+    descriptors: Measurement<Descriptors>,
     /// The rules that all members are known to have. `None` until a leader is known.
     edition: Option<Edition>,
     node: Node,
@@ -133,6 +137,7 @@ impl Server {
             (parts.shared, waker.clone(), Workers::new(waker.clone()));
         shared.on_news(move || for_news.wake());
         let completions = node.completion_queue(move || waker.wake());
+        let dir = setup.config.node_dir();
         let memory = Memory::new(
             shared.budget().clone(),
             setup.config.max_request,
@@ -148,6 +153,8 @@ impl Server {
             workers,
             transfers: transfers::Turns::default(),
             published: parts.published,
+            data_bytes: Measurement::new(move || directory_bytes(&dir)),
+            descriptors: Measurement::new(Descriptors::count),
             edition: None,
             watch: node.watch(),
             reporter: parts.reporter,

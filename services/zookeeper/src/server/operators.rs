@@ -22,14 +22,15 @@ impl Server {
     pub(super) fn answer_word(
         &mut self,
         connection: &mut Connection,
+        at: usize,
         first: &[u8],
     ) -> Option<Taken> {
-        if !self.charge_list(connection, first) {
+        let word = std::str::from_utf8(first).unwrap_or_default();
+        if !self.measure(connection, at, word) || !self.charge_list(connection, first) {
             return Some(Taken::Later);
         }
         let context = self.context();
         let text = four_letter::answer(first, &context)?;
-        let word = std::str::from_utf8(first).unwrap_or_default();
         if !context.allows(word) {
             return Some(end_with(connection, text));
         }
@@ -68,9 +69,11 @@ impl Server {
         let word = name
             .filter(|_| request.method == "GET")
             .and_then(http::word);
-        if !self.charge_list(connection, word.unwrap_or_default().as_bytes()) {
+        let short = word.unwrap_or_default();
+        if !self.measure(connection, at, short) || !self.charge_list(connection, short.as_bytes()) {
             return Ok((0, Taken::Later));
         }
+        let context = self.context();
         let operation = word.and_then(report::operation);
         let taken = match operation.filter(|_| context.answers_queries()) {
             Some(operation) => {
@@ -79,11 +82,29 @@ impl Server {
             }
             None => {
                 let answer = http::answer(&request, &context);
-                self.reset(word.unwrap_or_default());
+                self.reset(short);
                 end_with(connection, answer)
             }
         };
         Ok((0, taken))
+    }
+
+    /// Refreshes the measurement that the answer to a word or command shows. Returns false if the
+    /// question has to wait for it.
+    fn measure(&mut self, connection: &Connection, at: usize, word: &str) -> bool {
+        let is_ready = match word {
+            "conf" | "dirs" | "mntr" if !connection.is_admin && !self.context().allows(word) => {
+                true
+            }
+            "conf" | "dirs" => self.data_bytes.refresh(connection.since),
+            "srvr" | "stat" if connection.is_admin => self.data_bytes.refresh(connection.since),
+            "mntr" => self.descriptors.refresh(connection.since),
+            _ => true,
+        };
+        if !is_ready {
+            self.clients.slots.retry_later(at);
+        }
+        is_ready
     }
 
     fn reset(&mut self, word: &str) {
@@ -138,6 +159,8 @@ impl Server {
             clients: &self.clients,
             status: self.node.status(),
             is_healthy: self.reporter.health().check().is_ok(),
+            data_bytes: self.data_bytes.last,
+            descriptors: self.descriptors.last,
             received: self.received,
             started: self.started,
         }

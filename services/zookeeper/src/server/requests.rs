@@ -72,7 +72,7 @@ impl Server {
         }
         if connection.phase == Phase::New
             && first.iter().all(u8::is_ascii_lowercase)
-            && let Some(taken) = self.answer_word(connection, first)
+            && let Some(taken) = self.answer_word(connection, at, first)
         {
             return Ok((0, taken));
         }

@@ -16,6 +16,7 @@ mod snapshots;
 mod stalls;
 mod suite;
 mod tls;
+mod volume;
 mod watches;
 
 use std::fs;
