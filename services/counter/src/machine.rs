@@ -301,6 +301,9 @@ impl StateMachine for Counters {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        // The memory may not suffice for two states. After an error the node stops.
+        self.values = Store::default();
+        common::memory::release();
         let mut front = [0; MAGIC.len()];
         from.read_exact(&mut front)?;
         let mut from = io::Read::chain(&front[..], from);
@@ -313,7 +316,6 @@ impl StateMachine for Counters {
         };
         self.values = Store::read(&mut from)?;
         self.servers = servers;
-        common::memory::release();
         Ok(())
     }
 }
@@ -612,8 +614,8 @@ mod tests {
             .expect_err("an invalid snapshot");
         assert_eq!(
             run(&mut restored, Command::Size, reply),
-            Answer::Integer(2),
-            "an invalid snapshot must change nothing"
+            Answer::Integer(0),
+            "the old state is dropped before the snapshot is read"
         );
     }
 

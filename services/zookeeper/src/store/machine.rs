@@ -411,8 +411,10 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.state = State::read(from)?;
+        // The memory may not suffice for two states. After an error the node stops.
+        self.state = State::new();
         common::memory::release();
+        self.state = State::read(from)?;
         self.announce();
         self.shared.tell(0, &mut self.news);
         self.publish();

@@ -1,6 +1,7 @@
 //! The state machine in simulated clusters, with crashes, partitions, snapshots and damaged
 //! requests.
 
+use ringraft::StateMachine;
 use ringraft::sim::{Cluster, Rng};
 
 use crate::protocol::jute::Output;
@@ -143,4 +144,14 @@ fn all_servers_have_the_same_tree_whatever_fails() {
         .queries(query)
         .invariant(|machine| machine.state().tree.check())
         .check(0..10);
+}
+
+#[test]
+fn a_restore_drops_the_old_state_before_it_reads() {
+    let mut machine = Machine::new(Shared::default());
+    machine.state_mut().opened = 7;
+    machine
+        .restore(&mut std::io::empty())
+        .expect_err("no snapshot");
+    assert_eq!(machine.state().opened, 0);
 }
