@@ -10,6 +10,7 @@ use storage::SegmentWait;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::BulkMessage;
 use crate::raft::Sample;
+use crate::types::Index;
 use crate::unfit::Unfit;
 
 /// The longest pause between the samples of a busy node, and so the delay until it is known to have
@@ -18,13 +19,25 @@ const MAX_PAUSE_US: u64 = 50_000;
 /// The position of the ring `apply` in `Shared::rings`.
 const APPLY_RING: usize = 7;
 
+/// A warning about the node's fitness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Warning {
+    Stall(Unfit),
+    /// Entries have waited too long for a state machine that makes progress, as in a replay or
+    /// after a restore. A restart would only repeat that work.
+    Backlog,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     segment_wait: Arc<SegmentWait>,
     due_us: u64,
     verdict: Option<Unfit>,
-    /// The stall that the log has named last.
-    logged: Option<Unfit>,
+    /// The warning that was logged last.
+    logged: Option<Warning>,
+    /// The applied index, and the time of the first sample that had it.
+    applied: Index,
+    applied_us: u64,
     was_quiescent: bool,
     /// The last sample has asked for a read index, and the request is not made yet.
     pub(super) needs_read_index: bool,
@@ -72,6 +85,10 @@ impl Engine {
             awaits_snapshot: self.shared.awaits_snapshot(),
             has_disk_progress: self.sampler.segment_wait.take_progress(),
         };
+        if self.sampler.applied != sample.applied {
+            self.sampler.applied = sample.applied;
+            self.sampler.applied_us = now_us;
+        }
         let was_quiescent = self.core.is_quiescent();
         let verdict = self.core.check_fitness(now_us, sample);
         let is_quiescent = self.core.is_quiescent();
@@ -109,9 +126,28 @@ impl Engine {
                 "leader stalled: handing over to a voter that is not"
             );
         }
+        let idle_us = now_us.saturating_sub(self.sampler.applied_us);
+        let limit_us = self.core.fitness_limit_us();
         match self.shared.fitness_at(now_us) {
-            Err(unfit) if unfit.is_stall() && self.sampler.logged != Some(unfit) => {
-                self.sampler.logged = Some(unfit);
+            Err(Unfit::StateMachine) if idle_us < limit_us => {
+                // After a longer pause, the next samples show whether the state machine hangs.
+                let has_progress = idle_us < limit_us / 2;
+                if has_progress && self.sampler.logged != Some(Warning::Backlog) {
+                    self.sampler.logged = Some(Warning::Backlog);
+                    let (applied, committed) = (self.sampler.applied, self.core.commit());
+                    tracing::warn!(
+                        node,
+                        group,
+                        applied,
+                        committed,
+                        "node unfit: applying a backlog: the state machine makes progress, so keep the node running"
+                    );
+                }
+            }
+            Err(unfit)
+                if unfit.is_stall() && self.sampler.logged != Some(Warning::Stall(unfit)) =>
+            {
+                self.sampler.logged = Some(Warning::Stall(unfit));
                 tracing::warn!(node, group, "node unfit: {unfit}");
             }
             Ok(()) if self.sampler.logged.is_some() => {
