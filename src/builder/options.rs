@@ -438,9 +438,29 @@ impl<T: HasGroup> Builder<T> {
     /// A [state on disk](crate::DurableState) saves a checkpoint when the entries after the last
     /// one took this long to apply, which bounds the start after a crash. These checkpoints take
     /// about a tenth of the time at most, and do not compact the log. `Duration::MAX`: none of
-    /// them, and none at a shutdown. Default: 1 s.
+    /// them, and none at a shutdown. It applies to a state in memory only with
+    /// [`quick_restart`](Self::quick_restart).
+    ///
+    /// Default: the milliseconds in the environment variable `RINGRAFT_MAX_REPLAY_TIME_MS`, or 1 s.
     pub fn max_replay_time(mut self, value: Duration) -> Self {
         self.options.max_replay_time = Some(value);
+        self
+    }
+
+    /// Shortens the start of a state in memory by further snapshots. Default: false.
+    ///
+    /// - One is taken when the entries after the last one took longer to apply than
+    ///   [`max_replay_time`](Self::max_replay_time), and than the CPU time of a snapshot. These
+    ///   snapshots take about a tenth of one core at most.
+    /// - One is taken at a shutdown, after the leadership transfer, if those entries took more than
+    ///   a tenth of that time. It is abandoned unless it is written within
+    ///   [`proposal_timeout`](Self::proposal_timeout) of the shutdown's beginning. Its
+    ///   [writer](crate::CapturedState) may run after the state machine was dropped.
+    ///
+    /// They leave [`snapshot_every_bytes`](Self::snapshot_every_bytes) of log to followers and
+    /// subscribers (256 MiB if that is `None`), and do not put off the other snapshots.
+    pub fn quick_restart(mut self, value: bool) -> Self {
+        self.options.quick_restart = value;
         self
     }
 

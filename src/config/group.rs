@@ -22,6 +22,8 @@ pub(crate) const LONGEST_ENTRY: usize = 16 << 20;
 /// The most bytes of entries or forwarded proposals in a frame that has several: every host takes a
 /// frame of this length.
 pub(crate) const MAX_FRAME_BATCH: usize = 1 << 20;
+/// The default of [`GroupConfig::snapshot_every_bytes`].
+pub(crate) const SNAPSHOT_EVERY_BYTES: u64 = 256 << 20;
 
 /// Enables lease reads, and bounds the clock drift under which they are correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +144,7 @@ impl GroupConfig {
             max_inflight_messages: 256,
             max_inflight_bytes: 8 << 20,
             max_uncommitted_bytes: 64 << 20,
-            snapshot_every_bytes: Some(256 << 20),
+            snapshot_every_bytes: Some(SNAPSHOT_EVERY_BYTES),
             snapshot_every_entries: None,
             snapshot_every: None,
             trailing_entries: 64 << 10,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::advice::Deployment;
 use crate::error::StartError;
+use crate::util::clock::micros;
 
 /// The earlier place of some options. The [`Builder`](crate::Builder) has all of them.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +17,7 @@ pub struct StartOptions {
     pub(crate) catch_up_bytes: Option<u64>,
     pub(crate) max_batch_interval: Option<Duration>,
     pub(crate) max_replay_time: Option<Duration>,
+    pub(crate) quick_restart: bool,
     pub(crate) generation: Option<u16>,
     pub(crate) max_version: Option<u16>,
     pub(crate) backup_of_group: Option<u32>,
@@ -74,24 +76,39 @@ impl StartOptions {
         self
     }
 
+    pub(crate) fn max_replay_us(&self) -> u64 {
+        micros(self.max_replay_time.unwrap_or(Self::MAX_REPLAY_TIME))
+    }
+
     /// Takes an option that the program has not set from its environment `variable`.
     pub(crate) fn or_environment(
-        self,
+        mut self,
         variable: impl Fn(&'static str) -> Option<OsString>,
     ) -> Result<Self, StartError> {
-        let option = "RINGRAFT_MAX_BATCH_INTERVAL_US";
-        let Some(text) = variable(option).filter(|_| self.max_batch_interval.is_none()) else {
-            return Ok(self);
+        let number = |option, unit: &str| {
+            let Some(text) = variable(option) else {
+                return Ok(None);
+            };
+            match text.to_str().and_then(|text| text.trim().parse().ok()) {
+                Some(number) => Ok(Some(number)),
+                None => Err(StartError::Config {
+                    option,
+                    problem: format!("{text:?} is no number of {unit}. Unset it for the default"),
+                }),
+            }
         };
-        match text.to_str().and_then(|text| text.trim().parse().ok()) {
-            Some(us) => Ok(self.max_batch_interval(Duration::from_micros(us))),
-            None => Err(StartError::Config {
-                option,
-                problem: format!(
-                    "{text:?} is no number of microseconds; 0 turns pacing off. Unset it for the default"
-                ),
-            }),
+        if self.max_batch_interval.is_none() {
+            let us = number(
+                "RINGRAFT_MAX_BATCH_INTERVAL_US",
+                "microseconds; 0 turns pacing off",
+            )?;
+            self.max_batch_interval = us.map(Duration::from_micros);
         }
+        if self.max_replay_time.is_none() {
+            let ms = number("RINGRAFT_MAX_REPLAY_TIME_MS", "milliseconds")?;
+            self.max_replay_time = ms.map(Duration::from_millis);
+        }
+        Ok(self)
     }
 }
 
@@ -103,7 +120,7 @@ mod tests {
     fn the_environment_bounds_the_interval_unless_the_program_does() {
         let interval = |options: StartOptions, text: &str| {
             options
-                .or_environment(|_| Some(text.into()))
+                .or_environment(|name| name.ends_with("INTERVAL_US").then(|| text.into()))
                 .map(|it| it.max_batch_interval)
                 .ok()
         };
@@ -116,5 +133,16 @@ mod tests {
         for text in ["", "1ms", "-1", "off"] {
             assert_eq!(interval(StartOptions::new(), text), None);
         }
+    }
+
+    #[test]
+    fn the_environment_sets_the_replay_time() {
+        let replay_us = |text: &str| {
+            let variable = |name| (name == "RINGRAFT_MAX_REPLAY_TIME_MS").then(|| text.into());
+            let options = StartOptions::new().or_environment(variable);
+            options.ok().map(|it| it.max_replay_us())
+        };
+        assert_eq!(replay_us("250"), Some(250_000));
+        assert_eq!(replay_us("1s"), None);
     }
 }

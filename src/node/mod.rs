@@ -719,6 +719,7 @@ impl Node {
     /// not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends
     /// with an error. A snapshot that is being written or restored is abandoned. A
     /// [state on disk](crate::DurableState) saves a checkpoint, if the limit below leaves the time.
+    /// With [`quick_restart`](crate::Builder::quick_restart), a state in memory takes a snapshot.
     ///
     /// After `Ok` or [`ShutdownError::Fault`] the node is gone: its directory and address are free,
     /// and a new node can start on them at once. May be called more than once, also concurrently;

@@ -262,7 +262,7 @@ impl Agent for Apply {
         Apply::release_memory(self);
     }
     fn drained(&mut self) -> bool {
-        self.caught_up() && !Apply::has_work(self)
+        self.caught_up() && !Apply::has_work(self) && !self.awaits_snapshot_writer()
     }
     fn close(&mut self) {
         Apply::close(self);
@@ -343,7 +343,7 @@ impl Agent for BackgroundWorker<SharedDisk> {
     fn drained(&mut self) -> bool {
         // A snapshot that is being written is given up. The apply stage waits until a machine that
         // is being restored is back.
-        !BackgroundWorker::has_work(self)
+        !BackgroundWorker::has_work(self) && !self.awaits_last_snapshot()
     }
     fn close(&mut self) {}
     fn stage(&self) -> &'static str {

@@ -20,6 +20,9 @@ use crate::runtime::scheduler::{Agent, Part};
 /// The most long turns at a time. Further ones wait in order, unless their group is stopping: those
 /// are short.
 const MAX_RUNNING: usize = 16;
+/// The limit for a stopping group that may write a last snapshot. It is higher, so that such a
+/// group waits for no group that goes on running.
+const MAX_RUNNING_AT_STOP: usize = 2 * MAX_RUNNING;
 
 /// A part after its long turn, by its number. `None`: it has panicked, and has left its group.
 type Returned<A> = (usize, Option<Part<A>>);
@@ -61,7 +64,8 @@ impl<A: Agent> LongTurns<A> {
     /// Starts the turns that may begin.
     pub(super) fn start_due(&mut self) {
         for (number, part) in std::mem::take(&mut self.waiting) {
-            if self.running < MAX_RUNNING || part.shared.is_stopping() {
+            let may_exceed = part.shared.interim.is_none() || self.running < MAX_RUNNING_AT_STOP;
+            if self.running < MAX_RUNNING || part.shared.is_stopping() && may_exceed {
                 self.start(number, part);
             } else {
                 self.waiting.push_back((number, part));

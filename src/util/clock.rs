@@ -53,6 +53,16 @@ impl Clock {
         }
     }
 
+    /// The CPU time of this thread. Where that is unknown, all time counts.
+    pub(crate) fn thread_cpu_us(&self) -> u64 {
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        if matches!(self, Self::System { .. }) {
+            let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            return Duration::try_from(time).map_or(0, micros);
+        }
+        self.now_us()
+    }
+
     /// Whether [`Clock::sleep`] lets time pass on this thread.
     pub(crate) fn can_sleep(&self) -> bool {
         match self {

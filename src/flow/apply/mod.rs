@@ -12,6 +12,7 @@
 mod budget;
 pub(crate) mod digests;
 pub(crate) mod history;
+mod interim;
 mod notes;
 mod on_disk;
 mod reads;
@@ -37,6 +38,7 @@ use crate::entry::{
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
 use crate::flow::apply::digests::DigestTrigger;
+use crate::flow::apply::interim::InterimSchedule;
 use crate::flow::apply::notes::NotesWait;
 use crate::flow::apply::on_disk::OnDisk;
 use crate::flow::apply::reads::GuardsWait;
@@ -106,6 +108,8 @@ pub(crate) struct Apply {
     membership: Arc<Membership>,
     trigger: SnapshotTrigger,
     on_disk: Option<Box<OnDisk>>,
+    /// Set for a state in memory with `Builder::quick_restart`.
+    interim: Option<Box<InterimSchedule>>,
     /// Whether a state on disk implements `snapshot`; `None` until that was tried.
     supports_snapshots: Option<bool>,
     settings: OwnSettings,
@@ -156,6 +160,8 @@ impl Apply {
         if start.owes_checkpoint {
             trigger.supersede_soon();
         }
+        let interim = (context.options.quick_restart && on_disk.is_none())
+            .then(|| InterimSchedule::new(context, |interval| trigger.lead_of(interval)));
         let mut known = context.member.memberships.iter();
         let membership = match known.find(|known| ***known == state.membership) {
             Some(known) => known.clone(),
@@ -193,6 +199,7 @@ impl Apply {
             membership,
             trigger,
             on_disk,
+            interim,
             settings,
             digests: DigestTrigger::new(&config.group, state.index, wakers.network.clone()),
             budget: ApplyBudget::default(),
@@ -255,7 +262,8 @@ impl Apply {
         if self.shared.handoff.is_busy() || self.machine.is_none() || !self.can_capture() {
             u64::MAX
         } else {
-            self.trigger.deadline_us(self.applied)
+            let regular_us = self.trigger.deadline_us(self.applied);
+            regular_us.min(self.interim_due_us())
         }
     }
 
@@ -339,6 +347,8 @@ impl Apply {
             let took_us = self.budget.call_time(now_us);
             if let Some(on_disk) = &mut self.on_disk {
                 on_disk.count_batch(took_us);
+            } else if let Some(interim) = &mut self.interim {
+                interim.count_batch(took_us);
             }
             if had_commands {
                 self.watermarks.count_apply_time(took_us);
@@ -564,9 +574,19 @@ impl Apply {
         }
     }
 
-    /// Ends leadership for the state machine, answers the reads that are left, and saves a state on
-    /// disk.
+    /// Ends leadership for the state machine, answers the reads that are left, and saves the state
+    /// for the next start.
     pub(crate) fn close(&mut self) {
+        self.close_machine();
+        if let Err(fault) = self.capture_last_snapshot() {
+            self.shared.fail(fault);
+        }
+        if let Some(interim) = &self.shared.interim {
+            interim.send_last(None);
+        }
+    }
+
+    fn close_machine(&mut self) {
         // A state on disk without checkpoints continues from here, so the next start needs the
         // notes up to here.
         if self.shared.fault().is_none()
@@ -586,7 +606,9 @@ impl Apply {
             if let Err(fault) = guard("leader_stop", self.applied, || machine.leader_stop(term)) {
                 let (node, group) = self.shared.ids();
                 tracing::error!(node, group, "fault while the group ended: {fault}");
-                self.on_disk = None; // Its state is not to be saved.
+                // Its state is not to be saved.
+                self.on_disk = None;
+                self.interim = None;
             }
         }
         let table = &self.shared.table;

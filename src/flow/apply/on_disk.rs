@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use storage::Dir;
 
-use crate::config::start::StartOptions;
 use crate::error::{Fault, ShutdownError};
 use crate::flow::apply::{Apply, here, machine_fault};
 use crate::flow::context::{Context, StartState};
@@ -55,10 +54,6 @@ struct SavedChanges {
 
 impl OnDisk {
     pub(super) fn new<D: Dir>(context: &Context<'_, D>, start: &mut StartState) -> Box<Self> {
-        let max_replay = context
-            .options
-            .max_replay_time
-            .unwrap_or(StartOptions::MAX_REPLAY_TIME);
         let stop_limit = ShutdownError::limit(context.config.group.proposal_timeout);
         let changes = start.saves_changes.then(|| {
             start.timers.begin_changes();
@@ -76,7 +71,7 @@ impl OnDisk {
             is_copied: false,
             checkpoint_us: 0,
             replay_us: 0,
-            max_replay_us: micros(max_replay),
+            max_replay_us: context.options.max_replay_us(),
             stop_us: None,
             stop_limit_us: micros(stop_limit) / 4 * 3,
             changes,

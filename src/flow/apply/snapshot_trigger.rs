@@ -64,9 +64,13 @@ impl SnapshotTrigger {
         };
     }
 
+    /// The part of the next interval that is left out.
+    pub(crate) fn lead_of(&self, interval: u64) -> u64 {
+        (u128::from(interval) * u128::from(self.lead) / u128::from(PARTS)) as u64
+    }
+
     fn has_reached(&self, count: u64, interval: u64) -> bool {
-        let early = u128::from(interval) * u128::from(self.lead) / u128::from(PARTS);
-        interval > 0 && count >= interval - early as u64
+        interval > 0 && count >= interval - self.lead_of(interval)
     }
 
     pub(crate) fn applied(&mut self, bytes: u64) {
@@ -91,6 +95,10 @@ impl SnapshotTrigger {
     /// before.
     pub(crate) fn disable(&mut self) -> bool {
         !std::mem::replace(&mut self.is_disabled, true)
+    }
+
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.is_disabled
     }
 
     /// Whether anything was applied since the last snapshot.

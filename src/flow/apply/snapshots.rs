@@ -8,7 +8,7 @@ use storage::SnapshotMeta;
 
 use crate::error::{Fault, StateMachineFailure};
 use crate::flow::apply::{Apply, guard, here};
-use crate::flow::handoff::{Call, Capture, Job, Returned};
+use crate::flow::handoff::{Call, Capture, Job, Purpose, Returned};
 use crate::flow::rings::ApplyEvent;
 use crate::flow::shared::Stop;
 use crate::flow::shared::failures::Work;
@@ -102,6 +102,9 @@ impl Apply {
             on_disk.continue_from(index, &mut self.effects.timers);
             self.trigger.supersede_soon();
         }
+        if let Some(interim) = &mut self.interim {
+            interim.restored();
+        }
         // Requests sent to leaders of these terms may be in the snapshot or not: their replies are
         // lost.
         self.shared.table.leave_to_snapshot(term);
@@ -115,6 +118,7 @@ impl Apply {
     pub(super) fn snapshots(&mut self, now_us: u64) -> Result<usize, Fault> {
         let shared = self.shared.clone();
         let mut work = 0;
+        self.note_end_of_snapshot();
         while let Some(call) = shared.handoff.next_call() {
             work += 1;
             if shared.table.is_open(call.caller) {
@@ -129,12 +133,15 @@ impl Apply {
         } else if self.is_interim_checkpoint_due() {
             self.save_interim_checkpoint()?;
             work += 1;
+        } else if self.interim_due_us() <= now_us && self.can_capture() {
+            self.take_interim_snapshot(now_us)?;
+            work += 1;
         }
         Ok(work)
     }
 
     /// Whether the state that was captured last is in no snapshot.
-    fn last_snapshot_failed(&self) -> bool {
+    pub(super) fn last_snapshot_failed(&self) -> bool {
         self.shared.report.failures.has(Work::Take)
     }
 
@@ -173,6 +180,16 @@ impl Apply {
     /// Captures the state, or only a checkpoint if that suffices, and hands it to the background
     /// worker.
     pub(super) fn capture(&mut self, now_us: u64, call: Option<Call>) -> Result<(), Fault> {
+        self.capture_for(Purpose::Regular, now_us, call)
+    }
+
+    pub(super) fn capture_for(
+        &mut self,
+        purpose: Purpose,
+        now_us: u64,
+        call: Option<Call>,
+    ) -> Result<(), Fault> {
+        self.note_end_of_snapshot();
         let is_durable = self.is_durable();
         let is_needed =
             call.is_some_and(|call| call.needs_state) || self.shared.handoff.wants_state();
@@ -204,7 +221,12 @@ impl Apply {
         if state.is_none() && !is_durable {
             return Ok(());
         }
-        self.trigger.captured(self.applied, now_us);
+        if purpose == Purpose::Regular {
+            self.trigger.captured(self.applied, now_us);
+        }
+        if let Some(interim) = &mut self.interim {
+            interim.captured(begin_us, self.shared.clock.now_us());
+        }
         if let (Some(_), Some(on_disk)) = (&state, &mut self.on_disk) {
             on_disk.is_copied = true;
             self.trigger.supersede_soon();
@@ -217,14 +239,19 @@ impl Apply {
             machine: self.shared.machine,
         };
         let preamble = || Preamble::new(self.shared.versions.in_force(), &self.effects.timers);
-        self.shared.handoff.send(Job::Take(Box::new(Capture {
+        let capture = Box::new(Capture {
             meta,
+            purpose,
             flush,
             notes: self.effects.feed.take_flush(),
             state: state.map(|state| (preamble(), state)),
             keeps_log,
             caller,
-        })));
+        });
+        match &self.shared.interim {
+            Some(interim) if purpose == Purpose::Last => interim.send_last(Some(capture)),
+            _ => self.shared.handoff.send(Job::Take(capture)),
+        }
         Ok(())
     }
 

@@ -20,8 +20,9 @@ use storage::{Dir, SnapshotFile, SnapshotId, SnapshotMeta, SnapshotPayload};
 use crate::error::Fault;
 use crate::flow::background::restore::{open, restore};
 use crate::flow::background::scrubber::verify;
+use crate::flow::handoff::interim::WriteCost;
 use crate::flow::handoff::space_signals::Haste;
-use crate::flow::handoff::{Capture, Job, Returned};
+use crate::flow::handoff::{Capture, Job, Purpose, Returned};
 use crate::flow::shared::failures::Work;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::{Shared, Stop};
@@ -44,7 +45,15 @@ pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
             } else {
                 Work::Take
             };
-            let answer = report_taken(shared, work, index, take(space, *capture));
+            let purpose = capture.purpose;
+            let answer = match take_and_measure(space, *capture) {
+                // The last snapshot takes its place.
+                Err(_) if purpose == Purpose::Interim && shared.is_stopping() => {
+                    shared.report.snapshots().taking = None;
+                    Err(Failure::Stopped)
+                }
+                taken => report_taken(shared, work, index, taken),
+            };
             if has_state {
                 shared.end_want_of_state();
             }
@@ -81,6 +90,40 @@ pub(super) fn is_hurried(shared: &Shared) -> bool {
     shared.is_stopping() || shared.space.has(Haste::LogLate) || shared.space.has(Haste::QuorumWaits)
 }
 
+/// Fails once a stop abandons a snapshot of this purpose.
+fn check_stop(shared: &Shared, purpose: Purpose) -> io::Result<()> {
+    match (shared.stop(), purpose, &shared.interim) {
+        (Stop::No, ..) => Ok(()),
+        (Stop::Drain, Purpose::Last, Some(interim)) => {
+            if shared.clock.now_us() < interim.deadline_us() {
+                return Ok(());
+            }
+            Err(io::Error::other(
+                "the shutdown has no time left for it, so the next start replays the log",
+            ))
+        }
+        _ => Err(io::Error::other("the group is stopping")),
+    }
+}
+
+/// Takes a snapshot, and reports its cost to the schedule of interim snapshots.
+fn take_and_measure<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<SnapshotId>> {
+    let Some(interim) = &space.shared.interim else {
+        return take(space, capture);
+    };
+    if capture.purpose != Purpose::Regular {
+        check_stop(&space.shared, capture.purpose)?; // It may have waited for a thread.
+    }
+    let clock = &space.shared.clock;
+    let before_us = clock.thread_cpu_us();
+    let id = take(space, capture)?;
+    interim.set_written(WriteCost {
+        cpu_us: clock.thread_cpu_us().saturating_sub(before_us),
+        end_us: clock.now_us(),
+    });
+    Ok(id)
+}
+
 /// Returns `None` for a checkpoint that keeps the log.
 fn take<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<SnapshotId>> {
     let (shared, meta) = (&space.shared, &capture.meta);
@@ -98,8 +141,8 @@ fn take<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<Snapsho
         .state
         .as_ref()
         .map_or(": it only marks a checkpoint", |_| "");
-    space.take(meta.index, |max_bytes| {
-        let id = write(space, meta, capture.state, max_bytes)?;
+    space.take(meta.index, capture.purpose, |max_bytes| {
+        let id = write(space, meta, capture.purpose, capture.state, max_bytes)?;
         // The rate limit has counted these bytes already.
         if let Err(error) = verify(&space.snapshots, id, shared, |_| end_pauses_if_low(space)) {
             space.snapshots.reject(id).map_err(io::Error::other)?;
@@ -114,6 +157,7 @@ fn take<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<Snapsho
 fn write<D: Dir>(
     space: &Space<D>,
     meta: &SnapshotMeta,
+    purpose: Purpose,
     state: Option<(Preamble, CapturedState)>,
     max_bytes: u64,
 ) -> io::Result<SnapshotId> {
@@ -126,6 +170,7 @@ fn write<D: Dir>(
         file: file.map_err(io::Error::other)?,
         pace: space.shared.budgets.writing.pace(&space.shared.clock),
         space,
+        purpose,
         written: 0,
         max_bytes,
         review_at: space.review_bytes(),
@@ -194,6 +239,7 @@ struct Paced<'a, D: Dir> {
     file: SnapshotFile<D>,
     pace: Pace<'a>,
     space: &'a Space<D>,
+    purpose: Purpose,
     written: u64,
     max_bytes: u64,
     review_at: u64,
@@ -202,9 +248,7 @@ struct Paced<'a, D: Dir> {
 impl<D: Dir> Write for Paced<'_, D> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let shared = &self.space.shared;
-        if shared.stop() != Stop::No {
-            return Err(io::Error::other("the group is stopping"));
-        }
+        check_stop(shared, self.purpose)?;
         if self.max_bytes < self.written + bytes.len() as u64 {
             return Err(io::Error::other(
                 "disk nearly full, so the retry was given up: add space",

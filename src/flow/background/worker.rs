@@ -10,6 +10,8 @@ use crate::error::Fault;
 use crate::flow::background::jobs;
 use crate::flow::background::scrubber::{Damage, ScrubEvent, Scrubber, verify};
 use crate::flow::context::Context;
+use crate::flow::handoff::Job;
+use crate::flow::handoff::interim::InterimHandoff;
 use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::shared::Shared;
 use crate::flow::shared::failures::Work;
@@ -56,7 +58,19 @@ impl<D: Dir> BackgroundWorker<D> {
     pub(crate) fn has_job(&self, now_us: u64) -> bool {
         let handoff = &self.shared.handoff;
         let is_due = handoff.has_jobs() || handoff.has_suspects();
-        is_due || self.scrubber.reads_snapshot(now_us)
+        is_due || self.due_last_snapshot().is_some() || self.scrubber.reads_snapshot(now_us)
+    }
+
+    /// The handoff, if it has the snapshot of a shutdown and the leadership transfer is over. A
+    /// draining group is polled, so neither needs a wake-up.
+    fn due_last_snapshot(&self) -> Option<&InterimHandoff> {
+        let interim = self.shared.interim.as_deref();
+        interim.filter(|it| self.shared.consensus_has_ended() && it.has_last())
+    }
+
+    /// Whether the snapshot of a shutdown may still come.
+    pub(crate) fn awaits_last_snapshot(&self) -> bool {
+        (self.shared.interim.as_ref()).is_some_and(|it| !it.is_closed())
     }
 
     /// The next job of the apply stage, for the simulator to run on another thread.
@@ -70,6 +84,8 @@ impl<D: Dir> BackgroundWorker<D> {
     pub(crate) fn run_job(&mut self, now_us: u64) -> usize {
         if let Some(job) = self.shared.handoff.next_job() {
             jobs::run(&self.space, job);
+        } else if let Some(capture) = self.due_last_snapshot().and_then(InterimHandoff::close) {
+            jobs::run(&self.space, Job::Take(capture));
         } else if let Some(id) = self.shared.handoff.next_suspect() {
             self.verify(id);
             self.shared.report.failures.end(Work::Send);
@@ -204,5 +220,14 @@ impl<D: Dir> BackgroundWorker<D> {
         self.scrubber.report_bad_snapshot(id, &what, &self.shared);
         self.space.note_change();
         self.shared.handoff.want();
+    }
+}
+
+impl<D: Dir> Drop for BackgroundWorker<D> {
+    /// A capture that nothing writes must not live as long as the node's handles.
+    fn drop(&mut self) {
+        if let Some(interim) = &self.shared.interim {
+            drop(interim.close());
+        }
     }
 }

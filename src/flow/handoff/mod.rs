@@ -4,6 +4,7 @@
 //! Both are rare, and there is one of each at a time, so these are small queues instead of a ring.
 
 pub(crate) mod flush;
+pub(crate) mod interim;
 pub(crate) mod peer_files;
 pub(crate) mod repair_request;
 pub(crate) mod restore_error;
@@ -42,9 +43,21 @@ pub(crate) enum Job {
     Restore(Box<dyn StateMachine>),
 }
 
+/// Why a snapshot is taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It is due by bytes, entries or time, or was requested.
+    Regular,
+    /// It only shortens the next start (`apply/interim.rs`).
+    Interim,
+    /// The interim snapshot of a shutdown.
+    Last,
+}
+
 /// The data that the apply stage has captured for a snapshot.
 pub(crate) struct Capture {
     pub(crate) meta: SnapshotMeta,
+    pub(crate) purpose: Purpose,
     /// Has to end before the snapshot counts.
     pub(crate) flush: Option<Arc<SharedFlush>>,
     /// Makes the notes of the entries durable, which a start will not apply again.

@@ -32,6 +32,7 @@ use crate::event::EventLog;
 use crate::event::notifier::Changes;
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::Handoff;
+use crate::flow::handoff::interim::InterimHandoff;
 use crate::flow::handoff::space_signals::{SpaceNews, SpaceSignals};
 use crate::flow::life_cycle::published::PublishedLifeCycle;
 use crate::flow::peer_levels::PeerLevels;
@@ -57,7 +58,7 @@ use crate::state_machine::{StateMachine, format_of};
 use crate::status::{Repairs, Role};
 use crate::types::{Index, NodeId, Term};
 use crate::unfit::Unfit;
-use crate::util::clock::Clock;
+use crate::util::clock::{Clock, micros};
 use crate::util::panic;
 use crate::util::rate_limit::Budgets;
 
@@ -99,6 +100,8 @@ pub(crate) struct Shared {
     pub(crate) large_commands: LargeCommands,
     pub(crate) watermarks: Watermarks,
     pub(crate) handoff: Handoff,
+    /// Set with `Builder::quick_restart`.
+    pub(crate) interim: Option<Box<InterimHandoff>>,
     pub(crate) space: SpaceSignals,
     pub(crate) exports: Exports,
     pub(crate) subscribers: Subscribers,
@@ -197,6 +200,9 @@ impl Shared {
             watermarks: readers.watermarks,
             space: SpaceSignals::new(wakers.transfer.clone()),
             handoff: Handoff::new(wakers.background.clone(), wakers.apply.clone()),
+            // The other half of the shutdown's limit is for the flush and the verification.
+            interim: (context.options.quick_restart)
+                .then(|| InterimHandoff::new(micros(config.group.proposal_timeout))),
             exports: Exports::new(log.snapshots()),
             subscribers: Subscribers::new(
                 state.meta.index,
@@ -384,6 +390,9 @@ impl Shared {
 
     /// Asks all threads to end. `Stop::Drain` does not weaken an earlier `Stop::Now`.
     pub(crate) fn request_stop(&self, how: Stop) {
+        if let Some(interim) = &self.interim {
+            interim.note_stop(self.clock.now_us());
+        }
         self.stop.fetch_max(how as u8, Ordering::AcqRel);
         self.wake_all();
         self.subscribers.wake();

@@ -59,6 +59,31 @@ pub(super) struct Activity {
     pub(super) is_log_full: bool,
 }
 
+/// The log that interim snapshots leave alone. Followers would otherwise have only seconds of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InterimReserve {
+    /// The indexes of the last two regular snapshots, whose files may be gone. The newest snapshot
+    /// at the start counts as one.
+    pub(super) older: Index,
+    pub(super) newest: Index,
+    /// Bounds the log of a node that restarts before each regular snapshot.
+    pub(super) max_bytes: u64,
+}
+
+impl InterimReserve {
+    pub(super) fn note_regular(&mut self, index: Index) {
+        if self.newest < index {
+            self.older = std::mem::replace(&mut self.newest, index);
+        }
+    }
+
+    /// The last entry that may go when the newest snapshot has this index.
+    fn compact_limit(self, log: &dyn LogExtent, index: Index) -> Index {
+        let first_kept = log.back_from(index, self.max_bytes);
+        self.older.max(first_kept.saturating_sub(1))
+    }
+}
+
 pub(super) trait LogExtent {
     /// See `storage::Extent::back_from`.
     fn back_from(&self, index: Index, bytes: u64) -> Index;
@@ -73,6 +98,7 @@ pub(super) struct Facts<'a> {
     pub(super) log: &'a dyn LogExtent,
     pub(super) limits: Limits,
     pub(super) activity: Activity,
+    pub(super) reserve: Option<InterimReserve>,
     pub(super) committed: Index,
     pub(super) applied: Index,
     /// The snapshot that has replaced the log last.
@@ -143,6 +169,8 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
             let by_entries = newest.index.saturating_sub(limits.trailing_entries);
             let by_bytes = log.back_from(newest.index, limits.every_bytes);
             let trailing = by_entries.max(by_bytes.saturating_sub(1));
+            let limit = facts.reserve.map(|it| it.compact_limit(log, newest.index));
+            let trailing = trailing.min(limit.unwrap_or(Index::MAX));
             trailing.min(older.index).min(base_index)
         }
         _ => 0,
@@ -314,6 +342,7 @@ mod tests {
                 sending: Some(1),
                 ..Activity::default()
             },
+            reserve: None,
             committed: 499,
             applied: 499,
             installed: 0,

@@ -15,10 +15,13 @@ use storage::record::encoded_len;
 use storage::snapshot::{FileKind, StoredFile};
 use storage::{Dir, Extent, Reclaim, SnapshotId, Snapshots, StorageError};
 
-use self::decision::{Activity, Decision, Facts, Limits, LogExtent, Pressure, decide};
-use crate::config::group::GroupConfig;
+use self::decision::{
+    Activity, Decision, Facts, InterimReserve, Limits, LogExtent, Pressure, decide,
+};
+use crate::config::group::{GroupConfig, SNAPSHOT_EVERY_BYTES};
 use crate::config::start::StartOptions;
 use crate::flow::context::Context;
+use crate::flow::handoff::Purpose;
 use crate::flow::handoff::space_signals::{Haste, SpaceNews};
 use crate::flow::shared::Shared;
 use crate::flow::shared::failures::Work;
@@ -37,6 +40,8 @@ pub(crate) struct Space<D: Dir> {
 struct State<D: Dir> {
     watermarks: SpaceWatermarks,
     pressure: Pressure,
+    /// Set if the group takes interim snapshots.
+    reserve: Option<Box<InterimReserve>>,
     /// The next snapshot repeats a failed one.
     is_retry: bool,
     /// With so much free space, the growth of the log cannot change the last decision.
@@ -80,6 +85,16 @@ impl<D: Dir> Space<D> {
             catch_up_bytes: catch_up_bytes.unwrap_or(StartOptions::CATCH_UP_BYTES),
             is_on_disk,
         };
+        let reserve = (context.options.quick_restart && !is_on_disk).then(|| {
+            let every_bytes = group.snapshot_every_bytes.unwrap_or(SNAPSHOT_EVERY_BYTES);
+            let newest = context.recovered.snapshot.as_ref();
+            Box::new(InterimReserve {
+                older: 0,
+                newest: newest.map_or(0, |(id, _)| id.index),
+                // The log is measured in whole segments, rounded down.
+                max_bytes: every_bytes.saturating_add(group.segment_bytes - 1),
+            })
+        });
         let space = Self {
             snapshots: context.log.snapshots(),
             shared,
@@ -89,6 +104,7 @@ impl<D: Dir> Space<D> {
             state: Mutex::new(State {
                 watermarks,
                 pressure: Pressure::None,
+                reserve,
                 is_retry: false,
                 settled_from_bytes: u64::MAX,
                 busy: None,
@@ -114,6 +130,7 @@ impl<D: Dir> Space<D> {
     pub(crate) fn take<T>(
         &self,
         index: Index,
+        purpose: Purpose,
         write: impl FnOnce(u64) -> io::Result<T>,
     ) -> io::Result<T> {
         self.review(Occasion::Change, |it| it.taking = Some(index));
@@ -129,6 +146,12 @@ impl<D: Dir> Space<D> {
             u64::MAX
         };
         let outcome = write(free - self.limits.segment_bytes.min(free / 2));
+        if purpose == Purpose::Regular
+            && outcome.is_ok()
+            && let Some(reserve) = &mut self.state().reserve
+        {
+            reserve.note_regular(index);
+        }
         let is_full = outcome.as_ref().is_err_and(is_disk_full);
         let was_log_full = std::mem::take(&mut self.state().busy().activity.is_log_full);
         let occasion = if is_full || was_log_full {
@@ -269,6 +292,7 @@ impl<D: Dir> Space<D> {
             log: &self.extent,
             limits: self.limits,
             activity,
+            reserve: state.reserve.as_deref().copied(),
             committed,
             applied,
             installed: known.restore.get(),

@@ -33,6 +33,7 @@ mod on_disk;
 mod outputs;
 mod own_session;
 mod panics;
+mod quick_restart;
 mod quiesce;
 mod read_guards;
 mod reads;
