@@ -161,7 +161,8 @@ struct ServeArgs {
     /// Size of a log segment in MiB, from 4 to 4096. Segments are preallocated.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(4..=4096))]
     segment_mib: u64,
-    /// Take a snapshot after applying this many bytes of the log. 0: not by size.
+    /// Take a snapshot after applying this many bytes of the log. 0: not by size, and none for a
+    /// quick restart.
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20)]
     snapshot_every_bytes: u64,
     /// Take a snapshot after this time, if anything was applied: seconds, or with a unit as in
@@ -287,6 +288,7 @@ impl ServeArgs {
                 (self.snapshot_every_bytes > 0).then_some(self.snapshot_every_bytes),
             )
             .snapshot_every((!self.snapshot_every.is_zero()).then_some(self.snapshot_every))
+            .quick_restart(self.snapshot_every_bytes > 0)
             .trailing_entries(self.trailing_entries)
             .scrub_every((!self.scrub_every.is_zero()).then_some(self.scrub_every))
     }

@@ -59,6 +59,8 @@ fn main() -> ExitCode {
             "serve",
             "--id=1",
             "--segment-mib=4",
+            // The buffers of a snapshot would count for a command.
+            "--snapshot-every-bytes=0",
             "--log=error",
             "--data",
         ])

@@ -346,6 +346,7 @@ fn node_builder(options: &Options, listening: &Listening) -> Result<Builder, Str
     let node = Node::builder(NodeId(own.id), &options.data_dir, members)
         // The longest content, with all else that describes a configuration.
         .max_entry_bytes(MAX_CONTENT + (128 << 10))
+        .quick_restart(true)
         .rejoin_with_empty_dir(options.rejoin)
         .guard(options.guard.clone());
     Ok(match &listening.peers {

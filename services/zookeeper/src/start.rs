@@ -55,7 +55,9 @@ fn node_builder(config: &Config) -> Builder {
     if members.is_empty() {
         members.push(Member::voter(id, "127.0.0.1:2888"));
     }
-    Node::builder(id, config.node_dir(), members).max_entry_bytes(max_entry_bytes(config))
+    Node::builder(id, config.node_dir(), members)
+        .max_entry_bytes(max_entry_bytes(config))
+        .quick_restart(true)
 }
 
 /// The longest entry: a request with its header, and at least the library's default.

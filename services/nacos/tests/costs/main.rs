@@ -28,6 +28,9 @@ const YAML_FACTOR: usize = 512;
 /// One test, because the allocator counts for the whole process.
 #[test]
 fn every_request_has_a_case_and_takes_only_the_memory_that_its_size_allows() {
+    // The buffers of a snapshot would count for a request.
+    // SAFETY: This is the only test, and it has started no thread that could read the environment.
+    unsafe { std::env::set_var("RINGRAFT_MAX_REPLAY_TIME_MS", "3600000") };
     let seed = std::env::var("COSTS_SEED").map_or(1, |it| it.parse().expect("a number"));
     let (server, cases) = (Server::start(), cases::read());
     let served = server.requests();

@@ -33,6 +33,9 @@ const COMMANDS: &str = "configuration connection_stat_reset connections dirs dum
 #[test]
 fn every_request_takes_the_memory_that_its_size_allows() {
     static STOP: AtomicBool = AtomicBool::new(false);
+    // The buffers of a snapshot would count for a request.
+    // SAFETY: This is the only test, and it has started no thread that could read the environment.
+    unsafe { std::env::set_var("RINGRAFT_MAX_REPLAY_TIME_MS", "3600000") };
     let (processes, mut ports) = (Processes::new(), Ports::claim());
     let (port, admin, file) = (ports.next(), ports.next(), processes.path("zoo.cfg"));
     let text = format!(
