@@ -6,19 +6,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-use tokio::time::timeout_at;
 
 use crate::store::naming::connection_registrations::Incarnation;
 
 /// A server whose last confirmed report is older refuses all beats. It outlasts an election.
 const MAX_UNCONFIRMED: Duration = Duration::from_secs(3);
-/// The part of an instance's timeout in which its beats may go unconfirmed. With three beats per
-/// timeout, a refused one then reaches another server in time.
-const UNCONFIRMED_FRACTION: u32 = 5;
-/// A beat may wait so long, whatever its timeout. It allows for a distant leader.
-const MIN_WAIT: Duration = Duration::from_secs(1);
 /// The time for a refused beat to reach the leader through another server.
-const MOVE_TIME: Duration = Duration::from_millis(500);
+const MOVE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Beats {
@@ -45,26 +39,13 @@ impl Beats {
         }
     }
 
-    /// Takes a beat of an instance with this interval and timeout. `false`: the leader may not hear
-    /// of it.
-    pub(crate) async fn take(
-        &self,
-        registration: u64,
-        interval: Duration,
-        timeout: Duration,
-    ) -> bool {
+    /// Takes a beat. `false`: the client has to send it to another server.
+    ///
+    /// A beat never waits for its own confirmation, because Java's client sends those of all its
+    /// instances one by one. So an accepted beat may be lost, and [`max_silence`] allows for that.
+    pub(crate) fn take(&self, registration: u64, now: Instant) -> bool {
         self.taken().insert(registration);
-        let (now, confirmed) = (Instant::now(), *self.confirmed.borrow());
-        let is_recent = now < confirmed + MAX_UNCONFIRMED.min(timeout / UNCONFIRMED_FRACTION);
-        if is_recent && may_lose_one(interval, timeout) {
-            return true;
-        }
-        // Otherwise the beat waits for its own confirmation.
-        let end = (confirmed + MAX_UNCONFIRMED).min(now + max_wait(timeout));
-        let mut later = self.confirmed.subscribe();
-        timeout_at(end.into(), later.wait_for(|it| now <= *it))
-            .await
-            .is_ok()
+        now < *self.confirmed.borrow() + MAX_UNCONFIRMED
     }
 
     pub(crate) fn taken(&self) -> MutexGuard<'_, HashSet<u64>> {
@@ -79,37 +60,46 @@ impl Beats {
 /// The silence after which the leader calls an instance unhealthy: its timeout, unless a refusal
 /// and a move may take longer.
 pub(crate) fn max_silence(interval: Duration, timeout: Duration) -> Duration {
-    // From the last beat that counts to the one that is refused.
-    let gap = if may_lose_one(interval, timeout) {
-        interval + interval.max(MAX_UNCONFIRMED.min(timeout / UNCONFIRMED_FRACTION))
-    } else if interval <= timeout {
+    // With a longer interval than the timeout, the client has one of its own.
+    let interval = if interval <= timeout {
         interval
     } else {
-        timeout / 3 // The client has an interval of its own.
+        timeout / 3
     };
-    // Java's client counts its interval from the answer to the last beat, which may have waited.
-    timeout.max(MIN_WAIT + gap + max_wait(timeout) + MOVE_TIME)
-}
-
-fn may_lose_one(interval: Duration, timeout: Duration) -> bool {
-    interval <= timeout / 3
-}
-
-/// How long a beat waits for its confirmation.
-fn max_wait(timeout: Duration) -> Duration {
-    (timeout / 3).clamp(MIN_WAIT, MAX_UNCONFIRMED)
+    let interval = interval.max(Duration::from_millis(1));
+    // After the last beat that counts, a stalled server accepts so many, and refuses the next one.
+    let lost = MAX_UNCONFIRMED.as_millis().div_ceil(interval.as_millis()) as u32;
+    timeout.max(interval * (lost + 1) + MOVE_TIME)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_beat_that_must_not_be_lost_needs_its_own_confirmation() {
-        let (beats, hour) = (Beats::new(), Duration::from_secs(3600));
-        beats.confirmed.send_modify(|it| *it -= MAX_UNCONFIRMED / 2);
-        assert!(!beats.take(1, hour, 2 * hour).await);
-        beats.confirmed.send_modify(|it| *it += hour);
-        assert!(beats.take(1, hour, 2 * hour).await);
+    #[test]
+    fn a_stalled_server_refuses_a_beat_while_there_is_time_to_move() {
+        let (beats, counted) = (Beats::new(), Instant::now());
+        for interval in [1, 200, 1000, 1400, 2999, 3000, 5000, 60_000].map(Duration::from_millis) {
+            for stall_after in [Duration::ZERO, interval / 2, interval] {
+                beats.confirmed.send_replace(counted + stall_after);
+                let mut times = (1..10_000).map(|beat| interval * beat);
+                let refused = times.find(|time| !beats.take(1, counted + *time));
+                let moved = refused.expect("a refusal") + MOVE_TIME;
+                for timeout in [1, 2, 3, 10].map(|beats| interval * beats) {
+                    assert!(
+                        moved <= max_silence(interval, timeout),
+                        "{interval:?}, {timeout:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_tight_timeout_grows() {
+        for case in [[5, 15, 15], [5, 10, 11], [1, 3, 5], [5, 3, 5], [30, 40, 61]] {
+            let [interval, timeout, expected] = case.map(Duration::from_secs);
+            assert_eq!(max_silence(interval, timeout), expected);
+        }
     }
 }

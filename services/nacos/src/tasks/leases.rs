@@ -302,9 +302,9 @@ mod tests {
         ];
         let mut leader = Leader::new(1, &metadata);
         leader.check(0, &[]);
-        assert_eq!(leader.check(3, &[]), (vec![1], vec![]));
-        assert_eq!(leader.check(4, &[]), (vec![], vec![1]));
-        assert_eq!(leader.check(4, &[]), (vec![], vec![]));
+        assert_eq!(leader.check(5, &[]), (vec![1], vec![]));
+        assert_eq!(leader.check(6, &[]), (vec![], vec![1]));
+        assert_eq!(leader.check(6, &[]), (vec![], vec![]));
     }
 
     #[test]
@@ -327,12 +327,12 @@ mod tests {
             let mut expiry = Expiry::new(1, begin);
             assert_eq!(expiry.check(&state, Heard::default(), begin), []);
             let resumed = begin + Duration::from_millis(pause_ms);
-            let first = (0..9).find(|at| {
+            let first = (0..15).find(|at| {
                 !expiry
                     .check(&state, Heard::default(), resumed + PERIOD * *at)
                     .is_empty()
             });
-            assert!(first.expect("real silence counts") > 2, "{pause_ms}");
+            assert!(first.expect("real silence counts") > 6, "{pause_ms}");
         }
     }
 }

@@ -133,6 +133,36 @@ fn without_a_fit_server_clients_can_read_and_a_paused_server_keeps_its_own() {
     assert_eq!(kept.ports("s"), Some(vec![1]));
 }
 
+/// A client that sends the beats of many instances one by one has no time for confirmations.
+#[test]
+fn no_beat_waits_for_its_confirmation() {
+    let servers = start(2);
+    for (interval, timeout) in [(100, 200), (1000, 3000), (5000, 10_000), (5000, 3000)] {
+        let metadata = format!(
+            "preserved.heart.beat.interval={interval},preserved.heart.beat.timeout={timeout}"
+        );
+        let instance = [
+            INSTANCE[0],
+            INSTANCE[1],
+            INSTANCE[2],
+            ("metadata", &metadata),
+        ];
+        let beat = || {
+            servers
+                .put(0, "ns/instance/beat", &instance)
+                .text
+                .contains("10200")
+        };
+        servers.until("a beat is taken while nobody can confirm it", || {
+            (servers.post(0, "ns/instance", &instance).status == 200 && beat()).then_some(())?;
+            servers.processes.signal(1, Signal::STOP);
+            let is_taken = beat();
+            servers.processes.signal(1, Signal::CONT);
+            is_taken.then_some(())
+        });
+    }
+}
+
 #[test]
 fn a_short_lease_outlasts_the_refusal_of_a_beat() {
     let servers = start(1);
@@ -141,8 +171,8 @@ fn a_short_lease_outlasts_the_refusal_of_a_beat() {
     servers.until("the lease ends", || {
         is_unhealthy(&servers, 0, "s").then_some(())
     });
-    // Two intervals, two waits for a confirmation, and the move.
-    assert!(registered.elapsed().as_millis() >= 200 + 2000 + 500);
+    // The beats that a stalled server accepts, the one that it refuses, and the move.
+    assert!(registered.elapsed().as_millis() >= 3000 + 100 + 1000);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The handler for beats: the heartbeats by which ephemeral instances say that they are alive.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use axum::extract::State;
 use axum::response::Response;
@@ -56,9 +56,9 @@ enum Known {
     No,
     /// The instance is persistent, so it has no lease.
     IsPersistent,
-    /// With its registration and its timeout.
-    Healthy(u64, Duration),
-    Unhealthy(u64, Duration),
+    /// With its registration.
+    Healthy(u64),
+    Unhealthy(u64),
 }
 
 pub(super) async fn take(
@@ -83,7 +83,7 @@ pub(super) async fn take(
         }
     };
     let (mut known, interval) = find(&app, &service, cluster, ip, port);
-    if let Known::Unhealthy(registration, _) = known {
+    if let Known::Unhealthy(registration) = known {
         // Its recovery is in the log before the client hears of it. If its removal came first, it
         // is unknown.
         let recovery = Change::SetHealth(vec![(registration, true)]);
@@ -107,9 +107,8 @@ pub(super) async fn take(
             let change = registration(service, cluster, port, beat)?;
             app.propose_naming(change).await?;
         }
-        (Known::Healthy(registration, timeout) | Known::Unhealthy(registration, timeout), _) => {
-            let interval = Duration::from_millis(interval);
-            if !app.naming.beats.take(registration, interval, timeout).await {
+        (Known::Healthy(registration) | Known::Unhealthy(registration), _) => {
+            if !app.naming.beats.take(registration, Instant::now()) {
                 return Err(Refusal::down());
             }
         }
@@ -151,8 +150,8 @@ fn find(app: &App, service: &ServiceKey, cluster: &str, ip: &str, port: i32) -> 
     let known = match found {
         None => Known::No,
         Some((key, _)) if !key.is_ephemeral => Known::IsPersistent,
-        Some((_, one)) if one.is_healthy => Known::Healthy(one.registration, one.beat_timeout()),
-        Some((_, one)) => Known::Unhealthy(one.registration, one.beat_timeout()),
+        Some((_, one)) if one.is_healthy => Known::Healthy(one.registration),
+        Some((_, one)) => Known::Unhealthy(one.registration),
     };
     let by_default = state.switches.client_beat_interval;
     (known, interval.unwrap_or(by_default))
