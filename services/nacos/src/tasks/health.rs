@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
-use axum::http::{Request, header};
+use axum::http::{Request, Response, header};
+use futures_util::StreamExt;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use imbl::OrdMap;
@@ -28,6 +29,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of checks in flight. Further checks wait.
 const MAX_CHECKS: usize = 256;
+/// A check hangs up after so many bytes of a body.
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// When each persistent instance is checked next, and what was found.
 #[derive(Debug, Default)]
@@ -196,17 +199,34 @@ fn job(state: &State, registration: u64, (service, key): &InstanceAddress) -> Op
 
 impl Job {
     async fn run(&self) -> Outcome {
-        match timeout(CHECK_TIMEOUT, self.ask()).await {
-            Ok(Ok(true)) => Outcome::Good,
+        // Dropping the set closes the connection.
+        let mut connection = JoinSet::new();
+        match timeout(CHECK_TIMEOUT, self.ask(&mut connection)).await {
+            Ok(Ok(None)) => Outcome::Good,
+            Ok(Ok(Some(answer))) => {
+                let status = answer.status().as_u16();
+                // The status alone decides, but an application logs an error if its body is
+                // refused.
+                let _ = timeout(CHECK_TIMEOUT, discard(answer.into_body())).await;
+                if self.http.as_ref().is_some_and(|it| it.expected == status) {
+                    Outcome::Good
+                } else {
+                    Outcome::Bad
+                }
+            }
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Outcome::Refused,
             Ok(_) | Err(_) => Outcome::Bad,
         }
     }
 
-    async fn ask(&self) -> io::Result<bool> {
+    /// Returns the answer of a check by HTTP, whose connection runs in `tasks`.
+    async fn ask(
+        &self,
+        tasks: &mut JoinSet<hyper::Result<()>>,
+    ) -> io::Result<Option<Response<Body>>> {
         let stream = TcpStream::connect((&*self.ip, self.port)).await?;
         let Some(http) = &self.http else {
-            return Ok(true);
+            return Ok(None);
         };
         let (mut client, connection) = http1::handshake(TokioIo::new(stream))
             .await
@@ -220,14 +240,17 @@ impl Job {
         }
         let request = request.body(Body::empty()).map_err(io::Error::other)?;
         let answer = client.send_request(request);
-        tokio::pin!(answer);
-        let answer = tokio::select! {
-            answer = &mut answer => answer,
-            // The other end has closed it, perhaps after the answer.
-            _ = connection => answer.await,
-        };
-        let status = answer.map_err(io::Error::other)?.status();
-        Ok(status.as_u16() == http.expected)
+        tasks.spawn(connection);
+        Ok(Some(answer.await.map_err(io::Error::other)?.map(Body::new)))
+    }
+}
+
+async fn discard(body: Body) {
+    let (mut pieces, mut bytes) = (body.into_data_stream(), 0);
+    while bytes < MAX_BODY_BYTES
+        && let Some(Ok(piece)) = pieces.next().await
+    {
+        bytes += piece.len();
     }
 }
 
@@ -276,6 +299,9 @@ pub(crate) async fn keep(app: Arc<App>) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
     use crate::store::naming::service::ServiceKey;
     use crate::store::naming::state::Description;
@@ -422,5 +448,40 @@ mod tests {
             }
         }
         assert_eq!(checked.len(), 3 * MAX_CHECKS);
+    }
+
+    #[tokio::test]
+    async fn a_check_waits_for_the_end_of_the_body_and_goes_by_the_status() {
+        let application = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let job = Job {
+            registration: 1,
+            ip: "127.0.0.1".into(),
+            port: application.local_addr().unwrap().port(),
+            http: Some(Http {
+                path: "/".into(),
+                headers: String::new(),
+                expected: 200,
+            }),
+        };
+        for (status, end, expected) in [
+            (200, "0\r\n\r\n", Outcome::Good),
+            (200, "", Outcome::Good),
+            (503, "", Outcome::Bad),
+        ] {
+            let answer = async {
+                let mut lines = BufReader::new(application.accept().await?.0).lines();
+                while lines.next_line().await?.is_some_and(|it| !it.is_empty()) {}
+                let (mut check, begin) = (lines.into_inner(), Instant::now());
+                let head = format!("HTTP/1.1 {status} X\r\nTransfer-Encoding: chunked\r\n\r\n");
+                for piece in [&*head, "2\r\nUP\r\n", end] {
+                    check.write_all(piece.as_bytes()).await?;
+                }
+                check.read_to_end(&mut Vec::new()).await?;
+                io::Result::Ok(begin.elapsed())
+            };
+            let (outcome, open_for) = tokio::join!(job.run(), answer);
+            assert_eq!(outcome, expected);
+            assert!(open_for.expect("no reset") >= CHECK_TIMEOUT || !end.is_empty());
+        }
     }
 }
