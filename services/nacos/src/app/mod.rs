@@ -14,6 +14,7 @@ mod passwords;
 mod proposals;
 mod readiness;
 pub(crate) mod running_clock;
+pub(crate) mod schedule;
 pub(crate) mod spliced;
 pub(crate) mod subscribers;
 mod token;

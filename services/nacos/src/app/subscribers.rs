@@ -15,11 +15,12 @@ use serde::Serialize;
 
 use super::connections::connection::Connection;
 use super::cost::WAITER_BYTES;
+use super::schedule::Schedule;
 use crate::store::access;
 use crate::store::access::state::Login;
-use crate::store::indexed_map::Named;
 use crate::store::naming::names::{group_name, short_name};
-use crate::store::naming::service::{Service, ServiceKey};
+use crate::store::naming::revisions::Revisions;
+use crate::store::naming::service::ServiceKey;
 use crate::store::naming::state::State;
 use crate::store::naming::views::ListRequest;
 
@@ -35,8 +36,10 @@ const MAX_PLAIN: usize = 1024;
 const MAX_DATAGRAM: usize = 65_507;
 /// A list with more hosts is not encoded: compressed, each still takes over 8 bytes.
 const MAX_HOSTS: usize = MAX_DATAGRAM / 8;
-/// Subscriptions that have ended are looked for so often.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A service is swept when its oldest subscription may have ended, within these bounds. The upper
+/// one allows for a switch that shortens the subscriptions.
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Operators see so much of the name of a subscriber's application.
 const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
@@ -54,10 +57,9 @@ struct Subscriptions {
     services: HashMap<ServiceKey, Watched>,
     count: usize,
     /// The services at the last look.
-    known: Named<ServiceKey, Arc<Service>>,
-    /// Something may be due although no service has changed.
-    has_work: bool,
-    swept: Option<Instant>,
+    known: Revisions,
+    /// When each of `services` needs a push or a sweep.
+    schedule: Schedule<ServiceKey>,
     /// The answers since the last look: from whom, to which push.
     answers: HashSet<(SocketAddr, u64)>,
     /// The last number of a push, by which clients acknowledge it.
@@ -212,11 +214,13 @@ impl Subscribers {
             }
             all.count += 1;
         }
-        // The service may have changed meanwhile.
-        all.has_work = true;
-        let watched = all.services.entry(service).or_default();
+        let watched = all.services.entry(service.clone()).or_default();
+        if watched.settled != Some(subscription.revision) {
+            // The service may have changed meanwhile.
+            watched.settled = None;
+            all.schedule.add(service, now);
+        }
         watched.subscribers.insert(subscriber, subscription);
-        watched.settled = None;
         true
     }
 
@@ -277,37 +281,34 @@ impl Subscribers {
     ) -> Vec<Datagram> {
         let mut all = self.lock();
         let all = &mut *all;
+        let earlier = std::mem::replace(&mut all.known, state.revisions.clone());
         if all.services.is_empty() {
-            // A copy of the state would make the next changes copy what they touch.
-            all.known = Named::default();
             return Vec::new();
         }
-        let is_sweep = all
-            .swept
-            .is_none_or(|last| now.duration_since(last) >= SWEEP_INTERVAL);
-        if !is_sweep && !all.has_work && all.known.ptr_eq(&state.services) {
-            return Vec::new();
+        for service in state.revisions.changed_since(&earlier) {
+            if all.services.contains_key(service) {
+                all.schedule.add(service.clone(), now);
+            }
         }
-        if is_sweep {
-            all.swept = Some(now);
-        }
-        all.known = state.services.clone();
-        all.has_work = false;
         let answers = std::mem::take(&mut all.answers);
         let cache_millis = state.switches.default_push_cache_millis;
         let max_silence = Duration::from_millis(cache_millis);
         let mut due = Vec::new();
-        for (service, watched) in &mut all.services {
-            let revision = revision(state, service);
-            let is_settled = watched.settled == Some(revision);
-            if is_settled && !is_sweep {
-                continue;
-            }
+        for service in &all.schedule.take_many(now, usize::MAX) {
+            let watched = all.services.get_mut(service).expect("it was scheduled");
             let before = watched.subscribers.len();
             let subscribers = &mut watched.subscribers;
             subscribers.retain(|_, it| now.duration_since(it.asked) <= max_silence);
             all.count -= before - subscribers.len();
-            if is_settled {
+            let Some(oldest) = subscribers.values().map(|it| it.asked).min() else {
+                all.services.remove(service);
+                continue;
+            };
+            let left = max_silence - now.duration_since(oldest);
+            let sweep = now + left.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL);
+            all.schedule.add(service.clone(), sweep);
+            let revision = revision(state, service);
+            if watched.settled == Some(revision) {
                 continue;
             }
             let may_push = watched
@@ -370,9 +371,10 @@ impl Subscribers {
                 has_work = true;
             }
             watched.settled = (!has_work).then_some(revision);
-            all.has_work |= has_work;
+            if has_work {
+                all.schedule.add(service.clone(), now);
+            }
         }
-        all.services.retain(|_, of| !of.subscribers.is_empty());
         due
     }
 }
@@ -584,5 +586,20 @@ mod tests {
         server.change(5000);
         let long = datagram(&server, 1000).unwrap();
         assert!(long.starts_with(&[0x1f, 0x8b]) && long.len() < 1000);
+    }
+
+    #[test]
+    fn a_renewal_makes_nothing_due_and_a_removal_does() {
+        let mut server = Server::new();
+        server.change(1);
+        server.subscribe(1, 0);
+        server.due(0);
+        server.subscribe(1, 5000);
+        let next = server.subscribers.lock().schedule.next_time();
+        assert_eq!(next, Some(server.at(10_000)));
+        let service = ServiceKey::new("public", "g@@s");
+        let removed = vec![(service, server.state.revisions.latest())];
+        server.state.apply(Change::RemoveEmpty(removed), 0);
+        assert_eq!(server.due(6000), [1]);
     }
 }

@@ -74,12 +74,6 @@ impl<K: Clone + Eq + Hash + Ord, V: Clone> Named<K, V> {
     pub(crate) fn keys_from(&self, first: K) -> impl Iterator<Item = &K> {
         self.keys.range(first..)
     }
-
-    /// Whether both are clones of one map, and have not changed since. May be `false` for equal
-    /// ones.
-    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
-        self.values.ptr_eq(&other.values)
-    }
 }
 
 impl<K, V> Default for Named<K, V> {
@@ -173,6 +167,6 @@ mod tests {
         let bytes = postcard::to_stdvec(&named).expect("memory takes it");
         let read: Named<String, u32> = postcard::from_bytes(&bytes).expect("it was written");
         assert_eq!(read, named);
-        assert!(read.keys().eq(named.keys()) && !read.ptr_eq(&named));
+        assert!(read.keys().eq(named.keys()));
     }
 }

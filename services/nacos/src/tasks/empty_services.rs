@@ -1,46 +1,60 @@
 //! Removes services that nobody uses: they have had no instance for some time, and their owner has
 //! set nothing. Otherwise each name that was ever used would stay.
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringraft::Role;
 use tokio::time::sleep;
 
+use super::instances::MAX_STEP;
 use super::leases::decide;
 use crate::app::App;
 use crate::store::naming::service::{Cluster, Service, ServiceKey};
 use crate::store::naming::state::{Change, State};
 
 /// The leader looks for such services so often.
-const PERIOD: Duration = Duration::from_secs(10);
+const PERIOD: Duration = Duration::from_secs(1);
 /// How long they stay. In Nacos it is about two minutes.
 const MAX_EMPTY_TIME: Duration = Duration::from_secs(120);
 /// Most services that one change removes.
 const MAX_SERVICES: usize = 1000;
 
-/// The services without use, with their revision, and since when the leader knows them so.
+/// Looks at a service once, when it has not changed for [`MAX_EMPTY_TIME`].
 #[derive(Debug, Default)]
-struct Unused(HashMap<ServiceKey, (u64, Instant)>);
+struct Unused {
+    /// The time of each recent check, and the latest revision then.
+    recent: VecDeque<(Instant, u64)>,
+    /// The revisions up to this one are old enough.
+    aged: u64,
+    /// The services up to this revision are in use.
+    kept: u64,
+}
 
 impl Unused {
-    /// Returns those whose time is over.
+    /// Returns the services whose time is over, with their revisions.
     fn check(&mut self, state: &State, now: Instant) -> Vec<(ServiceKey, u64)> {
-        let mut before = std::mem::take(&mut self.0);
-        for (key, service) in state.services.iter().filter(|(_, it)| is_unused(it)) {
-            let since = match before.remove(key) {
-                Some((revision, since)) if revision == service.revision => since,
-                _ => now,
-            };
-            self.0.insert(key.clone(), (service.revision, since));
+        self.recent.push_back((now, state.revisions.latest()));
+        while let Some(&(time, latest)) = self.recent.front()
+            && time + MAX_EMPTY_TIME <= now
+        {
+            self.aged = latest;
+            self.recent.pop_front();
         }
-        let over = self
-            .0
-            .iter()
-            .filter(|(_, (_, since))| now.duration_since(*since) >= MAX_EMPTY_TIME);
-        let over = over.map(|(key, (revision, _))| (key.clone(), *revision));
-        over.take(MAX_SERVICES).collect()
+        let mut over = Vec::new();
+        for (&revision, key) in state.revisions.after(self.kept).take(MAX_STEP) {
+            if self.aged < revision || over.len() == MAX_SERVICES {
+                break;
+            }
+            if state.services.get(key).is_some_and(|it| is_unused(it)) {
+                over.push((key.clone(), revision));
+            } else if over.is_empty() {
+                // Not beyond an unused one, whose removal may fail.
+                self.kept = revision;
+            }
+        }
+        over
     }
 }
 
@@ -96,6 +110,12 @@ mod tests {
         assert!(unused.check(&state, begin + MAX_EMPTY_TIME / 2).is_empty());
         let over = unused.check(&state, begin + MAX_EMPTY_TIME);
         assert_eq!(over.len(), 1);
+        assert_eq!(unused.check(&state, begin + MAX_EMPTY_TIME), over);
+        assert_eq!(
+            state.revisions.after(unused.kept).count(),
+            2,
+            "the one in use is done with"
+        );
         state.apply(Change::RemoveEmpty(over), 0);
         let names: Vec<_> = state.services.keys().map(|key| &*key.name).collect();
         assert_eq!(names, ["g@@b", "g@@set"]);

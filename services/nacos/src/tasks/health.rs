@@ -11,15 +11,17 @@ use axum::http::{Request, Response, header};
 use futures_util::StreamExt;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use imbl::OrdMap;
 use ringraft::Role;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::instances::{KnownInstances, MAX_STEP};
 use super::leases::decide;
 use crate::app::App;
-use crate::store::naming::service::{Cluster, HealthChecker, InstanceKey};
+use crate::app::schedule::Schedule;
+use crate::store::naming::revisions::Revisions;
+use crate::store::naming::service::{Cluster, HealthChecker, InstanceKey, ServiceKey};
 use crate::store::naming::state::{Change, InstanceAddress, State};
 use crate::store::naming::switches::HealthParameters;
 
@@ -36,14 +38,17 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 struct Checks {
     checks: HashMap<u64, Check>,
-    /// The instances that `checks` has.
-    known: OrdMap<u64, InstanceAddress>,
+    schedule: Schedule<u64>,
+    /// The instances whose clusters have no check. They are due when their service has changed.
+    unchecked: HashMap<ServiceKey, Vec<u64>>,
+    known: KnownInstances,
+    /// The services at the last look.
+    revisions: Revisions,
     running: usize,
 }
 
 #[derive(Debug)]
 struct Check {
-    due: Instant,
     /// Grows with the time that checks take.
     interval: Duration,
     /// The number of consecutive results that differed from the instance's health.
@@ -82,20 +87,26 @@ impl Checks {
             return Vec::new();
         }
         let room = MAX_CHECKS - self.running;
-        let mut overdue: Vec<_> = self
-            .checks
-            .iter_mut()
-            .filter(|(_, check)| check.due <= now)
-            .collect();
-        overdue.sort_unstable_by_key(|(_, check)| check.due);
         let mut due = Vec::new();
-        for (registration, check) in overdue {
+        for _ in 0..MAX_STEP {
             if due.len() == room {
                 break;
             }
-            check.due = now + check.interval;
-            let address = state.persistent.get(registration);
-            due.extend(address.and_then(|address| job(state, *registration, address)));
+            let Some(registration) = self.schedule.take(now) else {
+                break;
+            };
+            let address = &state.persistent[&registration];
+            match job(state, registration, address) {
+                Some(job) => due.push(job),
+                None => self
+                    .unchecked
+                    .entry(address.0.clone())
+                    .or_default()
+                    .push(registration),
+            }
+        }
+        for job in &due {
+            self.schedule_next(job.registration, now);
         }
         self.running += due.len();
         due
@@ -103,20 +114,36 @@ impl Checks {
 
     /// New instances are checked soon, and those that are gone no more.
     fn follow(&mut self, state: &State, now: Instant) {
-        if self.known.ptr_eq(&state.persistent) {
-            return;
+        let step = self.known.follow(&state.persistent);
+        for registration in &step.removed {
+            self.checks.remove(registration);
+            self.schedule.remove(registration);
         }
-        self.known = state.persistent.clone();
-        let known = &self.known;
-        self.checks
-            .retain(|registration, _| known.contains_key(registration));
-        for registration in known.keys() {
-            self.checks.entry(*registration).or_insert_with(|| Check {
-                // Spread over a second.
-                due: now + Duration::from_millis(registration % 1000),
+        for registration in step.added {
+            let check = Check {
                 interval: Duration::from_secs(2),
                 others: 0,
-            });
+            };
+            self.checks.insert(registration, check);
+            // Spread over a second.
+            let due = now + Duration::from_millis(registration % 1000);
+            self.schedule.add(registration, due);
+        }
+        let earlier = std::mem::replace(&mut self.revisions, state.revisions.clone());
+        if self.unchecked.is_empty() {
+            return;
+        }
+        for service in state.revisions.changed_since(&earlier) {
+            for registration in self.unchecked.remove(service).unwrap_or_default() {
+                self.schedule_next(registration, now);
+            }
+        }
+    }
+
+    /// Makes an instance due after its interval, unless it is gone.
+    fn schedule_next(&mut self, registration: u64, now: Instant) {
+        if let Some(check) = self.checks.get(&registration) {
+            self.schedule.add(registration, now + check.interval);
         }
     }
 
@@ -303,7 +330,6 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::store::naming::service::ServiceKey;
     use crate::store::naming::state::Description;
 
     struct Leader {
@@ -482,6 +508,26 @@ mod tests {
             let (outcome, open_for) = tokio::join!(job.run(), answer);
             assert_eq!(outcome, expected);
             assert!(open_for.expect("no reset") >= CHECK_TIMEOUT || !end.is_empty());
+        }
+    }
+
+    #[test]
+    fn an_instance_without_a_check_is_not_due_until_its_cluster_gets_one() {
+        let mut leader = Leader::new(1);
+        for (checker, expected) in [(HealthChecker::None, 0), (HealthChecker::Tcp, 1)] {
+            let change = Change::PutCluster {
+                service: ServiceKey::new("public", "g@@s"),
+                name: "DEFAULT".into(),
+                cluster: Cluster {
+                    checker,
+                    ..Cluster::default()
+                },
+            };
+            leader.state.apply(change, 0);
+            leader.checks.due(&leader.state, leader.now);
+            leader.now += Duration::from_secs(2);
+            assert_eq!(leader.checks.due(&leader.state, leader.now).len(), expected);
+            assert_eq!(leader.checks.schedule.len(), expected);
         }
     }
 }

@@ -11,18 +11,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use imbl::OrdMap;
-use imbl::ordmap::DiffItem;
 use ringraft::{Node, Role, Term};
 use tokio::time::{sleep, timeout};
 
 use super::incarnations::Incarnations;
+use super::instances::{KnownInstances, MAX_STEP};
 use crate::app::App;
 use crate::app::beats::{Heard, max_silence};
 use crate::app::running_clock::RunningClock;
+use crate::app::schedule::Schedule;
 use crate::options::REQUEST_TIMEOUT;
 use crate::store::command;
-use crate::store::naming::state::{Change, InstanceAddress, State};
+use crate::store::naming::state::{Change, State};
 
 /// Most leases in one change.
 const MAX_LEASES: usize = 4096;
@@ -35,8 +35,9 @@ const MIN_STALL_TIME: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 struct Leases {
     leases: HashMap<u64, Lease>,
-    /// The instances that `leases` has.
-    known: OrdMap<u64, InstanceAddress>,
+    /// When each lease may end. A beat leaves it there, so a live one comes up once per timeout.
+    schedule: Schedule<u64>,
+    known: KnownInstances,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,17 +66,20 @@ impl Leases {
             }
         }
         if state.switches.health_check_enabled {
-            for (registration, lease) in &self.leases {
-                let silence = now.duration_since(lease.heard);
-                if silence <= lease.beat_timeout {
-                    continue;
+            for registration in self.schedule.take_many(now, MAX_STEP) {
+                let lease = self.leases[&registration];
+                let mut end = lease.heard + lease.beat_timeout;
+                if end < now {
+                    // First the one, and then the other, so that a beat in between still counts.
+                    if is_healthy(&registration) == Some(true) {
+                        health.push((registration, false));
+                    } else {
+                        end = lease.heard + lease.delete_timeout;
+                        expired.extend((end < now).then_some(registration));
+                    }
                 }
-                // First the one, and then the other, so that a beat in between still counts.
-                if is_healthy(registration) == Some(true) {
-                    health.push((*registration, false));
-                } else if silence > lease.delete_timeout {
-                    expired.push(*registration);
-                }
+                // A decision may fail, so its lease stays due.
+                self.schedule.add(registration, end.max(now));
             }
         }
         health.sort_unstable();
@@ -90,32 +94,30 @@ impl Leases {
 
     /// Grants new instances their full time, and forgets those that are gone.
     fn follow(&mut self, state: &State, now: Instant) {
-        // Passes over the parts that both maps share.
-        for change in self.known.diff(&state.ephemeral) {
-            match change {
-                // The lease of its server's incarnation covers it. The first connection gives an
-                // instance another registration.
-                DiffItem::Add(_, address) if state.connection_registrations.contains(address) => {}
-                DiffItem::Add(registration, address) => {
-                    let lease = state.instance(address).map(|instance| {
-                        let by_default = state.switches.client_beat_interval;
-                        let interval =
-                            Duration::from_millis(instance.beat_interval().unwrap_or(by_default));
-                        Lease {
-                            heard: now,
-                            beat_timeout: max_silence(interval, instance.beat_timeout()),
-                            delete_timeout: instance.delete_timeout(),
-                        }
-                    });
-                    self.leases
-                        .extend(lease.map(|lease| (*registration, lease)));
-                }
-                DiffItem::Remove(registration, _) => drop(self.leases.remove(registration)),
-                // A registration stays where it is.
-                DiffItem::Update { .. } => {}
+        let step = self.known.follow(&state.ephemeral);
+        for registration in &step.removed {
+            self.leases.remove(registration);
+            self.schedule.remove(registration);
+        }
+        for registration in step.added {
+            let address = &state.ephemeral[&registration];
+            // The lease of its server's incarnation covers an instance with a connection. The first
+            // connection gives an instance another registration.
+            if !state.connection_registrations.contains(address)
+                && let Some(instance) = state.instance(address)
+            {
+                let by_default = state.switches.client_beat_interval;
+                let interval =
+                    Duration::from_millis(instance.beat_interval().unwrap_or(by_default));
+                let lease = Lease {
+                    heard: now,
+                    beat_timeout: max_silence(interval, instance.beat_timeout()),
+                    delete_timeout: instance.delete_timeout(),
+                };
+                self.leases.insert(registration, lease);
+                self.schedule.add(registration, now + lease.beat_timeout);
             }
         }
-        self.known = state.ephemeral.clone();
     }
 }
 
@@ -194,7 +196,7 @@ pub(super) async fn decide(node: &Node, term: Term, change: impl Into<command::C
 mod tests {
     use super::*;
     use crate::store::naming::service::{InstanceKey, ServiceKey};
-    use crate::store::naming::state::Description;
+    use crate::store::naming::state::{Description, InstanceAddress};
 
     /// A leader, its state and its clock.
     struct Leader {
@@ -333,6 +335,25 @@ mod tests {
                     .is_empty()
             });
             assert!(first.expect("real silence counts") > 6, "{pause_ms}");
+        }
+    }
+
+    #[test]
+    fn a_lease_is_due_only_when_it_may_end() {
+        let mut leader = Leader::new(1, &[]);
+        let checks: [(_, &[i32], _); 7] = [
+            (0, &[], Some(15)),
+            (10, &[1], Some(15)),
+            (16, &[], Some(25)),
+            (26, &[], Some(26)),
+            (27, &[], Some(40)),
+            (41, &[], Some(41)),
+            (42, &[], None),
+        ];
+        for (second, beats, due) in checks {
+            leader.check(second, beats);
+            let next = leader.leases.schedule.next_time();
+            assert_eq!(next.map(|it| (it - leader.begin).as_secs()), due);
         }
     }
 }

@@ -7,6 +7,7 @@ mod empty_services;
 mod encodings;
 mod health;
 mod incarnations;
+mod instances;
 mod leases;
 pub(crate) mod moved;
 mod push;

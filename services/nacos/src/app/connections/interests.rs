@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use common::budget::Charge;
 
 use super::pattern::{Name, Pattern};
-use super::schedule::Schedule;
+use crate::app::schedule::Schedule;
 use crate::store::access;
 use crate::store::access::state::Login;
 use crate::store::config::key::Key;

@@ -10,7 +10,6 @@
 pub(crate) mod connection;
 pub(crate) mod interests;
 pub(crate) mod pattern;
-mod schedule;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;

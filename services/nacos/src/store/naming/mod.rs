@@ -8,6 +8,7 @@ mod edits;
 pub(crate) mod hosts;
 pub(crate) mod names;
 pub(crate) mod overrides;
+pub(crate) mod revisions;
 pub(crate) mod service;
 #[cfg(test)]
 pub(crate) mod simulation;

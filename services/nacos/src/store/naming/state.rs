@@ -17,6 +17,7 @@ use super::connection_registrations::{
 use super::counts::Counts;
 use super::names::{Rejection, SEPARATOR, usable_weight};
 use super::overrides::{Edit, Overrides, Registered};
+use super::revisions::Revisions;
 use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceKey};
 pub(crate) use super::service::{Description, InstanceAddress};
 use super::switches::Switches;
@@ -203,6 +204,9 @@ pub(crate) struct State {
     pub(crate) persistent: OrdMap<u64, InstanceAddress>,
     #[serde(skip)]
     pub(super) counts: Counts,
+    /// Lacks the service in `editing`.
+    #[serde(skip)]
+    pub(crate) revisions: Revisions,
     /// Covers the heads of all services, all instances, and `created_ephemeral`.
     #[serde(skip)]
     sum: Sum,
@@ -241,7 +245,9 @@ impl From<Stored> for State {
     fn from(Stored(stored, connection_registrations): Stored) -> Self {
         let (mut ephemeral, mut persistent) = (OrdMap::new(), OrdMap::new());
         let mut sum = Sum::default();
+        let mut revisions = Revisions::default();
         for (service, of_service) in stored.services.iter() {
+            revisions.0.insert(of_service.revision, service.clone());
             sum.add(&(service, of_service.head()));
             for (key, instance) in &of_service.instances {
                 sum.add(&(service, key, instance));
@@ -255,6 +261,7 @@ impl From<Stored> for State {
         }
         Self {
             counts: Counts::of(stored.services.keys()),
+            revisions,
             services: stored.services,
             switches: stored.switches,
             last: stored.last,
@@ -898,6 +905,7 @@ impl State {
             return;
         };
         self.counts.remove(service);
+        self.revisions.0.remove(&removed.revision);
         if self.created_ephemeral.remove(service).is_some() {
             self.sum.remove(service);
         }
@@ -916,7 +924,10 @@ impl State {
         if self.editing.as_ref() != Some(&service) {
             self.end_editing();
             match self.services.get(&service) {
-                Some(old) => self.sum.remove(&(&service, old.head())),
+                Some(old) => {
+                    self.sum.remove(&(&service, old.head()));
+                    self.revisions.0.remove(&old.revision);
+                }
                 None => self.counts.add(&service),
             }
             self.editing = Some(service.clone());
@@ -933,6 +944,7 @@ impl State {
         if let Some(key) = self.editing.take() {
             let service = self.services.get(&key).expect("a removal ends the editing");
             self.sum.add(&(&key, service.head()));
+            self.revisions.0.insert(service.revision, key);
         }
     }
 

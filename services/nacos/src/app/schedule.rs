@@ -1,11 +1,11 @@
-//! The schedule of a connection's pushes: the time at which each topic is due. A topic is in it at
-//! most once, so a slow client has no queue that could grow.
+//! The time at which each topic is due, such as a push or a lease, so that a timer looks at no
+//! other one. A topic is in a schedule at most once, so a slow client has no queue that could grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 #[derive(Debug)]
-pub(super) struct Schedule<T> {
+pub(crate) struct Schedule<T> {
     times: BTreeMap<T, Instant>,
     order: BTreeSet<(Instant, T)>,
 }
@@ -21,7 +21,7 @@ impl<T> Default for Schedule<T> {
 
 impl<T: Clone + Ord> Schedule<T> {
     /// Makes a topic due at `time`, unless it is due earlier.
-    pub(super) fn add(&mut self, topic: T, time: Instant) {
+    pub(crate) fn add(&mut self, topic: T, time: Instant) {
         if self.times.get(&topic).is_some_and(|due| *due <= time) {
             return;
         }
@@ -30,25 +30,30 @@ impl<T: Clone + Ord> Schedule<T> {
         self.order.insert((time, topic));
     }
 
-    pub(super) fn remove(&mut self, topic: &T) {
+    pub(crate) fn remove(&mut self, topic: &T) {
         if let Some((topic, time)) = self.times.remove_entry(topic) {
             self.order.remove(&(time, topic));
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.times.len()
     }
 
-    pub(super) fn next_time(&self) -> Option<Instant> {
+    pub(crate) fn next_time(&self) -> Option<Instant> {
         self.order.first().map(|(time, _)| *time)
     }
 
     /// Takes the topic that has been due for the longest time.
-    pub(super) fn take(&mut self, now: Instant) -> Option<T> {
+    pub(crate) fn take(&mut self, now: Instant) -> Option<T> {
         self.next_time().filter(|time| *time <= now)?;
         let (_, topic) = self.order.pop_first()?;
         self.times.remove(&topic);
         Some(topic)
+    }
+
+    /// Takes up to `max` topics that are due, the longest overdue first.
+    pub(crate) fn take_many(&mut self, now: Instant, max: usize) -> Vec<T> {
+        std::iter::from_fn(|| self.take(now)).take(max).collect()
     }
 }
