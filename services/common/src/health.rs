@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use ringraft::{Node, Unfit};
 
+use crate::watchdog::Liveness;
+
 /// Why a server does not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unhealthy {
@@ -36,6 +38,7 @@ impl fmt::Display for Unhealthy {
 #[derive(Clone, Debug)]
 pub struct Health {
     node: Node,
+    pub(crate) liveness: Liveness,
     measured: Arc<Measured>,
 }
 
@@ -48,9 +51,10 @@ struct Measured {
 }
 
 impl Health {
-    pub(crate) fn new(node: &Node, confirmed_for: Duration) -> Self {
+    pub(crate) fn new(node: &Node, liveness: &Liveness, confirmed_for: Duration) -> Self {
         Self {
             node: node.clone(),
+            liveness: liveness.clone(),
             measured: Arc::new(Measured {
                 start: Instant::now(),
                 confirmed_until_ms: AtomicU64::new(confirmed_for.as_millis() as u64),

@@ -11,6 +11,7 @@
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - `signs`: reports the clients' signs of life to the leader, which confirms them.
 //! - `health`: whether a server works.
+//! - `watchdog`: notices a hung event loop, and lets another server lead.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
 //! - [`start`]: opens the port for them, and waits for the server's own names.
 //! - `timing`: the election timeout and the limits for snapshots.
@@ -49,3 +50,5 @@ pub mod signs;
 pub mod start;
 #[doc(hidden)]
 pub mod timing;
+#[doc(hidden)]
+pub mod watchdog;

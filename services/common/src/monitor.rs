@@ -11,6 +11,7 @@ use ringraft::{Guard, Node};
 use x509_parser::parse_x509_certificate;
 
 use crate::health::Health;
+use crate::watchdog::Liveness;
 
 /// Segments lie this deep in a data directory at most.
 const SEGMENT_DEPTH: usize = 4;
@@ -47,6 +48,7 @@ pub struct Monitor {
     client_tls: Option<TlsServer>,
     cluster_name: Option<String>,
     health: Option<Health>,
+    liveness: Option<Liveness>,
 }
 
 impl Monitor {
@@ -64,6 +66,7 @@ impl Monitor {
             client_tls: client_tls.cloned(),
             cluster_name: None,
             health: None,
+            liveness: None,
         }
     }
 
@@ -79,6 +82,14 @@ impl Monitor {
     #[must_use]
     pub fn with_health(mut self, health: &Health) -> Self {
         self.health = Some(health.clone());
+        self.with_liveness(&health.liveness)
+    }
+
+    /// Both probes fail while the server's event loop hangs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_liveness(mut self, liveness: &Liveness) -> Self {
+        self.liveness = Some(liveness.clone());
         self
     }
 
@@ -91,7 +102,12 @@ impl Monitor {
     pub fn report_with(&self, endpoint: &Endpoint, register: impl FnOnce(&mut Registry)) {
         let (mut registry, server) = (self.registry(), self.clone());
         register(&mut registry);
-        endpoint.report(registry, move || server.readiness());
+        let probed = self.clone();
+        endpoint.report_with_liveness(
+            registry,
+            move || server.readiness(),
+            move || probed.check_alive(),
+        );
     }
 
     /// [`report`](Self::report) for a server that is ready only while `check` succeeds, too.
@@ -100,10 +116,18 @@ impl Monitor {
         endpoint: &Endpoint,
         check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        let server = self.clone();
-        endpoint.report(self.registry(), move || {
-            check().and_then(|()| server.readiness())
-        });
+        let (server, probed) = (self.clone(), self.clone());
+        let readiness = move || check().and_then(|()| server.readiness());
+        endpoint.report_with_liveness(self.registry(), readiness, move || probed.check_alive());
+    }
+
+    /// The verdict of `/healthz`.
+    ///
+    /// # Errors
+    /// The reason why the server needs a restart.
+    #[doc(hidden)]
+    pub fn check_alive(&self) -> Result<(), String> {
+        self.liveness.as_ref().map_or(Ok(()), Liveness::check_alive)
     }
 
     /// The metrics as text of the [`CONTENT_TYPE`]. Reads the data directory, so it may block.
@@ -117,6 +141,9 @@ impl Monitor {
     }
 
     fn readiness(&self) -> Result<(), String> {
+        self.liveness
+            .as_ref()
+            .map_or(Ok(()), Liveness::check_ready)?;
         readiness(&self.node)?;
         let health = self.health.as_ref().map_or(Ok(()), Health::check);
         health.map_err(|why| why.to_string())

@@ -28,6 +28,7 @@ use ringraft::{Index, Node, NodeId, Role, Term, Watch};
 
 use crate::health::Health;
 use crate::timing::Timing;
+use crate::watchdog::Watchdog;
 
 const REPORT: u8 = 0xF0;
 const ANSWER: u8 = 0xF1;
@@ -51,12 +52,14 @@ const MAX_POLL_GAP: Duration = Duration::from_secs(1);
 /// Names a session, an instance or the like.
 pub type Key = [u8; 8];
 
-/// One server's end of the reports. It takes all messages of its node.
+/// One server's end of the reports. It takes all messages of its node. If its polls end, the
+/// node gives up the leadership (`watchdog.rs`).
 #[derive(Debug)]
 pub struct Reporter {
     node: Node,
     watch: Watch,
     health: Health,
+    watchdog: Watchdog,
     timing: Timing,
     /// The receiver of the messages in flight.
     leader: Option<(NodeId, Term)>,
@@ -112,10 +115,16 @@ impl Reporter {
             time: now,
             age: Duration::ZERO,
         };
+        let watchdog = Watchdog::start(timing, Some(node.clone()));
         Self {
             node: node.clone(),
             watch: node.watch(),
-            health: Health::new(node, timing.request_timeout(UNCONFIRMED_TIMEOUT)),
+            health: Health::new(
+                node,
+                watchdog.liveness(),
+                timing.request_timeout(UNCONFIRMED_TIMEOUT),
+            ),
+            watchdog,
             timing,
             leader: None,
             gathered: BTreeMap::new(),
@@ -222,6 +231,7 @@ impl Reporter {
         }
         let refused = self.receive(state.role == Role::Leader, count);
         self.measure(bound, now);
+        self.watchdog.feed();
         refused
     }
 

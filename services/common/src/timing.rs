@@ -104,7 +104,7 @@ impl Timing {
         usual.max(self.election().saturating_mul(4))
     }
 
-    fn election(self) -> Duration {
+    pub(crate) fn election(self) -> Duration {
         self.election_timeout.unwrap_or(ELECTION_TIMEOUT)
     }
 

@@ -55,6 +55,7 @@ use common::process;
 use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
 use common::timing::{Timing, parse_catch_up_bytes};
+use common::watchdog::Watchdog;
 use ringraft::session::{SessionLimits, Sessions};
 use ringraft::{Builder, Flush, Guard, Lease, Member, Node, NodeId, StartError, Threads};
 use tracing::Level;
@@ -460,8 +461,12 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         return Ok(());
     };
     let node = started.node.clone();
+    // No other server depends on this loop, so the node may lead while it hangs.
+    let watchdog = Watchdog::start(args.timing(), None);
     if let Some(endpoint) = &metrics {
-        Monitor::new(&node, &args.data, &guard, access.tls()).report(endpoint);
+        Monitor::new(&node, &args.data, &guard, access.tls())
+            .with_liveness(watchdog.liveness())
+            .report(endpoint);
     }
     let _scaler = match &args.own_pod {
         Some(pod) => pod.follow(&node, args.pod_ports()?.0)?,
@@ -485,6 +490,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         .name("register".into())
         .spawn(move || administration::register(&registered, &addr))?;
     process::notify_ready();
+    event_loop.set_watchdog(watchdog);
     let end = event_loop.run(&mut server, &stop)?;
     let left = server.finish();
     match end {

@@ -53,11 +53,12 @@ struct Connections {
     waiting: VecDeque<Arc<TcpStream>>,
 }
 
-/// The sources of the answers: the metrics, and the readiness check.
+/// The sources of the answers: the metrics, and the checks of the probes.
 struct Source {
     /// Locked while its text is made, so that memory is needed for one text at a time.
     registry: Mutex<Registry>,
     readiness: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+    liveness: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
 impl fmt::Debug for Endpoint {
@@ -108,9 +109,21 @@ impl Endpoint {
         registry: Registry,
         readiness: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
+        self.report_with_liveness(registry, readiness, || Ok(()));
+    }
+
+    /// [`report`](Self::report), and `/healthz` has status 503 while `liveness` fails.
+    #[doc(hidden)]
+    pub fn report_with_liveness(
+        &self,
+        registry: Registry,
+        readiness: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+        liveness: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) {
         let source = Source {
             registry: Mutex::new(registry),
             readiness: Box::new(readiness),
+            liveness: Box::new(liveness),
         };
         *locked(&self.server.source) = Some(Arc::new(source));
     }
@@ -270,7 +283,10 @@ impl Server {
     fn answer(&self, path: &str) -> Answer {
         match path.split('?').next().unwrap_or_default() {
             "/metrics" => self.metrics(),
-            "/healthz" => Answer::text("200 OK", "ok\n"),
+            "/healthz" => match self.source().map_or(Ok(()), |it| (it.liveness)()) {
+                Ok(()) => Answer::text("200 OK", "ok\n"),
+                Err(reason) => Answer::text("503 Service Unavailable", reason + "\n"),
+            },
             "/readyz" => match self.readiness() {
                 Ok(()) => Answer::text("200 OK", "ready\n"),
                 Err(reason) => {

@@ -272,7 +272,6 @@ fn run(
         readiness: Default::default(),
     };
     let app = Arc::new(app);
-    runtime.spawn(tasks::signs::report(app.clone(), reporter));
     if let Some(endpoint) = metrics {
         let running = Arc::downgrade(&app);
         app.monitor.report_if(endpoint, move || {
@@ -300,7 +299,12 @@ fn run(
     }
     let grpc = until_listening(bound, http, grpc_port);
     process::notify_ready();
-    let revised = runtime.block_on(accept(listener, grpc, app, connections, listed, stop));
+    let revised = runtime.block_on(async {
+        tokio::select! {
+            revised = accept(listener, grpc, app.clone(), connections, listed, stop) => revised,
+            () = tasks::serve_cluster(app, reporter) => None,
+        }
+    });
     if let Some(endpoint) = metrics {
         monitor::withdraw(endpoint);
     }
@@ -426,7 +430,7 @@ async fn accept(
     tokio::pin!(over);
     // All end with the runtime.
     tokio::spawn(readiness::keep(app.clone()));
-    tokio::spawn(tasks::run(app.clone()));
+    tasks::spawn_local_work(&app);
     let grpc = tokio::spawn(accept_grpc(grpc, app.clone(), connections.clone()));
     let graceful = GracefulShutdown::new();
     let routes = routes(app.clone());

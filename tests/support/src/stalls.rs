@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use crate::error::{Error, Fallible};
-use crate::hangs::{FOR_EVER, HungMachine, delay_flushes};
+use crate::hangs::{FOR_EVER, Hung, Part, delay_flushes};
 use crate::network::{Fault, Network, between};
 use crate::servers::{SERVERS, Servers};
 
@@ -99,7 +99,7 @@ impl Stall {
             Self::FrozenVolume => frozen = Some(servers.volumes[victim - 1].freeze()?),
             Self::SlowFlushes => delay_flushes(processes, victim, SLOW_FLUSH),
             Self::HungFlushes => delay_flushes(processes, victim, FOR_EVER),
-            Self::HungMachine => hung = HungMachine::of(processes, victim),
+            Self::HungMachine => hung = Hung::of(processes, victim, Part::Machine),
             Self::ThinLink => network.set(between(&[victim], &all, Fault::Thin(16)))?,
             Self::CutFromPeers => network.set(between(&[victim], &all, Fault::Cut))?,
             Self::AllFlushesSlow => delay_all(SLOW_FLUSH),

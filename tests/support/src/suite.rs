@@ -17,6 +17,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::authority::Authority;
+use crate::hangs::{Hung, Part};
 use crate::ports::Ports;
 use crate::processes::{DEADLINE, Processes};
 use crate::skip::skip;
@@ -33,6 +34,7 @@ macro_rules! server_suite {
             certificates_are_replaced_with_and_without_a_signal
             without_its_peers_a_server_lives_is_not_ready_and_says_why
             a_server_lives_while_it_waits_for_its_own_name
+            both_probes_fail_while_the_event_loop_hangs
             every_port_probes_or_disconnects_a_silent_client
             the_election_timeout_and_the_rate_of_snapshots_can_be_set
             the_environment_chooses_the_thread_layout
@@ -380,6 +382,24 @@ pub fn a_server_lives_while_it_waits_for_its_own_name(program: &Program) {
     assert_eq!(server.get("/healthz"), Some((200, "ok\n".into())));
     assert_eq!(server.get("/readyz").map(|(status, _)| status), Some(503));
     server.stop(Signal::TERM);
+}
+
+pub fn both_probes_fail_while_the_event_loop_hangs(program: &Program) {
+    let mut server = Server::prepare(1);
+    server.processes.start(0, &mut server.command(program));
+    server.until_ready();
+    let Some(hung) = Hung::of(&server.processes, 0, Part::EventLoop) else {
+        return;
+    };
+    server.until_logged("event loop stalled");
+    for probe in ["/readyz", "/healthz"] {
+        let fails = || server.get(probe).filter(|(status, _)| *status == 503);
+        let (_, why) = server.processes.until("the probe fails", fails);
+        assert!(why.contains("event loop stalled"), "{probe}: {why}");
+    }
+    drop(hung);
+    server.until_ready();
+    assert_eq!(server.get("/healthz"), Some((200, "ok\n".into())));
 }
 
 /// In `tests/links` the clients really vanish, which takes a minute.

@@ -36,6 +36,7 @@ pub use self::service::{Service, Turn};
 pub use self::slots::Slots;
 pub use self::socket::Socket;
 use crate::clients;
+use crate::watchdog::Watchdog;
 
 const WAKER: Token = Token(usize::MAX);
 /// Interval between retries of requests that the node refused.
@@ -78,6 +79,7 @@ pub struct EventLoop {
     /// The ready slots of this turn. It changes places with the list in [`Slots`], so both keep
     /// their capacity.
     serving: Vec<usize>,
+    watchdog: Option<Watchdog>,
 }
 
 impl EventLoop {
@@ -97,6 +99,7 @@ impl EventLoop {
                 buffer: vec![0; READ_BYTES].into(),
             },
             serving: Vec::new(),
+            watchdog: None,
         })
     }
 
@@ -115,11 +118,18 @@ impl EventLoop {
         (self.poll.registry()).register(&mut source, WAKER, Interest::READABLE)
     }
 
+    /// Lets the next [`run`](Self::run) feed this watchdog, and end it.
+    #[doc(hidden)]
+    pub fn set_watchdog(&mut self, watchdog: Watchdog) {
+        self.watchdog = Some(watchdog);
+    }
+
     /// Serves clients until `stop` is set or the node fails.
     ///
     /// # Errors
     /// The poll has failed.
     pub fn run<S: Service>(&mut self, service: &mut S, stop: &AtomicBool) -> io::Result<Exit> {
+        let watchdog = self.watchdog.take();
         let [mut last_retry, mut last_check] = [Instant::now(); 2];
         let (mut backoff, mut stays_awake) = (Backoff::new(Idle::default()), false);
         let may_spin =
@@ -152,6 +162,9 @@ impl EventLoop {
             }
             if now - last_check >= S::CHECK_INTERVAL {
                 last_check = now;
+                if let Some(watchdog) = &watchdog {
+                    watchdog.feed();
+                }
                 self.acceptor.resume();
                 if let Err(fault) = service.check() {
                     return Ok(Exit::Fault(fault));

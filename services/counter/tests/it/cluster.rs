@@ -23,7 +23,7 @@ pub(crate) struct Cluster {
     pub(crate) members: String,
     /// Further variables for all servers.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
-    processes: Processes,
+    pub(crate) processes: Processes,
     _ports: Ports,
 }
 

@@ -24,6 +24,7 @@ mod rejoin;
 mod runbook;
 mod slow_disk;
 mod snapshots;
+mod stalls;
 
 use test_support::suite::{Places, Program};
 use test_support::wait::{DEADLINE, until, until_some};

@@ -14,6 +14,7 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use common::monitor::{CONTENT_TYPE, readiness_after_round};
 use serde::Serialize;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -62,16 +63,25 @@ pub(crate) fn console_probes(context_path: &str) -> Router<Arc<App>> {
             .unwrap_or_else(|it| refuse(&it))
     };
     Router::new()
-        .route(&path("liveness"), get(|| liveness(Style::Enveloped)))
+        .route(
+            &path("liveness"),
+            get(|app| liveness(app, Style::Enveloped)),
+        )
         .route(&path("readiness"), get(ready))
 }
 
 /// Deployments use it as a liveness probe, so it does not depend on a leader.
 async fn health(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    check_alive(&app)?;
     app.json(&BTreeMap::from([("status", "UP")]))
 }
 
-async fn liveness(style: Style) -> Result<Response, Refusal> {
+fn check_alive(app: &App) -> Result<(), Refusal> {
+    app.monitor.check_alive().map_err(|_| Refusal::down())
+}
+
+async fn liveness(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
+    check_alive(&app)?;
     style.text(match style {
         Style::Bare => "OK",
         Style::Enveloped => "ok",
@@ -82,7 +92,7 @@ async fn readiness(State(app): State<Arc<App>>, style: Style) -> Result<Response
     if !is_ready(&app).await {
         return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "not ready"));
     }
-    liveness(style).await
+    liveness(State(app), style).await
 }
 
 async fn is_ready(app: &App) -> bool {
@@ -103,7 +113,14 @@ async fn health_of_configurations(app: State<Arc<App>>) -> &'static str {
 }
 
 async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    let text = spawn_blocking(move || app.monitor.text()).await;
+    // On a hung volume, each scrape would keep one of the threads that requests need too.
+    static SCRAPES: Semaphore = Semaphore::const_new(1);
+    let permit = SCRAPES.acquire().await;
+    let text = spawn_blocking(move || {
+        let _permit = permit;
+        app.monitor.text()
+    })
+    .await;
     let text = text
         .map_err(Refusal::internal)?
         .map_err(Refusal::internal)?;

@@ -13,23 +13,35 @@ pub(crate) mod moved;
 mod push;
 pub(crate) mod readiness;
 pub(crate) mod settings;
-pub(crate) mod signs;
+mod signs;
 mod staleness;
 mod upgrade;
 
 use std::sync::Arc;
 
+use common::signs::Reporter;
+
 use crate::app::App;
 
-/// Does all that clients do not ask for. Runs as long as the server.
-pub(crate) async fn run(app: Arc<App>) {
-    tokio::spawn(upgrade::run(app.clone()));
+/// Does all work on which the other servers depend. Runs as long as the server.
+///
+/// It is one future, so a part that hangs also stops the reporter, whose watchdog then transfers
+/// the leadership. Poll it on the main thread, where it waits behind no request.
+pub(crate) async fn serve_cluster(app: Arc<App>, reporter: Reporter) {
+    tokio::join!(
+        signs::report(app.clone(), reporter),
+        leases::keep(app.clone()),
+        health::keep(app.clone()),
+        empty_services::keep(app.clone()),
+        upgrade::run(app),
+    );
+}
+
+/// Starts the tasks for this server's own clients.
+pub(crate) fn spawn_local_work(app: &Arc<App>) {
     tokio::spawn(dispatch::run(app.clone()));
     tokio::spawn(connection_registrations::keep(app.clone()));
     tokio::spawn(push::run(app.clone()));
-    tokio::spawn(health::keep(app.clone()));
-    tokio::spawn(empty_services::keep(app.clone()));
     tokio::spawn(encodings::run(app.clone()));
     tokio::spawn(staleness::send_away(app.clone()));
-    leases::keep(app).await;
 }

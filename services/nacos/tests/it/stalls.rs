@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde_json::json;
-use test_support::hangs::HungMachine;
+use test_support::hangs::{self, Hung, Part};
 use test_support::processes::Signal;
 
 use crate::grpc::{connect, start};
@@ -76,7 +76,7 @@ fn a_stale_server_sends_its_clients_to_the_fit_ones() {
     let sick = (leader + 1) % 3;
     register(&servers, sick);
     let [kept, sent_away] = [leader, sick].map(|at| connect(&servers, at));
-    let Some(hung) = HungMachine::of(&servers.processes, sick) else {
+    let Some(hung) = Hung::of(&servers.processes, sick, Part::Machine) else {
         return;
     };
     let config = [("dataId", "a"), ("group", "g"), ("content", "new")];
@@ -131,6 +131,11 @@ fn without_a_fit_server_clients_can_read_and_a_paused_server_keeps_its_own() {
     assert_eq!([&*port; 3].map(list), [200, 503, 200]);
     until_stale(&servers, 0);
     assert_eq!(kept.ports("s"), Some(vec![1]));
+    // Neither a pause nor the lack of confirmations is a reason to hand over.
+    assert_eq!(
+        [&paused, &servers].map(|it| it.log("event loop stalled")),
+        [None; 2]
+    );
 }
 
 /// A client that sends the beats of many instances one by one has no time for confirmations.
@@ -192,7 +197,7 @@ fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
     servers.transfer_to(other);
     outlast("b", timeout_ms);
     // Its state machine does not hear of the next term.
-    let _hung = HungMachine::of(&servers.processes, first);
+    let _hung = Hung::of(&servers.processes, first, Part::Machine);
     let returned = Instant::now();
     assert!(beat());
     servers.transfer_to(first);
@@ -200,4 +205,39 @@ fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
         is_unhealthy(&servers, other, "s").then_some(())
     });
     assert!(returned.elapsed().as_millis() >= timeout_ms);
+}
+
+#[test]
+fn no_hung_thread_of_the_leader_stops_the_others() {
+    let servers = start(3);
+    let find_leader = || {
+        for at in 0..3 {
+            servers.until("the server is ready", || {
+                (servers.get(at, "console/health/readiness", &[]).status == 200).then_some(())
+            });
+        }
+        servers.leader()
+    };
+    register(&servers, 0);
+    hangs::each_part_of_the_leader(&servers.processes, find_leader, |hung, part| {
+        let other = (hung + 1) % 3;
+        let service = format!("{part:?}");
+        let silent = [
+            ("serviceName", &*service),
+            INSTANCE[1],
+            INSTANCE[2],
+            ("metadata", "preserved.heart.beat.timeout=1"),
+        ];
+        servers.until("a write succeeds", || {
+            (servers.post(other, "ns/instance", &silent).status == 200).then_some(())
+        });
+        servers.until("a leader ends a lease, and confirms beats", || {
+            let has_ended = servers
+                .get(other, "ns/instance", &silent[..3])
+                .text
+                .contains(r#""healthy":false"#);
+            (has_ended && servers.put(other, "ns/instance/beat", INSTANCE).status == 200)
+                .then_some(())
+        });
+    });
 }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use test_support::hangs::{self, FOR_EVER, HungMachine};
+use test_support::hangs::{self, FOR_EVER, Hung, Part};
 use test_support::leadership;
 use test_support::processes::Signal;
 use test_support::zookeeper::{self as client, CREATE, Client, EXISTS, PING, Packet, SET, Session};
@@ -33,6 +33,36 @@ fn start_with_slow_disks() -> Option<Servers> {
         servers.processes.start(at, &mut server);
     }
     Some(servers)
+}
+
+fn transfer_to(servers: &Servers, at: usize) {
+    let config = std::fs::read_to_string(servers.config(0)).expect("a configuration");
+    let mut addrs = config
+        .lines()
+        .filter_map(|it| it.split_once('=')?.1.strip_suffix(":1"));
+    leadership::transfer(addrs.nth(at).expect("a server"));
+}
+
+/// Waits until all of three servers serve.
+fn find_leader(servers: &Servers) -> usize {
+    for at in 0..3 {
+        servers.connect(at, Session::default(), 600_000);
+    }
+    servers.leader()
+}
+
+/// Waits until a server has taken a session and a write, and a leader has expired that session.
+fn until_lock_is_taken_and_freed(servers: &Servers, at: usize) {
+    servers.until("the lock is taken", || {
+        let mut silent = servers.connect(at, Session::default(), 1000);
+        silent.create("/lock", 1).ok().filter(|code| *code == 0)
+    });
+    servers.until("the lock is free", || {
+        let mut rival = servers.connect(at, Session::default(), 600_000);
+        servers.until("the session or the rival's connection ends", || {
+            Some(rival.exists("/lock").ok()).filter(|it| *it != Some(true))
+        })
+    });
 }
 
 fn ping(client: &mut Client) -> io::Result<()> {
@@ -69,7 +99,7 @@ fn a_stale_server_sends_its_watchers_away_and_says_so() {
     watcher
         .call(EXISTS, Packet::default().text("/new").bool(true))
         .expect("a reply");
-    let Some(hung) = HungMachine::of(&servers.processes, sick) else {
+    let Some(hung) = Hung::of(&servers.processes, sick, Part::Machine) else {
         return;
     };
     assert_eq!(writer.create("/new", 0).expect("a reply"), 0);
@@ -182,13 +212,7 @@ fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
     let (servers, timeout_ms) = (start(3), 4000);
     let first = servers.leader();
     let other = (first + 1) % 3;
-    let config = std::fs::read_to_string(servers.config(0)).expect("a configuration");
-    let addrs = Vec::from_iter(
-        config
-            .lines()
-            .filter_map(|it| it.split_once('=')?.1.strip_suffix(":1")),
-    );
-    let lead = |at: usize| leadership::transfer(addrs[at]);
+    let lead = |at| transfer_to(&servers, at);
     let mut observer = servers.connect(other, Session::default(), 600_000);
     let [mut holder, _silent] = ["/held", "/silent"].map(|path| {
         let mut client = servers.connect(other, Session::default(), timeout_ms);
@@ -202,7 +226,15 @@ fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
         is_gone("/silent")
     });
     // Its state machine does not hear of the next term.
-    let _hung = HungMachine::of(&servers.processes, first);
+    let _hung = std::thread::scope(|scope| {
+        // That runs a compiler, which may take longer than the session's timeout.
+        let hanging = scope.spawn(|| Hung::of(&servers.processes, first, Part::Machine));
+        servers.until("the state machine hangs", || {
+            ping(&mut holder).expect("an answer");
+            hanging.is_finished().then_some(())
+        });
+        hanging.join().expect("no panic")
+    });
     let returned = Instant::now();
     ping(&mut holder).expect("an answer");
     lead(first);
@@ -233,4 +265,31 @@ fn failed_attempts_to_resume_do_not_keep_a_session() {
         servers.processes.signal(0, Signal::CONT);
         (!rival.exists("/lock").expect("a reply")).then_some(())
     });
+}
+
+#[test]
+fn no_hung_thread_of_the_leader_stops_the_others() {
+    let servers = start(3);
+    hangs::each_part_of_the_leader(
+        &servers.processes,
+        || find_leader(&servers),
+        |hung, _| until_lock_is_taken_and_freed(&servers, (hung + 1) % 3),
+    );
+}
+
+#[test]
+fn a_server_whose_event_loop_hangs_never_keeps_the_leadership() {
+    let servers = start(3);
+    let first = find_leader(&servers);
+    let [second, sound] = [1, 2].map(|it| (first + it) % 3);
+    let mut holder = servers.connect(sound, Session::default(), 600_000);
+    assert_eq!(holder.create("/held", 1).expect("a reply"), 0);
+    let Some(_hung) = Hung::of(&servers.processes, first, Part::EventLoop) else {
+        return;
+    };
+    until_lock_is_taken_and_freed(&servers, sound);
+    let _also_hung = Hung::of(&servers.processes, second, Part::EventLoop);
+    transfer_to(&servers, first);
+    until_lock_is_taken_and_freed(&servers, sound);
+    assert!(holder.exists("/held").expect("it is still connected"));
 }

@@ -1,0 +1,135 @@
+//! A thread that notices when the event loop of a server hangs. The node runs on other threads, and
+//! stays fit meanwhile.
+//!
+//! The probes then fail. If the loop confirms the other servers' reports (`signs.rs`), the watchdog
+//! also transfers the leadership, as often as the node gets it.
+//!
+//! The watchdog counts its own ticks since the loop has last fed it. So a slow link, a slow disk
+//! and a pause of the whole process are no hang.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ringraft::{Node, NodeId, Role};
+
+use crate::timing::Timing;
+
+const TICK: Duration = Duration::from_millis(200);
+/// A loop is stalled after so many election timeouts: before the other servers are unconfirmed.
+const STALL_TIMEOUTS: u32 = 3;
+/// After so many, the server needs a restart. The node has the same limit for its own work.
+const RESTART_TIMEOUTS: u32 = 10;
+/// A shorter election timeout makes no turn of a loaded loop shorter.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The loop's end of the watchdog. Drop it when the loop ends: a shutdown may take long.
+#[derive(Debug)]
+pub struct Watchdog {
+    liveness: Liveness,
+    _stop: Sender<()>,
+}
+
+/// The verdict of a [`Watchdog`], for any thread. Its methods take no lock.
+#[derive(Clone, Debug)]
+pub struct Liveness {
+    unfed_ticks: Arc<AtomicU32>,
+    timeout: Duration,
+}
+
+/// The attempts to transfer the leadership during one stall.
+#[derive(Debug)]
+struct Transfers {
+    count: usize,
+    not_before: Instant,
+}
+
+impl Watchdog {
+    /// Starts the thread. `hands_over`: a node that must not lead while the loop is stalled.
+    pub fn start(timing: Timing, hands_over: Option<Node>) -> Self {
+        let liveness = Liveness {
+            unfed_ticks: Arc::default(),
+            timeout: timing.election().max(MIN_TIMEOUT),
+        };
+        let (watched, (_stop, stopped)) = (liveness.clone(), mpsc::channel());
+        let run = move || watch(&watched, hands_over.as_ref(), &stopped);
+        if let Err(error) = thread::Builder::new().name("watchdog".into()).spawn(run) {
+            tracing::warn!("watchdog not started: {error}. A hung event loop goes unnoticed");
+        }
+        Self { liveness, _stop }
+    }
+
+    /// Shows that the loop runs. Call it several times a second.
+    pub fn feed(&self) {
+        self.liveness.unfed_ticks.store(0, Relaxed);
+    }
+
+    /// The verdict.
+    pub fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+}
+
+impl Liveness {
+    /// Fails while the loop is stalled.
+    pub(crate) fn check_ready(&self) -> Result<(), String> {
+        self.check(STALL_TIMEOUTS)
+    }
+
+    /// Fails if the server needs a restart.
+    pub(crate) fn check_alive(&self) -> Result<(), String> {
+        self.check(RESTART_TIMEOUTS)
+    }
+
+    fn check(&self, timeouts: u32) -> Result<(), String> {
+        let unfed = TICK * self.unfed_ticks.load(Relaxed);
+        if unfed < self.timeout * timeouts {
+            return Ok(());
+        }
+        Err(format!("event loop stalled: no turn for {unfed:.0?}"))
+    }
+}
+
+fn watch(liveness: &Liveness, node: Option<&Node>, stopped: &Receiver<()>) {
+    let mut stall = None;
+    while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        liveness.unfed_ticks.fetch_add(1, Relaxed);
+        let Err(why) = liveness.check_ready() else {
+            if stall.take().is_some() {
+                tracing::info!("event loop runs again");
+            }
+            continue;
+        };
+        let now = Instant::now();
+        let transfers = stall.get_or_insert_with(|| {
+            tracing::warn!("{why}. If that lasts, restart this server");
+            Transfers {
+                count: 0,
+                not_before: now,
+            }
+        });
+        if let Some(node) = node
+            && node.watch().state().role == Role::Leader
+            && transfers.not_before <= now
+        {
+            // After a failure this node still leads, and tries again.
+            drop(node.transfer_leadership(successor(node, transfers.count)));
+            transfers.count += 1;
+            // Each attempt pauses the proposals.
+            transfers.not_before = now + liveness.timeout * STALL_TIMEOUTS;
+        }
+    }
+    liveness.unfed_ticks.store(0, Relaxed);
+}
+
+/// Leaves the first choice to the node, and then takes the fit voters in turn. Otherwise two hung
+/// servers could choose each other permanently.
+fn successor(node: &Node, attempts: usize) -> Option<NodeId> {
+    let turn = attempts.checked_sub(1)?;
+    let status = node.status();
+    let is_fit = |id: &NodeId| status.peers.iter().any(|it| it.id == *id && it.fit);
+    let voters = status.members.list.iter().filter(|it| it.votes);
+    voters.map(|it| it.id).filter(is_fit).cycle().nth(turn)
+}
