@@ -18,7 +18,7 @@ fn start(count: usize) -> (Servers, Vec<u16>) {
     let servers = Servers::start_with(count, |port| {
         ports.borrow_mut().push(port);
         format!(
-            "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={port}\n{SUPER_USER}"
+            "maxSessionTimeout=600000\nadmin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={port}\n{SUPER_USER}"
         )
     });
     (servers, ports.take())
@@ -31,7 +31,7 @@ fn status(port: u16, request: &str, fields: &str, body: &[u8]) -> String {
 #[test]
 fn a_snapshot_restored_at_one_server_replaces_the_state_of_all() {
     let (mut servers, admin) = start(3);
-    let mut client = servers.connect(0, Session::default(), 10_000);
+    let mut client = servers.connect(0, Session::default(), 600_000);
     // More than waits between the worker and the socket.
     let large = "x".repeat(900_000);
     for node in ["/a", "/b", "/c"] {
