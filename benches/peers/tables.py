@@ -45,7 +45,7 @@ def git(*words: str) -> str:
 def install(names: list[str], binaries: Path) -> None:
     """Builds everything. The programs are copied, so that no later build changes what is measured."""
     targets = [*(f"--bin={name}" for name in SERVERS), *(f"--example={name}" for name in EXAMPLES)]
-    packages = [f"--package={name}" for name in ["ringraft", *SERVERS]]
+    packages = [f"--package={name}" for name in ["ringraft-examples", *SERVERS]]
     subprocess.run(["cargo", "build", "--release", "--locked", *packages, *targets], cwd=ROOT, check=True)
     (binaries / "examples").mkdir(parents=True, exist_ok=True)
     for program in SERVERS + [f"examples/{name}" for name in EXAMPLES]:
