@@ -142,10 +142,15 @@ fn take<D: Dir>(space: &Space<D>, capture: Capture) -> io::Result<Option<Snapsho
         .as_ref()
         .map_or(": it only marks a checkpoint", |_| "");
     space.take(meta.index, capture.purpose, |max_bytes| {
+        let verified = space.snapshots.list();
         let id = write(space, meta, capture.purpose, capture.state, max_bytes)?;
         // The rate limit has counted these bytes already.
         if let Err(error) = verify(&space.snapshots, id, shared, |_| end_pauses_if_low(space)) {
-            space.snapshots.reject(id).map_err(io::Error::other)?;
+            // The file of an equal interim snapshot has stayed, and may be the only one. A lack of
+            // descriptors or memory says nothing about it.
+            if !(error.is_exhausted() && verified.contains(&id)) {
+                space.snapshots.reject(id).map_err(io::Error::other)?;
+            }
             return Err(io::Error::other(error));
         }
         let (node, group) = shared.ids();

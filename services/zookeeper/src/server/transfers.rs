@@ -3,9 +3,10 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError, TrySendError};
-use std::time::Instant;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use ringraft::Node;
+use ringraft::{Node, SnapshotError};
 use serde_json::json;
 
 use super::workers::{Outcome, Reporter, Work};
@@ -397,7 +398,13 @@ impl Job {
             answer.write_all(header.as_bytes()).map_err(failed)?;
             snapshot::write(state, BufWriter::with_capacity(PIECE, answer)).map_err(failed)?;
         } else {
-            let taken = self.node.snapshot().and_then(|pending| pending.wait());
+            let taken = loop {
+                match self.node.snapshot().and_then(|pending| pending.wait()) {
+                    // The running snapshot may lack the latest changes.
+                    Err(SnapshotError::AlreadyRunning) => sleep(Duration::from_millis(20)),
+                    taken => break taken,
+                }
+            };
             taken.map_err(|error| (FAILED, error.to_string()))?;
             let text = http::json_response(
                 OK,
