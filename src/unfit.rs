@@ -99,8 +99,9 @@ impl fmt::Display for Unfit {
                 "disk stalled: no write has finished for ten election timeouts. Check the volume, unless the process was paused"
             }
             Self::StateMachine => {
-                "state machine stalled: entries or reads have waited for ten election timeouts. \
-                 Restart the node if its applied index does not rise"
+                "state machine stalled: entries or reads have waited for ten election timeouts, or the \
+                 program reports a hang. Restart the node if its applied index does not rise, or \
+                 if its log advises that"
             }
             Self::Commits => {
                 "commits stalled: no entry was committed for ten election timeouts. Check the \

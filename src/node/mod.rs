@@ -595,6 +595,18 @@ impl Node {
         self.inner.shared.fitness()
     }
 
+    /// Reports that a thread of your program hangs on which the other nodes depend while this one
+    /// leads, or that it runs again. Call it from a watchdog; it takes no lock.
+    ///
+    /// Meanwhile the node counts as one with a [stalled state machine](Unfit::StateMachine): it
+    /// hands its leadership over after an election timeout, and no transfer gives it back. It still
+    /// votes, replicates and applies.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        let shared = &self.inner.shared;
+        shared.published_fitness.set_program_stalled(is_stalled);
+        shared.wake_all();
+    }
+
     /// Returns the age and the index of the last round of reads that a majority has confirmed. That
     /// long ago, nothing beyond the index was committed, and no later leader was elected. So a node
     /// that has [`applied`](Node::applied) the index is behind by that age at most.

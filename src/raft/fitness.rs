@@ -68,6 +68,8 @@ pub(crate) struct Sample {
     pub(crate) awaits_snapshot: bool,
     /// The disk has finished one of several steps of a write.
     pub(crate) has_disk_progress: bool,
+    /// The embedder has called `Node::set_stalled`.
+    pub(crate) is_program_stalled: bool,
 }
 
 /// Measures the time in a queue, by following one item at a time.
@@ -166,6 +168,8 @@ pub(super) struct Fitness {
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
     has_caught_up: bool,
+    /// Counts like a state machine that has reached the limit, which all peers understand.
+    is_program_stalled: bool,
     /// The last writes that have all stalled, up to [`MAX_STALLED_WRITES`].
     stalled_writes: u8,
     /// The time of the last sample, unless the node was quiescent then.
@@ -235,6 +239,7 @@ impl Core {
         let behind_us = self.measure_distance(&mut waits, sample, has_leader);
         let own = &mut self.fitness;
         own.applied = sample.applied;
+        own.is_program_stalled = sample.is_program_stalled;
         waits.commit.observe(now_us, self.commit, self.log.last());
         waits
             .apply
@@ -360,10 +365,11 @@ impl Core {
         let notable = |delay_us| if delay_us < least_us { 0 } else { delay_us };
         let own = &self.fitness;
         let apply_us = |waits: &Waits| waits.apply.delay_us().max(waits.reads.delay_us());
+        let program_us = u64::from(own.is_program_stalled) * self.fitness_limit_us();
         Delays {
             disk_us: notable(self.writes.stalled_us(self.now_us)),
             write_us: notable(self.expected_write_us()),
-            apply_us: notable(own.waits.as_deref().map_or(0, apply_us)),
+            apply_us: notable(own.waits.as_deref().map_or(0, apply_us)).max(program_us),
             applied: own.applied,
         }
     }
@@ -410,7 +416,9 @@ impl Core {
         let has_delay = delays.expected_us() > 0;
         let state = (delays.waiting_us() > 0, has_delay);
         let own = &mut self.fitness;
-        if state == own.reported && (!has_delay || self.now_us < own.report_due_us) {
+        // A successor of priority 0 would hand back at its first heartbeat.
+        let is_due = own.is_program_stalled || own.report_due_us <= self.now_us;
+        if state == own.reported && !(has_delay && is_due) {
             return None;
         }
         own.reported = state;

@@ -1,8 +1,8 @@
 //! A thread that notices when the event loop of a server hangs. The node runs on other threads, and
-//! stays fit meanwhile.
+//! cannot see that.
 //!
 //! The probes then fail. If the loop confirms the other servers' reports (`signs.rs`), the watchdog
-//! also transfers the leadership, as often as the node gets it.
+//! also marks the node as stalled, so that it does not lead.
 //!
 //! The watchdog counts its own ticks since the loop has last fed it. So a slow link, a slow disk
 //! and a pause of the whole process are no hang.
@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ringraft::{Node, NodeId, Role};
+use ringraft::Node;
 
 use crate::timing::Timing;
 
@@ -37,13 +37,6 @@ pub struct Watchdog {
 pub struct Liveness {
     unfed_ticks: Arc<AtomicU32>,
     timeout: Duration,
-}
-
-/// The attempts to transfer the leadership during one stall.
-#[derive(Debug)]
-struct Transfers {
-    count: usize,
-    not_before: Instant,
 }
 
 impl Watchdog {
@@ -93,43 +86,21 @@ impl Liveness {
 }
 
 fn watch(liveness: &Liveness, node: Option<&Node>, stopped: &Receiver<()>) {
-    let mut stall = None;
+    let mut is_stalled = false;
     while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
         liveness.unfed_ticks.fetch_add(1, Relaxed);
-        let Err(why) = liveness.check_ready() else {
-            if stall.take().is_some() {
-                tracing::info!("event loop runs again");
-            }
-            continue;
-        };
-        let now = Instant::now();
-        let transfers = stall.get_or_insert_with(|| {
-            tracing::warn!("{why}. If that lasts, restart this server");
-            Transfers {
-                count: 0,
-                not_before: now,
-            }
-        });
-        if let Some(node) = node
-            && node.watch().state().role == Role::Leader
-            && transfers.not_before <= now
-        {
-            // After a failure this node still leads, and tries again.
-            drop(node.transfer_leadership(successor(node, transfers.count)));
-            transfers.count += 1;
-            // Each attempt pauses the proposals.
-            transfers.not_before = now + liveness.timeout * STALL_TIMEOUTS;
+        match (liveness.check_ready(), is_stalled) {
+            (Err(why), false) => tracing::warn!("{why}. If that lasts, restart this server"),
+            (Ok(()), true) => tracing::info!("event loop runs again"),
+            _ => continue,
+        }
+        is_stalled = !is_stalled;
+        let Some(node) = node else { continue };
+        node.set_stalled(is_stalled);
+        if is_stalled && node.leader_term().is_some() {
+            // By itself the node waits for an election timeout, which the others cannot spare.
+            drop(node.transfer_leadership(None));
         }
     }
     liveness.unfed_ticks.store(0, Relaxed);
-}
-
-/// Leaves the first choice to the node, and then takes the fit voters in turn. Otherwise two hung
-/// servers could choose each other permanently.
-fn successor(node: &Node, attempts: usize) -> Option<NodeId> {
-    let turn = attempts.checked_sub(1)?;
-    let status = node.status();
-    let is_fit = |id: &NodeId| status.peers.iter().any(|it| it.id == *id && it.fit);
-    let voters = status.members.list.iter().filter(|it| it.votes);
-    voters.map(|it| it.id).filter(is_fit).cycle().nth(turn)
 }

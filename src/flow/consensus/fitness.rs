@@ -70,7 +70,10 @@ impl Sampler {
 impl Engine {
     #[inline]
     pub(super) fn is_sample_due(&self, now_us: u64) -> bool {
-        now_us >= self.sampler.due_us || self.sampler.was_quiescent != self.core.is_quiescent()
+        let is_quiescent = self.core.is_quiescent();
+        now_us >= self.sampler.due_us
+            || self.sampler.was_quiescent != is_quiescent
+            || is_quiescent && self.shared.published_fitness.is_program_stalled()
     }
 
     #[cold]
@@ -84,6 +87,7 @@ impl Engine {
             reads_taken: ring.sent().saturating_sub(ring.depth() as u64),
             awaits_snapshot: self.shared.awaits_snapshot(),
             has_disk_progress: self.sampler.segment_wait.take_progress(),
+            is_program_stalled: self.shared.published_fitness.is_program_stalled(),
         };
         if self.sampler.applied != sample.applied {
             self.sampler.applied = sample.applied;
@@ -113,10 +117,10 @@ impl Engine {
         self.sampler.verdict = verdict;
         self.sampler.needs_read_index = self.core.needs_read_index();
         self.sampler.was_quiescent = is_quiescent;
-        self.log_fitness(now_us);
+        self.log_fitness(now_us, sample.is_program_stalled);
     }
 
-    fn log_fitness(&mut self, now_us: u64) {
+    fn log_fitness(&mut self, now_us: u64, is_program_stalled: bool) {
         let (node, group) = self.shared.ids();
         if let Some(stalled) = self.core.take_hand_over().map(Unfit::name) {
             tracing::warn!(
@@ -129,7 +133,7 @@ impl Engine {
         let idle_us = now_us.saturating_sub(self.sampler.applied_us);
         let limit_us = self.core.fitness_limit_us();
         match self.shared.fitness_at(now_us) {
-            Err(Unfit::StateMachine) if idle_us < limit_us => {
+            Err(Unfit::StateMachine) if idle_us < limit_us && !is_program_stalled => {
                 // After a longer pause, the next samples show whether the state machine hangs.
                 let has_progress = idle_us < limit_us / 2;
                 if has_progress && self.sampler.logged != Some(Warning::Backlog) {

@@ -16,6 +16,8 @@ pub(crate) struct PublishedFitness {
     expires_us: AtomicU64,
     /// The verdict of `runtime/watchdog.rs`.
     is_stuck: AtomicBool,
+    /// The verdict of the embedder, which the next sample takes up.
+    is_program_stalled: AtomicBool,
     grace_ms: u32,
 }
 
@@ -27,6 +29,7 @@ impl PublishedFitness {
             verdict: AtomicU8::new(Unfit::NoLeader as u8),
             expires_us: AtomicU64::new(u64::MAX),
             is_stuck: AtomicBool::new(false),
+            is_program_stalled: AtomicBool::new(false),
             grace_ms: grace.as_millis().try_into().unwrap_or(u32::MAX),
         }
     }
@@ -44,6 +47,14 @@ impl PublishedFitness {
 
     pub(crate) fn set_stuck(&self, is_stuck: bool) {
         self.is_stuck.store(is_stuck, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_program_stalled(&self, is_stalled: bool) {
+        self.is_program_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_program_stalled(&self) -> bool {
+        self.is_program_stalled.load(Ordering::Relaxed)
     }
 
     pub(crate) fn get(&self, now_us: u64) -> Option<Unfit> {

@@ -79,6 +79,32 @@ fn a_node_without_a_majority_is_cut_off() {
 }
 
 #[test]
+fn a_node_whose_program_is_stalled_does_not_lead_until_that_ends() {
+    let three = quiescent_group();
+    let at = three.until_leader(&[0, 1, 2]);
+    let (stalled, node) = (&three.nodes[at], NodeId(at as u32 + 1));
+    stalled.set_stalled(true);
+    until("it is unfit", || {
+        stalled.fitness() == Err(Unfit::StateMachine)
+    });
+    until("its successor refuses to hand back", || {
+        let leader = three.until_leader(&[(at + 1) % 3, (at + 2) % 3]);
+        let leader = &three.nodes[leader];
+        commit(stalled, b"x");
+        let is_known = |it: &ringraft::PeerStatus| it.id == node && !it.fit;
+        leader.status().peers.iter().any(is_known)
+            && leader
+                .transfer_leadership(Some(node))
+                .and_then(answer)
+                .err()
+                == Some(TransferError::Stalled { node })
+    });
+    stalled.set_stalled(false);
+    lead(&three.nodes, node.0);
+    until("it is fit", || stalled.fitness().is_ok());
+}
+
+#[test]
 fn a_sole_voter_leads_on_and_is_unfit_while_its_state_machine_hangs() {
     for (threads, reason) in [
         (Threads::SeparateApply, Unfit::StateMachine),

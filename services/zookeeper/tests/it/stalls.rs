@@ -287,9 +287,13 @@ fn a_server_whose_event_loop_hangs_never_keeps_the_leadership() {
     let Some(_hung) = Hung::of(&servers.processes, first, Part::EventLoop) else {
         return;
     };
-    until_lock_is_taken_and_freed(&servers, sound);
     let _also_hung = Hung::of(&servers.processes, second, Part::EventLoop);
-    transfer_to(&servers, first);
     until_lock_is_taken_and_freed(&servers, sound);
+    servers.until("the node knows", || {
+        servers
+            .processes
+            .log()
+            .find("node unfit: state machine stalled")
+    });
     assert!(holder.exists("/held").expect("it is still connected"));
 }
