@@ -179,6 +179,11 @@ impl Connection {
         self.pending.is_empty()
     }
 
+    /// Whether a request is in flight. A refused one is not.
+    pub fn awaits_outcome(&self) -> bool {
+        self.in_flight > 0
+    }
+
     /// Adds an entry for a request that the node has accepted.
     pub fn submitted(&mut self, is_read: bool, is_watch: bool, command: &[u8]) {
         self.client.watches.pending |= is_watch;

@@ -492,7 +492,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     process::notify_ready();
     event_loop.set_watchdog(watchdog);
     let end = event_loop.run(&mut server, &stop)?;
-    let left = server.finish();
+    let left = server.finish(event_loop);
     match end {
         Exit::Requested => {
             tracing::info!(node = args.id, "node shut down");

@@ -47,6 +47,8 @@ const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
 /// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
+/// At a shutdown, a connection waits this long for the outcomes of its requests.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit for the buffers of a client that has yet to send its password.
 const MAX_UNAUTHENTICATED_BYTES: usize = 512 << 10;
 /// After this much work for one client, the others have their turn. Work is counted in received
@@ -265,17 +267,33 @@ impl Server {
         Ok((server, event_loop))
     }
 
-    /// Shuts the node down, and delivers the replies that it gives meanwhile. Does not wait for
-    /// slow clients.
-    pub fn finish(mut self) -> Result<(), ShutdownError> {
+    /// Closes the port, sends the last replies and closes the connections. Only then shuts the node
+    /// down, because its last snapshot may take seconds.
+    pub fn finish(mut self, event_loop: EventLoop) -> Result<(), ShutdownError> {
+        drop(event_loop);
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while !self.slots.is_empty() {
+            if self.deliver() == 0 {
+                match &mut self.driver {
+                    Some((driver, _)) => driver.wait(DRIVER_INTERVAL),
+                    None => std::thread::sleep(DRIVER_INTERVAL),
+                }
+            }
+            let is_late = deadline <= Instant::now();
+            self.close_where(|connection| is_late || !connection.awaits_outcome());
+        }
         let driven = self.driver.take().map_or(Ok(()), |it| it.0.shutdown());
-        let left = driven.and_then(|()| self.node.shutdown());
-        while self.deliver() > 0 {}
-        for connection in self.slots.connections_mut() {
+        driven.and_then(|()| self.node.shutdown())
+    }
+
+    /// Closes connections after one last write. Does not wait for slow clients.
+    fn close_where(&mut self, is_done: impl Fn(&Connection) -> bool) {
+        let done = self.slots.iter().filter(|(_, it)| is_done(it));
+        for index in Vec::from_iter(done.map(|(index, _)| index)) {
+            let mut connection = self.slots.remove(index).expect("it was just found");
             // An error or a full socket: the client loses its replies.
             let _ = connection.socket.write();
         }
-        left
     }
 
     fn poll_driver(&mut self) {

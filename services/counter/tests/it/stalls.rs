@@ -1,9 +1,13 @@
 //! Servers that answer and do not work.
 
-use test_support::hangs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use test_support::hangs::{self, Hung, Part};
+use test_support::processes::Signal;
 
 use crate::cluster::{Cluster, Outcome, incr};
-use crate::until_some;
+use crate::{DEADLINE, until_some};
 
 #[test]
 fn no_hung_thread_of_the_leader_stops_the_others() {
@@ -24,4 +28,25 @@ fn no_hung_thread_of_the_leader_stops_the_others() {
             assert!(cluster.get(reader, "a") >= written);
         });
     }
+}
+
+#[test]
+fn clients_do_not_wait_for_the_shutdown_of_the_node() {
+    let mut cluster = Cluster::start_with_args(1, &["--threads=separate-apply"]);
+    cluster.until_leader();
+    cluster.incr(1, "a");
+    let addr = ("127.0.0.1", cluster.client_port(1));
+    let mut client = TcpStream::connect(addr).expect("it listens");
+    client.set_read_timeout(Some(DEADLINE)).expect("a socket");
+    client.write_all(b"*1\r\n$4\r\nPING\r\n").expect("sent");
+    client.read_exact(&mut [0; 7]).expect("a reply");
+    // The node cannot end without this thread.
+    let Some(hung) = Hung::of(&cluster.processes, 1, Part::Machine) else {
+        return;
+    };
+    cluster.processes.signal(1, Signal::TERM);
+    assert_eq!(client.read(&mut [0]).expect("it is closed"), 0);
+    TcpStream::connect(addr).expect_err("the port is closed");
+    drop(hung);
+    assert!(cluster.until_exit(1).success());
 }
