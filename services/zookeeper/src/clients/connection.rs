@@ -129,6 +129,8 @@ pub(crate) struct Connection {
     pub(crate) is_blocked: bool,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
+    /// Its next request is `closeSession`, which waits for earlier ones or for room.
+    pub(crate) has_waiting_close: bool,
     /// The connection is closed at once: bytes that the socket does not take are lost.
     pub(crate) is_cut: bool,
     /// The client has sent or read something since the server has looked.
@@ -195,6 +197,7 @@ impl Connection {
             cost: None,
             is_blocked: false,
             is_closing: false,
+            has_waiting_close: false,
             is_cut: false,
             is_alive: false,
             signs: Signs::new(Instant::now()),

@@ -328,6 +328,7 @@ impl Service for Server {
     }
 
     fn closed(&mut self, connection: &Connection, at: usize) {
+        self.submit_waiting_close(connection);
         self.clients.end(at, connection);
     }
 

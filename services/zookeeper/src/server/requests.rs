@@ -189,7 +189,9 @@ impl Server {
                 };
                 let mut asked = self.asked(Pending::Update, operation, number);
                 asked.is_heavy = cost.is_heavy;
-                Ok(self.propose(connection, at, asked, |_, out| command.write(out)))
+                let taken = self.propose(connection, at, asked, |_, out| command.write(out));
+                connection.has_waiting_close = matches!(taken, Taken::Later);
+                Ok(taken)
             }
             op::RECONFIG if !self.config.may_reconfigure => {
                 Ok(refuse(connection, number, Code::RECONFIG_DISABLED))

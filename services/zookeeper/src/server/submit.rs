@@ -7,8 +7,9 @@ use common::clients::cut_off_with;
 use common::outbox::may_resubmit;
 use ringraft::{Consistency, ProposeError, RequestError};
 
-use super::Server;
+use super::{IGNORED, Server};
 use crate::clients::connection::{Connection, Pending};
+use crate::store::command::Command;
 
 /// A refused request of this age ends its connection. The node waits as long for an outcome.
 const RESUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,6 +30,21 @@ impl Server {
                     connection.is_cut = true;
                 }
             }
+        }
+    }
+
+    /// Submits the `closeSession` that an ended connection has left behind. The C client may hang
+    /// up right after that request, so that the reply to an earlier one fails.
+    pub(super) fn submit_waiting_close(&mut self, connection: &Connection) {
+        if connection.has_waiting_close
+            && let Some(attached) = connection.attached()
+        {
+            let end = Command::End {
+                session: attached.session,
+                connection: attached.connection,
+                xid: 0,
+            };
+            self.outbox.push(IGNORED, |out| end.write(out));
         }
     }
 

@@ -79,3 +79,27 @@ fn writes_that_wait_for_a_leader_hold_back_no_ping() {
         assert_eq!(client.reply(xid).expect("the connection stays").0, 0);
     }
 }
+
+#[test]
+fn a_close_behind_writes_ends_the_session_of_a_client_that_has_hung_up() {
+    let servers = start(2);
+    let leader = servers.leader();
+    let connect = || servers.connect(1 - leader, Session::default(), 600_000);
+    let (mut client, mut observer) = (connect(), connect());
+    assert_eq!(client.create("/ephemeral", 1).expect("a reply"), 0);
+    servers.processes.signal(leader, Signal::STOP);
+    servers.until("it knows no leader", || {
+        servers.ask(1 - leader, "isro").filter(|it| it == "ro")
+    });
+    // The answer to the ping resets the connection. The first write is resubmitted alone, so its
+    // reply fails while the close waits for the second.
+    write(&mut client, "/", 0);
+    write(&mut client, "/", 1);
+    client.request(PING, Packet::default()).expect("sent");
+    client.request(CLOSE, Packet::default()).expect("sent");
+    drop(client);
+    servers.processes.signal(leader, Signal::CONT);
+    servers.until("the session has ended", || {
+        get(&mut observer, "/ephemeral").err()
+    });
+}
