@@ -15,6 +15,9 @@ pub(super) type Span = (usize, &'static str);
 const MAX_LINE: usize = 400;
 /// The lines that are left after this time stay plain.
 const MAX_SECONDS: u64 = 2;
+/// So many lines are read in any case. The first use of a grammar compiles its expressions, which
+/// can take all the time on a busy server.
+const MIN_LINES: usize = 20;
 
 static GRAMMARS: LazyLock<SyntaxSet> = LazyLock::new(SyntaxSet::load_defaults_newlines);
 
@@ -55,12 +58,12 @@ pub(super) fn highlight(kind: Kind, content: &str) -> Vec<Vec<Span>> {
         classes: Vec::new(),
     };
     let deadline = Deadline::after(MAX_SECONDS, "highlighting");
-    let spans = |line: &str| {
-        let is_read = line.len() <= MAX_LINE && deadline.check().is_ok();
+    let spans = |(at, line): (usize, &str)| {
+        let is_read = line.len() <= MAX_LINE && (at < MIN_LINES || deadline.check().is_ok());
         let spans = is_read.then(|| reader.spans(line)).flatten();
         spans.unwrap_or_else(|| vec![(line.encode_utf16().count(), "")])
     };
-    content.split('\n').map(spans).collect()
+    content.split('\n').enumerate().map(spans).collect()
 }
 
 /// The parser's state between lines, with the scopes that earlier lines have left open.
