@@ -133,7 +133,9 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients fairness health memory outbox peer pod properties queue secrets service_links start timing",
+            "budget clients fairness memory outbox peer pod properties queue secrets service_links start timing",
+            "watchdog",
+            "health",
             "event_loop java log monitor process signs",
         ],
         exceptions: &[],
