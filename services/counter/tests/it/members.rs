@@ -338,12 +338,13 @@ fn a_server_lists_its_latest_events() {
         Ok(Value::Array(lines)) => lines,
         other => panic!("{other:?}"),
     };
-    let all = events("EVENTS");
     let leads = |(at, event): (usize, &Value)| match event {
         Value::SimpleString(text) => text.starts_with(&format!("{at} leads in term ")),
         other => panic!("{other:?}"),
     };
-    assert!(all.iter().enumerate().any(leads), "{all:?}");
-    assert_eq!(events("EVENTS 1"), all[all.len() - 1..]);
+    until("the election is listed, and the last event alone", || {
+        let all = events("EVENTS");
+        all.iter().enumerate().any(leads) && events("EVENTS 1") == all[all.len() - 1..]
+    });
     assert_eq!(events("EVENTS 0"), []);
 }
