@@ -311,6 +311,7 @@ fn run(
     // Ends what is left of the connections, and with them the other handles of the node.
     runtime.shutdown_timeout(Duration::from_secs(1));
     node.shutdown().map_err(|error| error.to_string())?; // The fault, if it had stopped.
+    tracing::info!("node shut down");
     Ok(revised)
 }
 

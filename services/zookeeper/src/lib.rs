@@ -156,6 +156,7 @@ fn run(
     }
     drop((event_loop, server));
     node.shutdown().map_err(|error| error.to_string())?;
+    tracing::info!("node shut down");
     match exit {
         Exit::Requested => Ok(()),
         Exit::Fault(why) => Err(why),
