@@ -44,6 +44,7 @@ impl Core {
         let timeout = self.grown_timeout_us();
         let wait_us = self.flush_allowance_us() + timeout + self.rng.below(timeout);
         self.election_due_us = self.now_us + wait_us;
+        self.outcome_due_us = Some(self.election_due_us);
     }
 
     /// A peer has connected. The earlier terms may have failed for want of it, so the next one does
@@ -181,6 +182,7 @@ impl Core {
         }
         self.leader = None;
         self.role = Role::PreCandidate;
+        self.outcome_due_us = Some(self.election_due_us);
         self.announce_role();
         self.votes.clear();
         self.count_vote(self.id(), true);

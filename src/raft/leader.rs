@@ -110,7 +110,9 @@ impl Core {
             }
             self.heartbeat_due_us = self.now_us + self.config.heartbeat_us;
             for at in 0..self.peers.len() {
-                self.send_heartbeat(at);
+                if self.pace_heartbeat(at) {
+                    self.send_heartbeat(at);
+                }
                 self.replicate(at, sizes);
             }
             self.yield_to_preferred();
@@ -121,8 +123,8 @@ impl Core {
 
     /// Whether a quorum of `membership` has replied within the last election timeout.
     pub(super) fn hears_quorum_of(&self, membership: &Membership) -> bool {
-        let since = self.now_us.saturating_sub(self.config.election_timeout_us);
         let is_heard = |id| {
+            let since = self.now_us.saturating_sub(self.timeout_of(id));
             let mut peers = self.peers.iter();
             id == self.id() || peers.any(|peer| peer.id == id && peer.contact_us >= since)
         };

@@ -32,6 +32,7 @@
 //! | `lease.rs` | linearizable reads by a leader lease | 6.4.1 |
 //! | `leader_transfer.rs` | leadership transfer | 3.10 |
 //! | `quiesce.rs` | an idle group sends no heartbeats | not there |
+//! | `lag.rs` | timeouts on overloaded hosts | not there |
 //! | `priority.rs` | which voters should lead | not there |
 //! | `fitness.rs` | whether a node does its work | not there |
 //! | `successor.rs` | which voters can commit or lead; a stalled leader hands over | 4.2.1 |
@@ -53,6 +54,7 @@ mod exclusion;
 mod fitness;
 mod follower;
 mod heal;
+mod lag;
 mod leader;
 mod leader_transfer;
 mod lease;
@@ -78,10 +80,12 @@ mod writes;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 
 pub(crate) use self::change::ChangeRefused;
 pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
+pub(crate) use self::lag::Lags;
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
 pub(crate) use self::lost_majority::ResetRefused;
@@ -262,7 +266,11 @@ pub(crate) struct Core {
     lost_peer: Option<u64>,
     /// When to campaign; for a leader, when to check that it still hears from a quorum.
     election_due_us: u64,
+    /// When the last election in which this node took part should have ended, without lag.
+    outcome_due_us: Option<u64>,
     heartbeat_due_us: u64,
+    /// `None` while no host lags.
+    lags: Option<Arc<Lags>>,
     /// Term and round of the last heartbeat that this node has answered.
     answered_round: (u64, u64),
 
@@ -347,7 +355,9 @@ impl Core {
             leader_contact_us: None,
             lost_peer: None,
             election_due_us: 0,
+            outcome_due_us: None,
             heartbeat_due_us: u64::MAX,
+            lags: None,
             answered_round: (0, 0),
             reads: Reads::new(),
             lease: Lease::new(&config, is_sole_voter, now_us),
@@ -401,6 +411,9 @@ impl Core {
                 self.wake(now_us)
             }
             _ if now_us >= self.election_due_us && self.is_voting() => self.reset_election_timer(),
+            _ if now_us >= self.election_due_us && self.is_late_by_lag() => {
+                self.postpone_election()
+            }
             _ if now_us >= self.election_due_us => self.campaign(sizes),
             _ => {}
         }

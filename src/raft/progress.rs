@@ -114,6 +114,8 @@ pub(crate) struct Progress {
     pub(crate) is_empty_voter: bool,
     /// False for a peer of a release that does not report its delays (`fitness.rs`).
     pub(crate) reports_delays: bool,
+    /// When the peer last got a periodic heartbeat (`lag.rs`).
+    pub(crate) heartbeat_sent_us: u64,
     /// When the peer last replied in this term.
     pub(crate) contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in
@@ -150,6 +152,7 @@ impl Progress {
             connected: true,
             is_empty_voter: false,
             reports_delays: true,
+            heartbeat_sent_us: 0,
             contact_us: 0,
             progress_us: 0,
             congested_until_us: 0,

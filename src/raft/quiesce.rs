@@ -49,6 +49,8 @@ pub(super) struct Quiescence {
     busy_us: u64,
     /// As a leader: the number of the latest offer.
     offer: u64,
+    /// As a leader: when that offer was first sent.
+    offered_us: u64,
     /// As a leader: followers may be quiescent, since they got no heartbeat after that offer.
     is_offered: bool,
 }
@@ -135,7 +137,13 @@ impl Core {
     /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the
     /// heartbeat.
     pub(super) fn offer_quiescence(&mut self) -> bool {
-        if self.quiescence.is_offered {
+        // The acceptance of a lagging peer is late, so the offer stays open. Its repetitions serve
+        // as heartbeats.
+        let offered_us = self.quiescence.offered_us;
+        let is_repeated = self.quiescence.is_offered
+            && self.quiescence.busy_us < offered_us
+            && self.now_us < offered_us + self.longest_allowance_us();
+        if self.quiescence.is_offered && !is_repeated {
             self.quiescence.busy_us = self.now_us; // Not all peers have accepted the last offer.
         }
         if self.may_quiesce() {
@@ -145,7 +153,10 @@ impl Core {
             self.quiescence.is_offered = false;
             return false;
         }
-        self.quiescence.offer += 1;
+        if !is_repeated {
+            self.quiescence.offer += 1;
+            self.quiescence.offered_us = self.now_us;
+        }
         self.quiescence.is_offered = true;
         let max_wait_us = self.config.election_timeout_us / 4;
         self.heartbeat_due_us = self.now_us + self.config.heartbeat_us.max(max_wait_us);
@@ -155,7 +166,7 @@ impl Core {
             number: self.quiescence.offer,
         };
         for at in 0..self.peers.len() {
-            if self.is_present(&self.peers[at]) {
+            if self.is_present(&self.peers[at]) && (self.pace_heartbeat(at) || !is_repeated) {
                 self.send(self.peers[at].id, offer);
             }
         }
@@ -201,7 +212,7 @@ impl Core {
 
     /// Whether the peer has replied within the last election timeout, or is quiescent.
     pub(super) fn is_heard(&self, peer: &Progress) -> bool {
-        let silent_from_us = peer.contact_us + self.config.election_timeout_us;
+        let silent_from_us = peer.contact_us + self.timeout_of(peer.id);
         self.now_us < silent_from_us || self.quiescence.is_quiescent && self.is_present(peer)
     }
 

@@ -235,7 +235,8 @@ impl Core {
     pub(super) fn hand_over_if_stalled(&mut self) {
         let own = self.own_delays();
         let relief = self.comparison.relief.take();
-        if !self.is_stall(own.waiting_us(), 0) || self.is_transferring() {
+        let waiting_us = own.waiting_us().saturating_sub(self.own_allowance_us());
+        if !self.is_stall(waiting_us, 0) || self.is_transferring() {
             return;
         }
         // A stalled disk saves no vote, so the other voters must be able to elect a leader alone.

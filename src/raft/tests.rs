@@ -9,11 +9,12 @@
 //! | `fitness` | slow and hung disks, links and state machines |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `slow` | slow disks and far links: elections, probes, reads |
+//! | `lag` | overloaded hosts |
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `priority`, `fitness`, `slow` and `random` share the model in `cluster`, which checks
-//! the invariants at every step.
+//! `golden`, `priority`, `fitness`, `slow`, `lag` and `random` share the model in `cluster`, which
+//! checks the invariants at every step.
 
 mod cluster;
 mod divergence;
@@ -23,6 +24,7 @@ mod fitness;
 mod golden;
 mod heal;
 mod hostile;
+mod lag;
 mod priority;
 mod random;
 mod slow;

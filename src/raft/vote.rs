@@ -19,10 +19,11 @@ impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent
     /// with it.
     pub(super) fn has_live_leader(&self) -> bool {
-        let is_recent = |at: u64| self.now_us < at + self.config.election_timeout_us;
-        let is_heard =
-            self.quiescence.is_quiescent || self.leader_contact_us.is_some_and(is_recent);
-        self.leader.is_some() && is_heard
+        let Some(leader) = self.leader else {
+            return false;
+        };
+        let is_recent = |at: u64| self.now_us < at + self.timeout_of(leader);
+        self.quiescence.is_quiescent || self.leader_contact_us.is_some_and(is_recent)
     }
 
     /// Whether a log that ends with this term and index may get the vote. A candidate that lacks

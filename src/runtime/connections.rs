@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use net::{Lane, Net, SendError};
@@ -25,17 +25,29 @@ pub(crate) trait HasNetwork {
     fn network(&mut self) -> &mut Network;
 }
 
-/// Shows the thread of the connections that the one of the consensus stages is running, if these
-/// are two.
+/// Shows the thread of the connections that the one of the consensus stages is running, and how
+/// much it lags, if these are two.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConsensusPulse(Arc<AtomicBool>);
+pub(crate) struct ConsensusPulse {
+    has_run: Arc<AtomicBool>,
+    /// The longest lag since the last heartbeat.
+    lag_us: Arc<AtomicU64>,
+}
 
 /// The thread of the consensus stages sets the pulse for all its groups.
 impl Common<Consensus> for ConsensusPulse {
     fn reap(&mut self) {
-        if !self.0.load(Ordering::Relaxed) {
-            self.0.store(true, Ordering::Release);
+        if !self.has_run.load(Ordering::Relaxed) {
+            self.has_run.store(true, Ordering::Release);
         }
+    }
+
+    fn tick(&mut self, groups: &mut Groups<Consensus>, now_us: u64) -> usize {
+        let lag_us = groups.take_lag_us(now_us);
+        if lag_us > 0 {
+            self.lag_us.fetch_max(lag_us, Ordering::Relaxed);
+        }
+        0
     }
 }
 
@@ -200,8 +212,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     fn opened(&mut self, agent: &mut A) {
         let network = agent.network();
         let (announcement, members) = (network.announcement(), network.members());
-        let timeout_us = network.election_timeout_us();
-        self.multiplexer.open(announcement, timeout_us);
+        self.multiplexer.open(network);
         self.set_members(announcement.group, members);
         network.tell_member_status(self);
     }
@@ -235,9 +246,16 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
             consensus,
             ..
         } = self;
+        if now_us >= multiplexer.deadline_us() {
+            // A message waits on both threads.
+            let other_us = consensus
+                .as_ref()
+                .map_or(0, |(pulse, _)| pulse.lag_us.swap(0, Ordering::Relaxed));
+            multiplexer.note_lag(groups.take_lag_us(now_us) + other_us);
+        }
         let is_running = || {
             consensus.as_ref().is_none_or(|(pulse, thread)| {
-                let has_run = pulse.0.swap(false, Ordering::Acquire);
+                let has_run = pulse.has_run.swap(false, Ordering::Acquire);
                 thread.wake(); // An idle thread runs for the next heartbeat.
                 has_run
             })

@@ -19,6 +19,7 @@ pub(crate) mod listen;
 mod loan;
 mod long_turns;
 pub(crate) mod resources;
+mod round;
 pub(crate) mod scheduler;
 pub(crate) mod threads;
 mod watchdog;

@@ -16,6 +16,7 @@ use crate::error::Fault;
 use crate::flow::shared::{Shared, Stop};
 use crate::request::own_thread::{Current, HostNumber};
 use crate::runtime::group::shutdown::Ending;
+use crate::runtime::round::Round;
 use crate::util::clock::micros;
 use crate::util::panic;
 
@@ -134,7 +135,7 @@ pub(crate) struct Part<A> {
 
 struct Entry<A> {
     part: Part<A>,
-    /// The group is in `Groups::next`.
+    /// The group is in `Groups::next`, or has not ended the turn that it got from there.
     is_next: bool,
     /// The group's last turn did something.
     has_worked: bool,
@@ -152,8 +153,10 @@ pub(crate) struct Groups<A> {
     numbers: BTreeMap<u32, u32>,
     /// The groups to poll in the next turn.
     next: Vec<usize>,
-    /// The groups of the current turn.
+    /// The groups of the current turn, if they are fewer than [`MANY`].
     current: Vec<usize>,
+    /// Otherwise they are here, and precede `next` for as many turns as they need.
+    round: Round,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
     /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more
@@ -168,6 +171,7 @@ impl<A: Agent> Groups<A> {
             numbers: BTreeMap::new(),
             next: Vec::new(),
             current: Vec::new(),
+            round: Round::default(),
             ended: Vec::new(),
             timers: BinaryHeap::new(),
         }
@@ -293,7 +297,12 @@ impl<A: Agent> Groups<A> {
     }
 
     pub(super) fn has_next(&self) -> bool {
-        !self.next.is_empty()
+        !self.next.is_empty() || !self.round.is_over()
+    }
+
+    /// The longest lag of this thread since the last call.
+    pub(super) fn take_lag_us(&mut self, now_us: u64) -> u64 {
+        self.round.take_lag_us(now_us)
     }
 
     /// The id of a group that has ended.
@@ -303,31 +312,35 @@ impl<A: Agent> Groups<A> {
 
     /// Gives a turn to each group that is to be polled. Returns how much they did. Many of them
     /// also end it here: then `unmark` is called for each, to forget that its stages have woken
-    /// each other.
+    /// each other. Those for which `clock` leaves no time come first in the next call.
     pub(crate) fn turn(
         &mut self,
         common: &mut A::Common,
         now_us: u64,
+        clock: impl Fn() -> u64,
         mut unmark: impl FnMut(usize),
     ) -> usize {
-        std::mem::swap(&mut self.next, &mut self.current);
+        if self.round.is_over() && self.next.len() >= MANY {
+            self.round.begin(now_us, &mut self.next);
+        }
         let mut work = 0;
-        if self.current.len() < MANY {
+        if self.round.is_over() {
+            std::mem::swap(&mut self.next, &mut self.current);
             for at in 0..self.current.len() {
                 work += self.run(self.current[at], |agent| agent.turn(common, now_us));
             }
             return work;
         }
-        let mut current = std::mem::take(&mut self.current);
-        for number in current.drain(..) {
+        let mut next = self.round.begin_slice(now_us, clock());
+        while let Some(number) = next {
             work += self.run(number, |agent| agent.turn(common, now_us));
             work += self.run(number, |agent| agent.flush(now_us));
             if A::KNOWS_ITS_WORK {
                 unmark(number);
             }
             self.settle(number, now_us);
+            next = self.round.next(clock());
         }
-        self.current = current;
         work
     }
 

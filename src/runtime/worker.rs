@@ -194,7 +194,8 @@ impl<A: Agent> Worker<A> {
         let received = self.common.receive(&mut self.groups);
         let received = received + self.common.tick(&mut self.groups, now_us);
         let unmark = |number| self.ready.unmark(number);
-        let work = self.groups.turn(&mut self.common, now_us, unmark);
+        let clock = || self.clock.now_us();
+        let work = self.groups.turn(&mut self.common, now_us, clock, unmark);
         if work > 0 {
             self.common.send();
         }

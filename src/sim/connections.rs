@@ -116,8 +116,7 @@ impl SimConnections {
     /// A group was opened here: dials its members. The next poll tells the peers of the group.
     pub(crate) fn open(&mut self, network: &Network) {
         let announcement = network.announcement();
-        let timeout_us = network.election_timeout_us();
-        self.multiplexer.open(announcement, timeout_us);
+        self.multiplexer.open(network);
         self.set_members(announcement.group, network.members());
     }
 
@@ -144,6 +143,12 @@ impl SimConnections {
     /// When [`SimConnections::exchange_heartbeats`] has something to do.
     pub(crate) fn deadline_us(&self) -> u64 {
         self.multiplexer.deadline_us()
+    }
+
+    /// Takes the time in which each group with work gets one turn, for the next heartbeat.
+    #[cfg(test)]
+    pub(crate) fn note_lag(&mut self, lag_us: u64) {
+        self.multiplexer.note_lag(lag_us);
     }
 
     /// Shows the other hosts that this one runs its groups. `is_running`: the thread of the

@@ -35,6 +35,8 @@ mod host;
 mod invariants;
 mod journal;
 #[cfg(test)]
+mod lag_tests;
+#[cfg(test)]
 mod level_tests;
 pub mod linear;
 mod machine;

@@ -51,7 +51,7 @@ impl StateMachine for Stateless {
 }
 
 /// Three nodes that have applied a command, their leader, and a follower.
-fn cluster(configure: impl FnOnce(&mut GroupConfig)) -> (TestCluster, NodeId, NodeId) {
+pub(super) fn cluster(configure: impl FnOnce(&mut GroupConfig)) -> (TestCluster, NodeId, NodeId) {
     let mut cluster = TestCluster::configured(1, 3, Stateless::default, |config| {
         config.trailing_entries = 0;
         configure(config);
@@ -71,7 +71,7 @@ fn replica(id: NodeId) -> Replica {
     Replica::of(0, id.0.into())
 }
 
-fn host(id: NodeId) -> usize {
+pub(super) fn host(id: NodeId) -> usize {
     replica(id).host
 }
 

@@ -10,7 +10,7 @@ use crate::types::StateDigest;
 use crate::wire::delays::{self, DELAYS};
 use crate::wire::digest::{self, DIGEST, DigestMessage};
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
-use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
+use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT, HostHeartbeat};
 use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::presence::{self, Announcement, GroupRefusal, Opening};
 use crate::wire::ready::{self, READY, ReadyMessage};
@@ -93,9 +93,13 @@ fn lines() -> String {
         presence::refuse(6, 4, refusal).as_ref(),
         &refusal,
     );
+    let heartbeat = HostHeartbeat {
+        interval_us: 200_000,
+        ..HostHeartbeat::default()
+    };
     add(
         HOST_HEARTBEAT,
-        host_heartbeat::encode(200_000, false).as_ref(),
+        host_heartbeat::encode(heartbeat).as_ref(),
         &"host heartbeat, the next in 200 ms",
     );
     let (version, value) = (2, 0xD16E57);
@@ -155,7 +159,10 @@ fn lines() -> String {
         &head,
         &"the opening with a place, and version 3 of the commands",
     );
-    let head = host_heartbeat::encode(200_000, true);
+    let head = host_heartbeat::encode(HostHeartbeat {
+        asks_for_pieces: true,
+        ..heartbeat
+    });
     add(
         HOST_HEARTBEAT,
         head.as_ref(),
@@ -183,6 +190,15 @@ fn lines() -> String {
         &message,
     );
     add(MEMBER_MESSAGE, &[], &"message of the embedder");
+    let head = host_heartbeat::encode(HostHeartbeat {
+        lag_us: 500_000,
+        ..heartbeat
+    });
+    add(
+        HOST_HEARTBEAT,
+        head.as_ref(),
+        &"host heartbeat with a lag of 500 ms",
+    );
     lines
 }
 

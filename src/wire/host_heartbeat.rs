@@ -5,23 +5,60 @@ use crate::wire::{Head, HeadError, at_least};
 
 /// The host runs its groups.
 pub(crate) const HOST_HEARTBEAT: u8 = 0xE3;
-/// A bit of the flags, which are left out if none is set.
+/// A bit of the flags.
 const ASKS_FOR_PIECES: u8 = 1;
 
-/// The head: the time until the next one, in microseconds, and whether the sender asks for long
-/// frames in pieces.
-pub(crate) fn encode(interval_us: u64, asks_for_pieces: bool) -> Head {
+/// The head of the frame.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HostHeartbeat {
+    /// The time until the next one.
+    pub(crate) interval_us: u64,
+    /// The sender asks for long frames in pieces.
+    pub(crate) asks_for_pieces: bool,
+    /// The sender's lag (`raft/lag.rs`).
+    pub(crate) lag_us: u64,
+}
+
+/// Encodes the head: the interval, the flags and the lag. Zeros at the end are left out.
+pub(crate) fn encode(heartbeat: HostHeartbeat) -> Head {
+    let flags = u64::from(heartbeat.asks_for_pieces) * u64::from(ASKS_FOR_PIECES);
     let mut head = Head::default();
-    head.u64s([interval_us]);
-    if asks_for_pieces {
-        head.u64s([ASKS_FOR_PIECES.into()]);
+    head.u64s([heartbeat.interval_us]);
+    if heartbeat.lag_us > 0 {
+        head.u64s([flags, heartbeat.lag_us]);
+    } else if flags > 0 {
+        head.u64s([flags]);
     }
     head
 }
 
 /// Decodes the head. A later version may append something.
-pub(crate) fn decode(head: &[u8]) -> Result<(u64, bool), HeadError> {
-    let ([interval_us], flags) = at_least(HOST_HEARTBEAT, head)?;
-    let asks_for_pieces = flags.first().is_some_and(|low| low & ASKS_FOR_PIECES != 0);
-    Ok((interval_us, asks_for_pieces))
+pub(crate) fn decode(head: &[u8]) -> Result<HostHeartbeat, HeadError> {
+    let ([interval_us], rest) = at_least(HOST_HEARTBEAT, head)?;
+    Ok(HostHeartbeat {
+        interval_us,
+        asks_for_pieces: rest.first().is_some_and(|low| low & ASKS_FOR_PIECES != 0),
+        lag_us: at_least(HOST_HEARTBEAT, rest).map_or(0, |([_flags, lag_us], _)| lag_us),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_and_lag_are_optional() {
+        for (asks_for_pieces, lag_us, bytes) in
+            [(false, 0, 8), (true, 0, 16), (false, 7, 24), (true, 7, 24)]
+        {
+            let heartbeat = HostHeartbeat {
+                interval_us: 200,
+                asks_for_pieces,
+                lag_us,
+            };
+            let head = encode(heartbeat);
+            assert_eq!(head.as_ref().len(), bytes);
+            assert_eq!(decode(head.as_ref()), Ok(heartbeat));
+        }
+    }
 }

@@ -56,9 +56,24 @@ macro_rules! duties {
 }
 
 duties! {
-    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, LoadTimer, TrimTimer, ReviewTimer, Pacing, Fitness;
+    always: HostLags, LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, LoadTimer, TrimTimer, ReviewTimer, Pacing, Fitness;
     with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, Version, BulkMessages, Proposals,
         JointChange, LifeCycle, LeadershipTransfer, ReadAhead, Trimming, Status;
+}
+
+/// Tells the core how much the hosts lag, before its timers run.
+struct HostLags;
+
+impl Duty for HostLags {
+    fn poll(engine: &mut Engine, _: &mut Inputs, _: u64) -> usize {
+        if let Some(lags) = engine.shared.lags.get()
+            && lags.version() != engine.lags_version
+        {
+            engine.lags_version = lags.version();
+            engine.core.set_lags(lags.get());
+        }
+        0
+    }
 }
 
 /// Tells the apply stage when this node begins or ceases to lead.

@@ -169,6 +169,8 @@ struct Engine {
     log_clock: LogClock,
     /// `Watermarks::durable_write` as last reported to the core.
     durable_write: u64,
+    /// `PublishedLags::version` as last reported to the core.
+    lags_version: u64,
     retention: Retention,
     state_ahead: Option<Box<reads::StateAhead>>,
     /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by
@@ -272,6 +274,7 @@ impl Consensus {
             next_read: context.nonce >> 2,
             log_clock: LogClock::new(config.host.id, config.group.id, last_time_us),
             durable_write: 0,
+            lags_version: 0,
             retention: Retention::new(
                 options
                     .catch_up_bytes

@@ -8,15 +8,25 @@
 //! Silence is counted in intervals of this host, and not by the clock: after this host has been
 //! suspended, it looks at what has arrived meanwhile before it takes a peer for silent.
 //!
+//! A heartbeat also announces the host's lag, for which the timeouts of awake groups allow
+//! (`raft/lag.rs`). The announced lag follows the measured one quickly upwards and slowly
+//! downwards, so it outlasts the messages that it has delayed.
+//!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::raft::Lags;
 
 /// Heartbeats per election timeout.
 const PER_TIMEOUT: u64 = 5;
 /// After this many intervals without a heartbeat a host is silent. That is before the election
 /// timeout is over.
 const SILENT_INTERVALS: u64 = 4;
+/// The lag falls by one interval in this many.
+const LAG_DECAY_INTERVALS: u64 = 4;
+/// The longest lag, in intervals. It is more than the groups allow for, and bounds the decay.
+const MAX_LAG_INTERVALS: u64 = 8 * PER_TIMEOUT;
 
 /// A connected host.
 #[derive(Debug, Default)]
@@ -24,6 +34,8 @@ struct Peer {
     /// The time between two of the host's heartbeats. It follows from the groups that are open
     /// there.
     interval_us: u64,
+    /// The lag that the host has last announced.
+    lag_us: u64,
     silent_us: u64,
     /// The host's silence is reported when it is this long.
     report_us: u64,
@@ -31,30 +43,51 @@ struct Peer {
     received: (u64, usize),
 }
 
+impl Peer {
+    /// The time without a heartbeat after which the host is silent. The heartbeats of a lagging
+    /// host are late too. It gets up to twice the time, which is less than the longest election
+    /// timer.
+    fn silence_limit_us(&self, own_interval_us: u64) -> u64 {
+        let usual_us = SILENT_INTERVALS.saturating_mul(own_interval_us.max(self.interval_us));
+        usual_us.saturating_add(self.lag_us.min(usual_us))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct HostHeartbeats {
     /// The election timeout of each open group.
     timeouts: BTreeMap<u32, u64>,
+    /// The same as `(timeout, group)`, the shortest first.
+    by_timeout: BTreeSet<(u64, u32)>,
     /// The time between two heartbeats of this host: a part of the shortest timeout.
     interval_us: u64,
     due_us: u64,
+    /// The longest lag that was measured in this interval.
+    measured_us: u64,
+    /// The smoothed lag of this host.
+    lag_us: u64,
     peers: BTreeMap<u64, Peer>,
 }
 
 impl HostHeartbeats {
     pub(crate) fn open(&mut self, group: u32, election_timeout_us: u64) {
-        self.timeouts.insert(group, election_timeout_us);
+        if let Some(before_us) = self.timeouts.insert(group, election_timeout_us) {
+            self.by_timeout.remove(&(before_us, group));
+        }
+        self.by_timeout.insert((election_timeout_us, group));
         self.follow_timeouts();
     }
 
     pub(crate) fn close(&mut self, group: u32) {
-        self.timeouts.remove(&group);
+        if let Some(timeout_us) = self.timeouts.remove(&group) {
+            self.by_timeout.remove(&(timeout_us, group));
+        }
         self.follow_timeouts();
     }
 
     fn follow_timeouts(&mut self) {
-        let shortest = self.timeouts.values().min();
-        let interval_us = shortest.map_or(0, |timeout| timeout.div_ceil(PER_TIMEOUT));
+        let shortest = self.by_timeout.first();
+        let interval_us = shortest.map_or(0, |(timeout, _)| timeout.div_ceil(PER_TIMEOUT));
         if interval_us != self.interval_us {
             (self.interval_us, self.due_us) = (interval_us, 0);
         }
@@ -69,10 +102,11 @@ impl HostHeartbeats {
     }
 
     /// A heartbeat has arrived; the next one follows after `interval_us`.
-    pub(crate) fn received(&mut self, peer: u64, interval_us: u64) {
+    pub(crate) fn received(&mut self, peer: u64, interval_us: u64, lag_us: u64) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             *peer = Peer {
                 interval_us,
+                lag_us,
                 ..Peer::default()
             };
         }
@@ -97,7 +131,41 @@ impl HostHeartbeats {
         for peer in self.peers.values_mut() {
             peer.silent_us += self.interval_us;
         }
+        // It rises by one election timeout at most: a host that was suspended is not overloaded.
+        let highest_us = self.lag_us + PER_TIMEOUT * self.interval_us;
+        let lowest_us = self
+            .lag_us
+            .saturating_sub(self.interval_us.div_ceil(LAG_DECAY_INTERVALS));
+        let lag_us = std::mem::take(&mut self.measured_us).clamp(lowest_us, highest_us);
+        self.lag_us = lag_us.min(MAX_LAG_INTERVALS * self.interval_us);
         Some(self.interval_us)
+    }
+
+    /// Takes a measurement of this host's lag.
+    pub(crate) fn note_lag(&mut self, lag_us: u64) {
+        self.measured_us = self.measured_us.max(lag_us);
+    }
+
+    /// The lag to announce. Less than a tenth of an election timeout counts as none.
+    pub(crate) fn lag_us(&self) -> u64 {
+        if self.lag_us < self.interval_us / 2 {
+            0
+        } else {
+            self.lag_us
+        }
+    }
+
+    /// The lags of this host and of the peers that are not silent; `None` if all are zero.
+    pub(crate) fn lags(&self) -> Option<Lags> {
+        let peers = self.peers.iter();
+        let alive = peers.filter(|(_, it)| it.silent_us < it.silence_limit_us(self.interval_us));
+        let peers = alive.map(|(&id, peer)| (id, peer.lag_us));
+        let own_us = self.lag_us();
+        let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
+        has_lag.then(|| Lags {
+            own_us,
+            peers: peers.collect(),
+        })
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = u64> {
@@ -124,7 +192,7 @@ impl HostHeartbeats {
     pub(crate) fn take_silent(&mut self) -> Option<(u64, u64)> {
         let own_us = self.interval_us;
         self.peers.iter_mut().find_map(|(&id, peer)| {
-            let limit_us = SILENT_INTERVALS.saturating_mul(own_us.max(peer.interval_us));
+            let limit_us = peer.silence_limit_us(own_us);
             if peer.silent_us < limit_us.max(peer.report_us) {
                 return None;
             }
@@ -157,21 +225,21 @@ mod tests {
         host.connected(2);
         host.connected(3);
         for _ in 0..10 {
-            host.received(2, 200);
-            host.received(3, 200);
+            host.received(2, 200, 0);
+            host.received(3, 200, 0);
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
         for _ in 0..2 {
-            host.received(2, 200);
+            host.received(2, 200, 0);
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
-        host.received(2, 200);
+        host.received(2, 200, 0);
         assert_eq!(run(&mut host, &mut now_us, 1), [(3, 800)]);
-        host.received(2, 200);
+        host.received(2, 200, 0);
         let silent = run(&mut host, &mut now_us, 4);
         assert_eq!(silent, [(2, 800), (3, 1_600)]);
         host.disconnected(3);
-        host.received(2, 200);
+        host.received(2, 200, 0);
         assert_eq!(run(&mut host, &mut now_us, 3), []);
     }
 
@@ -191,14 +259,51 @@ mod tests {
         host.open(1, 10_000);
         host.open(2, 1_000);
         host.connected(2);
-        host.received(2, 2_000);
+        host.received(2, 2_000, 0);
         assert_eq!(run(&mut host, &mut now_us, 39), []);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
         host.close(2);
-        host.received(2, 2_000);
+        host.received(2, 2_000, 0);
         assert_eq!(run(&mut host, &mut now_us, 3), []);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
         host.close(1);
         assert_eq!(host.deadline_us(), u64::MAX);
+    }
+
+    #[test]
+    fn a_lag_rises_by_steps_is_bounded_and_decays() {
+        let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
+        host.open(1, 1_000);
+        host.connected(2);
+        let mut measure = |lag_us, intervals| {
+            for _ in 0..intervals {
+                host.note_lag(lag_us);
+                host.note_lag(0);
+                run(&mut host, &mut now_us, 1);
+            }
+            host.lags().map(|lags| lags.own_us)
+        };
+        assert_eq!(measure(99, 5), None);
+        assert_eq!(measure(500, 1), Some(500));
+        assert_eq!(measure(u64::MAX, 1), Some(1_500));
+        assert_eq!(measure(u64::MAX, 20), Some(8_000));
+        assert_eq!(measure(0, 20), Some(7_000));
+        assert_eq!(measure(0, 140), None);
+    }
+
+    #[test]
+    fn the_lag_of_a_peer_ends_with_its_silence_or_its_connection() {
+        let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
+        host.open(1, 1_000);
+        host.connected(2);
+        host.received(2, 200, u64::MAX);
+        assert_eq!(run(&mut host, &mut now_us, 7), []);
+        assert_eq!(host.lags().expect("it lags").peers, [(2, u64::MAX)]);
+        assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
+        assert_eq!(host.lags(), None);
+        host.received(2, 200, 500);
+        assert!(host.lags().is_some());
+        host.connected(2);
+        assert_eq!(host.lags(), None);
     }
 }

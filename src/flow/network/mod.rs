@@ -146,10 +146,6 @@ impl Network {
         }
     }
 
-    pub(crate) fn election_timeout_us(&self) -> u64 {
-        self.election_timeout_us
-    }
-
     /// The nodes to dial: the members, and those on the start list.
     pub(crate) fn members(&self) -> Arc<Membership> {
         self.inbound.statuses.dialed.nodes()

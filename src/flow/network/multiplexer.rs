@@ -5,6 +5,7 @@
 //! simulator has its own network.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use net::{Event, Lane, SendError};
 
@@ -14,7 +15,8 @@ use crate::flow::network::link::{Lanes, LinkEvent, Outgoing};
 use crate::flow::network::outbox::{LANE_BYTES, Outbox};
 use crate::flow::network::pieces::Assembler;
 use crate::flow::network::presence::{GroupEvent, Presence};
-use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
+use crate::flow::shared::lags::PublishedLags;
+use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT, HostHeartbeat};
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::piece::PIECE;
 use crate::wire::presence::{Announcement, is_presence};
@@ -34,8 +36,9 @@ pub(crate) trait OpenGroups {
 pub(crate) struct Multiplexer {
     presence: Presence,
     heartbeats: HostHeartbeats,
+    lags: Arc<PublishedLags>,
     /// Member statuses that wait for room in a lane, by peer and group.
-    statuses: BTreeMap<(u64, u32), Vec<u8>>,
+    statuses: BTreeMap<u64, BTreeMap<u32, Vec<u8>>>,
     /// By peer, once its link has been full.
     outboxes: BTreeMap<u64, Outbox>,
     /// By peer, while its frames are slow.
@@ -48,6 +51,7 @@ impl Multiplexer {
         Self {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
+            lags: Arc::default(),
             statuses: BTreeMap::new(),
             outboxes: BTreeMap::new(),
             assemblers: BTreeMap::new(),
@@ -56,16 +60,20 @@ impl Multiplexer {
     }
 
     /// A group was opened here. [`Multiplexer::announce`] tells the peers.
-    pub(crate) fn open(&mut self, announcement: Announcement, election_timeout_us: u64) {
+    pub(crate) fn open(&mut self, network: &Network) {
+        let announcement = network.announcement();
+        network.shared.lags.get_or_init(|| self.lags.clone());
         self.heartbeats
-            .open(announcement.group, election_timeout_us);
+            .open(announcement.group, network.election_timeout_us);
         self.presence.open(announcement);
     }
 
     /// A group was closed here, or has failed.
     pub(crate) fn close(&mut self, group: u32) {
         self.heartbeats.close(group);
-        self.statuses.retain(|&(_, of), _| of != group);
+        for statuses in self.statuses.values_mut() {
+            statuses.remove(&group);
+        }
         self.withdraw(group);
     }
 
@@ -134,7 +142,8 @@ impl Multiplexer {
     /// Queues a group's member status for [`Multiplexer::announce`], in place of an earlier one.
     pub(crate) fn queue_member_status(&mut self, peer: u64, group: u32, head: &[u8]) {
         if self.passes(peer, group, MEMBER_STATUS) {
-            self.statuses.insert((peer, group), head.to_vec());
+            let statuses = self.statuses.entry(peer).or_default();
+            statuses.insert(group, head.to_vec());
         }
     }
 
@@ -189,7 +198,7 @@ impl Multiplexer {
                 self.heartbeats.disconnected(peer);
                 self.outboxes.remove(&peer);
                 self.assemblers.remove(&peer);
-                self.statuses.retain(|&(to, _), _| to != peer);
+                self.statuses.remove(&peer);
             }
             Event::Refused {
                 peer,
@@ -307,8 +316,14 @@ impl Multiplexer {
 
     fn take_heartbeat(&mut self, peer: u64, head: &[u8]) {
         // Without a valid one, the peer is silent in the end.
-        if let Ok((interval_us, asks_for_pieces)) = host_heartbeat::decode(head) {
-            self.heartbeats.received(peer, interval_us);
+        if let Ok(HostHeartbeat {
+            interval_us,
+            asks_for_pieces,
+            lag_us,
+        }) = host_heartbeat::decode(head)
+        {
+            self.heartbeats.received(peer, interval_us, lag_us);
+            self.lags.set(self.heartbeats.lags());
             if asks_for_pieces || self.outboxes.contains_key(&peer) {
                 self.outboxes.entry(peer).or_default().splitter.is_asked = asks_for_pieces;
             }
@@ -321,8 +336,14 @@ impl Multiplexer {
     /// call.
     pub(crate) fn announce(&mut self, mut send: impl FnMut(u64, u32, u8, &[u8]) -> bool) {
         if !self.statuses.is_empty() {
-            self.statuses
-                .retain(|&(peer, group), head| !send(peer, group, MEMBER_STATUS, head));
+            self.statuses.retain(|&peer, statuses| {
+                while let Some(first) = statuses.first_entry()
+                    && send(peer, *first.key(), MEMBER_STATUS, first.get())
+                {
+                    first.remove();
+                }
+                !statuses.is_empty()
+            });
         }
         self.presence
             .send(|peer, kind, head| send(peer, 0, kind, head));
@@ -331,6 +352,11 @@ impl Multiplexer {
     /// When [`Multiplexer::exchange_heartbeats`] has something to do.
     pub(crate) fn deadline_us(&self) -> u64 {
         self.heartbeats.deadline_us()
+    }
+
+    /// Takes a measurement of this host's lag (`raft/lag.rs`), for the next heartbeat.
+    pub(crate) fn note_lag(&mut self, lag_us: u64) {
+        self.heartbeats.note_lag(lag_us);
     }
 
     /// Sends each connected host a heartbeat if one is due, and tells the groups which hosts are
@@ -350,7 +376,11 @@ impl Multiplexer {
         if is_running() {
             for to in self.heartbeats.peers() {
                 let asks_for_pieces = self.assemblers.get(&to).is_some_and(Assembler::asks);
-                let head = host_heartbeat::encode(interval_us, asks_for_pieces);
+                let head = host_heartbeat::encode(HostHeartbeat {
+                    interval_us,
+                    asks_for_pieces,
+                    lag_us: self.heartbeats.lag_us(),
+                });
                 // Without room, the peer does not even take small messages.
                 let _ = lanes.push(Outgoing {
                     to,
@@ -375,6 +405,7 @@ impl Multiplexer {
                 deliver(groups, group, LinkEvent::Sending { peer, frame });
             }
         }
+        self.lags.set(self.heartbeats.lags());
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
             let node = self.presence.node();
             tracing::debug!(node, peer, silent_us, "peer silent");

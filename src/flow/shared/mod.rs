@@ -8,6 +8,7 @@ pub(crate) mod exports;
 pub(crate) mod failures;
 pub(crate) mod fitness;
 pub(crate) mod intake;
+pub(crate) mod lags;
 pub(crate) mod messages;
 pub(crate) mod readiness;
 pub(crate) mod refusals;
@@ -106,6 +107,8 @@ pub(crate) struct Shared {
     pub(crate) exports: Exports,
     pub(crate) subscribers: Subscribers,
     pub(crate) budgets: Arc<Budgets>,
+    /// Set when the group joins the connections of its host.
+    pub(crate) lags: OnceLock<Arc<lags::PublishedLags>>,
     pub(crate) report: Report,
     pub(crate) ack_metadata: AckMetadata,
     pub(crate) digests: Digests,
@@ -210,6 +213,7 @@ impl Shared {
                 &state.holds,
             ),
             budgets: context.budgets.clone(),
+            lags: OnceLock::new(),
             report,
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),

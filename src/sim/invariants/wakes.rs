@@ -148,7 +148,7 @@ impl StageThread {
         let groups = &mut self.groups;
         self.ready.take(|number| groups.poll_next(number));
         groups.poll_due(now_us);
-        groups.turn(&mut (), now_us, |_| ());
+        groups.turn(&mut (), now_us, || now_us, |_| ());
         groups.end_turn(now_us);
         while groups.take_ended().is_some() {}
     }

@@ -1,0 +1,108 @@
+//! Timeouts on overloaded hosts. Not in the paper.
+//!
+//! The *lag* of a host is the time that its threads need to give each group with work one turn.
+//! Every message waits about that long, so with thousands of busy groups a heartbeat is late
+//! although nothing has failed. Elections would add work, and make more heartbeats late.
+//!
+//! Hosts therefore announce their lag (`flow/network/host_heartbeats.rs`). A node that waits for a
+//! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A leader also
+//! sends a lagging peer no more heartbeats than the peer has turns.
+//!
+//! # Invariants
+//!
+//! - Without lag, nothing here has any effect.
+//! - A peer whose host is silent or disconnected has no allowance.
+//! - The allowance is bounded, and counts from the group's own last message. So a live host cannot
+//!   cover for a group that has stalled or stepped down, and no message has to say that it has.
+//! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes none.
+//! - The heartbeat's timer keeps its pace, for lease requests and transfers. Leases, reads and
+//!   commits do not depend on any lag.
+//!
+//! Tests: `tests/lag.rs`.
+
+use std::sync::Arc;
+
+use crate::raft::Core;
+
+/// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
+/// so may the timer or the flush that precedes it.
+const ALLOWED_LAGS: u64 = 4;
+/// The longest allowance in election timeouts, whatever a peer announces.
+pub(super) const MAX_ALLOWED_TIMEOUTS: u64 = 30;
+
+/// The lags that a host knows at one moment.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Lags {
+    pub(crate) own_us: u64,
+    /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
+    pub(crate) peers: Vec<(u64, u64)>,
+}
+
+impl Core {
+    /// Replaces the known lags. `None`: no host lags.
+    pub(crate) fn set_lags(&mut self, lags: Option<Arc<Lags>>) {
+        self.lags = lags;
+    }
+
+    /// The lag of a peer's host, if any host lags and this one is alive.
+    fn lag_of(&self, id: u64) -> Option<u64> {
+        let peers = &self.lags.as_ref()?.peers;
+        let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
+        self.is_connected(id).then_some(peers[at].1)
+    }
+
+    /// How much longer than usual a message of the peer may take.
+    fn allowance_us(&self, id: u64) -> u64 {
+        let Some((lags, peer_us)) = self.lags.as_ref().zip(self.lag_of(id)) else {
+            return 0;
+        };
+        let both_us = lags.own_us.saturating_add(peer_us);
+        let max_us = MAX_ALLOWED_TIMEOUTS * self.config.election_timeout_us;
+        both_us.saturating_mul(ALLOWED_LAGS).min(max_us)
+    }
+
+    /// The longest allowance of any peer.
+    pub(super) fn longest_allowance_us(&self) -> u64 {
+        let allowances = self.peers.iter().map(|peer| self.allowance_us(peer.id));
+        allowances.max().unwrap_or(0)
+    }
+
+    /// How much longer than usual this node may take to notice that its own work is done.
+    pub(super) fn own_allowance_us(&self) -> u64 {
+        self.lags.as_ref().map_or(0, |it| ALLOWED_LAGS * it.own_us)
+    }
+
+    /// How long a peer counts as heard after its last message.
+    pub(super) fn timeout_of(&self, id: u64) -> u64 {
+        self.config.election_timeout_us + self.allowance_us(id)
+    }
+
+    /// Whether lag explains why the election timer has expired.
+    pub(super) fn is_late_by_lag(&self) -> bool {
+        if let Some(leader) = self.leader {
+            return self.allowance_us(leader) > 0 && self.has_live_leader();
+        }
+        let allowance_us = self.longest_allowance_us();
+        let is_open = |due_us| self.now_us < due_us + allowance_us;
+        allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
+    }
+
+    /// Postpones the election only briefly: the allowance ends as soon as a host falls silent.
+    pub(super) fn postpone_election(&mut self) {
+        let fifth = self.config.election_timeout_us.div_ceil(5);
+        self.election_due_us = self.now_us + fifth + self.rng.below(fifth);
+    }
+
+    /// Whether a peer gets the periodic heartbeat or offer that is due now; notes it if so.
+    pub(super) fn pace_heartbeat(&mut self, at: usize) -> bool {
+        let lag_us = self.lag_of(self.peers[at].id).unwrap_or(0);
+        // A follower samples its fitness in the turns that heartbeats cause.
+        let pause_us = lag_us.min(self.config.election_timeout_us);
+        let peer = &mut self.peers[at];
+        let is_due = self.now_us.saturating_sub(peer.heartbeat_sent_us) >= pause_us;
+        if is_due {
+            peer.heartbeat_sent_us = self.now_us;
+        }
+        is_due
+    }
+}

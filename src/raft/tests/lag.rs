@@ -1,0 +1,253 @@
+//! Groups on overloaded hosts: a node gets one turn in each round of its host.
+
+use std::sync::Arc;
+
+use super::cluster::{Cluster, Envelope, config};
+use crate::raft::lag::MAX_ALLOWED_TIMEOUTS;
+use crate::raft::{Core, CoreConfig, Lags, Membership, Message};
+
+/// The election timeout of [`config`].
+const TIMEOUT_MS: u64 = 100;
+const IDS: [u64; 3] = [1, 2, 3];
+
+/// Three voters. Node 1 leads at first, in term 1.
+struct Lagging {
+    cluster: Cluster,
+    /// The length of each host's rounds.
+    round_ms: [u64; 3],
+    is_lost: fn(&Envelope) -> bool,
+    delivered: Vec<Envelope>,
+}
+
+impl Lagging {
+    fn new(config: CoreConfig, round_ms: [u64; 3]) -> Self {
+        let membership = Membership {
+            voters: IDS.into(),
+            ..Membership::default()
+        };
+        let mut group = Self {
+            cluster: Cluster::new(membership, &[], config),
+            round_ms: [0; 3],
+            is_lost: |_| false,
+            delivered: Vec::new(),
+        };
+        group.cluster.is_traced = false;
+        // A node that grants leases does not vote right after its start.
+        group.cluster.now_us = TIMEOUT_MS * 1000;
+        for id in IDS {
+            for peer in IDS.into_iter().filter(|peer| *peer != id) {
+                group.cluster.peer_up(id, peer);
+            }
+            group.cluster.input(id).0.reset_election_timer();
+        }
+        group.cluster.campaign(1);
+        group.run(30);
+        assert_eq!(group.cluster.leader(), Some(1));
+        group.delivered.clear();
+        group.round_ms = round_ms;
+        group.announce(round_ms, &IDS);
+        group
+    }
+
+    /// Tells all nodes the lags. The hosts that are not `alive` are silent.
+    fn announce(&mut self, lag_ms: [u64; 3], alive: &[u64]) {
+        let lag_us = |id: u64| lag_ms[id as usize - 1] * 1000;
+        for id in IDS {
+            let peers = alive.iter().filter(|peer| **peer != id);
+            let peers = peers.map(|&peer| (peer, lag_us(peer))).collect();
+            let lags = Arc::new(Lags {
+                own_us: lag_us(id),
+                peers,
+            });
+            self.cluster
+                .call(id, |core, _, _| core.set_lags(Some(lags)));
+        }
+    }
+
+    fn core(&self, id: u64) -> &Core {
+        self.cluster.node(id).core()
+    }
+
+    fn run(&mut self, ms: u64) {
+        (0..ms).for_each(|_| self.step());
+    }
+
+    /// Returns the milliseconds until the condition holds.
+    fn until(&mut self, holds: impl Fn(&Self) -> bool) -> u64 {
+        let took_ms = (1..100 * TIMEOUT_MS).find(|_| {
+            self.step();
+            holds(self)
+        });
+        took_ms.expect("the condition holds in the end")
+    }
+
+    /// Lets a millisecond pass. As in the consensus stage, timers precede messages and the disk.
+    fn step(&mut self) {
+        let cluster = &mut self.cluster;
+        cluster.now_us += 1000;
+        cluster.net.retain(|it| !(self.is_lost)(it));
+        let mut waiting = std::mem::take(&mut cluster.net);
+        for (id, round_ms) in IDS.into_iter().zip(self.round_ms) {
+            if !cluster.is_up(id) || !(cluster.now_us / 1000).is_multiple_of(round_ms.max(1)) {
+                continue;
+            }
+            let flushed = cluster.pending_writes(id);
+            if cluster.until_tick_us(id) == 0 {
+                cluster.tick(id);
+            }
+            for envelope in waiting.extract_if(.., |it| it.to == id) {
+                cluster.deliver(&envelope);
+                self.delivered.push(envelope);
+            }
+            if flushed > 0 {
+                cluster.persist(id, flushed);
+            }
+        }
+        waiting.append(&mut cluster.net);
+        cluster.net = waiting;
+    }
+
+    fn count(&self, to: u64, is_counted: fn(&Message) -> bool) -> usize {
+        let delivered = self.delivered.iter();
+        delivered
+            .filter(|it| it.to == to && is_counted(&it.message))
+            .count()
+    }
+
+    fn has_campaigned(&self) -> bool {
+        let mut delivered = self.delivered.iter();
+        delivered.any(|it| matches!(it.message, Message::Vote { .. }))
+    }
+}
+
+fn with_leases() -> CoreConfig {
+    CoreConfig {
+        lease_us: Some(90_000),
+        ..config()
+    }
+}
+
+#[test]
+fn overload_causes_no_election_and_the_group_quiesces() {
+    for round_ms in [[300; 3], [600, 0, 0], [0, 300, 500], [0, 0, 300]] {
+        let config = CoreConfig {
+            quiesce_after_us: 200_000,
+            ..config()
+        };
+        let mut group = Lagging::new(config, round_ms);
+        group.cluster.propose(1, &[1]);
+        group.until(|group| IDS.iter().all(|id| group.core(*id).is_quiescent()));
+        assert_eq!(group.cluster.committed.last(), 2, "{round_ms:?}");
+        assert!(!group.has_campaigned(), "{round_ms:?}");
+    }
+}
+
+#[test]
+fn a_failover_under_overload_takes_one_term_and_the_return_none() {
+    for seed in 0..10 {
+        let round_ms = [200, 300, 300 + 20 * seed];
+        let mut group = Lagging::new(CoreConfig { seed, ..config() }, round_ms);
+        group.cluster.crash(1, 0);
+        group.is_lost = |it| it.to == 1;
+        group.cluster.peer_down(2, 1);
+        group.cluster.peer_down(3, 1);
+        group.until(|group| group.cluster.committed.last() == 2);
+
+        group.cluster.start(1);
+        group.is_lost = |_| false;
+        group.announce(round_ms, &IDS);
+        for id in [2, 3] {
+            group.cluster.peer_up(id, 1);
+            group.cluster.peer_up(1, id);
+        }
+        group.until(|group| group.core(1).commit() == 2);
+        assert_eq!(IDS.map(|id| group.core(id).term()), [2; 3], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_silent_host_has_no_allowance() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    group.announce([500; 3], &IDS);
+    group.is_lost = |it| it.from == 1;
+    group.run(3 * TIMEOUT_MS);
+    assert!(!group.has_campaigned());
+    group.announce([500; 3], &[2, 3]);
+    assert!(group.until(|group| group.cluster.leader() != Some(1)) < TIMEOUT_MS / 2);
+}
+
+#[test]
+fn a_live_host_covers_for_a_mute_group_only_for_the_allowance() {
+    let longest_ms = MAX_ALLOWED_TIMEOUTS * TIMEOUT_MS;
+    for (lag_ms, allowance_ms) in [(0, 0), (100, 400), (1 << 40, longest_ms)] {
+        let mut group = Lagging::new(config(), [0; 3]);
+        group.announce([lag_ms, 0, 0], &IDS);
+        group.is_lost = |it| it.from == 1;
+        let took_ms = group.until(|group| group.core(2).term() > 1);
+        let expected_ms = allowance_ms..allowance_ms + 2 * TIMEOUT_MS;
+        assert!(expected_ms.contains(&took_ms), "{took_ms} ms");
+    }
+}
+
+#[test]
+fn a_leader_that_sends_and_does_not_receive_is_replaced() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    group.announce([100; 3], &IDS);
+    let alone = Lags {
+        own_us: 100_000,
+        peers: Vec::new(),
+    };
+    group.cluster.input(1).0.set_lags(Some(Arc::new(alone)));
+    group.is_lost = |it| it.to == 1;
+    assert!(group.until(|group| !group.core(1).is_leader()) <= 2 * TIMEOUT_MS);
+    assert!(group.until(|group| group.cluster.leader().is_some()) <= 10 * TIMEOUT_MS);
+}
+
+#[test]
+fn a_follower_without_a_link_to_a_lagging_leader_does_not_depose_it() {
+    let mut group = Lagging::new(config(), [300, 0, 0]);
+    group.is_lost = |it| matches!((it.from, it.to), (1, 3) | (3, 1));
+    group.cluster.peer_down(3, 1);
+    group.run(40 * TIMEOUT_MS);
+    assert!(group.has_campaigned());
+    assert_eq!(group.cluster.leader(), Some(1));
+    assert_eq!(group.core(2).term(), 1);
+}
+
+/// Node 3 announces no lag, like an earlier release.
+#[test]
+fn only_a_lagging_peer_gets_fewer_heartbeats_and_leases_keep_their_pace() {
+    let mut group = Lagging::new(with_leases(), [0; 3]);
+    group.announce([500, 500, 0], &IDS);
+    group.run(10 * TIMEOUT_MS);
+    let heartbeats = |to| group.count(to, |it| matches!(it, Message::Heartbeat { .. }));
+    assert_eq!([2, 3].map(heartbeats), [10, 50]);
+    let requests = |to| group.count(to, |it| matches!(it, Message::LeaseRequest { .. }));
+    assert_eq!([2, 3].map(requests), [50, 50]);
+}
+
+#[test]
+fn lost_entries_and_a_lost_transfer_are_repeated_under_lag() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    group.announce([500; 3], &IDS);
+    group.cluster.propose(1, &[1]);
+    group.cluster.net.clear();
+    assert!(group.until(|group| group.core(2).commit() == 2) <= 2 * TIMEOUT_MS + 10);
+    group.cluster.transfer(1, Some(2)).expect("it begins");
+    group.cluster.net.clear();
+    assert!(group.until(|group| group.core(2).is_leader()) < TIMEOUT_MS / 2);
+}
+
+#[test]
+fn an_allowance_extends_no_lease_and_confirms_no_read() {
+    let mut group = Lagging::new(with_leases(), [0; 3]);
+    group.announce([500; 3], &IDS);
+    let has_lease = |it: &Lagging| it.core(1).lease_index(it.cluster.now_us).is_some();
+    assert!(has_lease(&group));
+    group.is_lost = |_| true;
+    group.cluster.read(1, 1);
+    assert!(group.until(|group| !has_lease(group)) < TIMEOUT_MS);
+    group.run(10 * TIMEOUT_MS);
+    assert!(group.core(1).is_leader());
+    assert_eq!(group.cluster.node(1).reads.len(), 1);
+}
