@@ -25,7 +25,7 @@ use crate::medium::disk_file::retry_interrupted;
 use crate::medium::flush::{DiskFlusher, FlushService};
 pub use crate::medium::lock::DiskLock;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
+use crate::medium::{Dir, FileId, FlushOptions, LockError, free_space, private, zeros};
 use crate::warnings::{Survived, warn};
 
 /// Allocates the space of a new file. `false` if the call is not supported, or interrupted again
@@ -269,9 +269,7 @@ impl Dir for Disk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let found = rustix::fs::statvfs(&*self.0.root).ok()?;
-        // A file system that reports no size knows no free space either.
-        (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
+        free_space::free_bytes(&self.0.root)
     }
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<DiskFlusher> {

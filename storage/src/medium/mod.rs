@@ -23,6 +23,7 @@ pub(crate) mod disk_file;
 pub mod file_system;
 pub(crate) mod flush;
 mod flush_thread;
+mod free_space;
 pub(crate) mod lock;
 pub(crate) mod low_priority;
 pub mod memory;

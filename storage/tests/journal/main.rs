@@ -2,6 +2,7 @@
 //! single log's short flushes.
 #![cfg(target_os = "linux")]
 
+mod free_space;
 mod overlap;
 mod power_cut;
 #[path = "../../../tests/support/src/skip.rs"]
