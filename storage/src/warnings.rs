@@ -34,6 +34,9 @@ pub(crate) enum Survived {
     /// Opening a file while no descriptor is free.
     Open,
     JournalCreation,
+    DirectWrites,
+    /// The file system takes no direct writes, which is normal for many.
+    DirectSupport,
     JournalCopy,
     JournalMark,
     JournalWriteBack,
@@ -81,6 +84,14 @@ pub(crate) fn warn(what: Survived, path: &Path, error: &dyn Display) {
         Survived::JournalCreation => tracing::warn!(
             target: LOG_TARGET, %file, suppressed,
             "journal not created: {error}. The groups flush their own files"
+        ),
+        Survived::DirectWrites => tracing::warn!(
+            target: LOG_TARGET, %file, suppressed,
+            "direct writes not used: {error}. Short flushes are slower, and do not overlap"
+        ),
+        Survived::DirectSupport => tracing::info!(
+            target: LOG_TARGET, %file, suppressed,
+            "direct writes not used: {error}"
         ),
         Survived::JournalCopy => tracing::warn!(
             target: LOG_TARGET, %file, suppressed,

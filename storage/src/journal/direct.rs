@@ -14,6 +14,7 @@
 //!   all of them.
 //! - After a failed write, every round that is not reported yet fails.
 
+use std::fmt::Display;
 use std::sync::{Arc, MutexGuard};
 use std::time::Instant;
 
@@ -26,10 +27,7 @@ use crate::journal::{Core, locked};
 use crate::medium::Dir;
 use crate::medium::descriptor::descriptor_limit;
 use crate::medium::direct::WriteOutcome;
-use crate::warnings::{OrWarn, Survived};
-
-/// A journal for short flushes takes at most this part of the free space.
-const PART_OF_FREE_SPACE: u64 = 16;
+use crate::warnings::{OrWarn, Survived, warn};
 
 /// A process with a lower limit of open files may need all of them for other things.
 const AMPLE_DESCRIPTORS: u64 = 1024;
@@ -37,21 +35,44 @@ const AMPLE_DESCRIPTORS: u64 = 1024;
 pub(super) type GatheredLock<'a, D> = MutexGuard<'a, Gathered<<D as Dir>::File>>;
 
 impl<D: Dir> Core<D> {
-    /// Whether to create the files only for short flushes. The logs work well without them, and
-    /// must not run short because of them.
+    /// Whether to create the files only for short flushes. Logs the reason if not.
     pub(super) fn is_worth_creating(&self) -> bool {
-        let needed = 2 * self.options.file_bytes * PART_OF_FREE_SPACE;
-        let has_space = self.root.free_bytes().is_none_or(|free| free >= needed);
-        let limit = descriptor_limit().filter(|_| D::BACKGROUND);
-        if !has_space || limit.is_some_and(|limit| limit < AMPLE_DESCRIPTORS) {
+        let needed = 2 * self.options.file_bytes;
+        // A failed allocation would take the last space of the logs for a moment.
+        if let Some(free) = self.root.free_bytes().filter(|free| *free < needed) {
+            self.explain(&format_args!(
+                "the journal needs {needed} bytes, and {free} are free"
+            ));
+            return false;
+        }
+        if let Some(limit) =
+            descriptor_limit().filter(|it| D::BACKGROUND && *it < AMPLE_DESCRIPTORS)
+        {
+            self.explain(&format_args!(
+                "the limit of open files is {limit}, below {AMPLE_DESCRIPTORS}"
+            ));
             return false;
         }
         let probed =
             writer::probe(&self.root).or_warn(Survived::JournalCreation, &self.root.path(NAMES[0]));
         probed.is_some_and(|takes_direct| {
-            self.gathered().takes_direct = takes_direct;
+            self.set_takes_direct(takes_direct);
             takes_direct
         })
+    }
+
+    /// Notes whether the file system takes direct writes, and logs their end.
+    pub(super) fn set_takes_direct(&self, takes_direct: bool) {
+        let took_direct = std::mem::replace(&mut self.gathered().takes_direct, takes_direct);
+        if took_direct && !takes_direct {
+            let reason = "the file system refuses them, or they are not known to be durable there";
+            warn(Survived::DirectSupport, &self.root.path(NAMES[0]), &reason);
+        }
+    }
+
+    /// Warns of a reason against direct writes that an operator can remove.
+    fn explain(&self, reason: &dyn Display) {
+        warn(Survived::DirectWrites, &self.root.path(NAMES[0]), reason);
     }
 
     /// Begins the gathered round as a direct write. Returns the lock if that is not possible now.
@@ -118,8 +139,10 @@ impl<D: Dir> Core<D> {
 
     /// Called by the thread that learns the end of a direct write.
     pub(super) fn on_written(&self, slot: usize, outcome: WriteOutcome) {
+        if matches!(outcome, WriteOutcome::Unsupported) {
+            self.set_takes_direct(false);
+        }
         let mut gathered = self.gathered();
-        gathered.takes_direct &= !matches!(outcome, WriteOutcome::Unsupported);
         let state = match outcome {
             WriteOutcome::Durable => FlightState::Ended { is_direct: true },
             WriteOutcome::Incomplete | WriteOutcome::Unsupported => FlightState::Incomplete,

@@ -28,7 +28,7 @@ impl<D: Dir> Core<D> {
         if let Some(writer) = writer.as_mut() {
             self.flags.epoch.get_or_init(|| writer.epoch);
             let takes_direct = !self.direct.is_empty() && writer.allow_direct();
-            self.gathered().takes_direct = takes_direct;
+            self.set_takes_direct(takes_direct);
         }
         self.gathered().created(writer.is_some());
     }

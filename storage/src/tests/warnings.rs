@@ -46,6 +46,11 @@ pub(crate) fn subscribe() {
     ONCE.call_once(|| tracing::subscriber::set_global_default(Collector).expect("the first one"));
 }
 
+/// The number of lines with these words that this thread has logged.
+pub(crate) fn count_lines(words: &str) -> usize {
+    LINES.with_borrow(|lines| lines.iter().filter(|line| line.contains(words)).count())
+}
+
 /// Checks that this thread has logged exactly one line with these first words, and that it names
 /// `file` and EIO.
 #[track_caller]

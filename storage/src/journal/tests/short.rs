@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::medium::direct::WriteOutcome;
+use crate::tests::warnings::count_lines;
 use crate::{Env, FlushBackend, FlushState, SharedDisk};
 
 /// A log uses this journal after a few flushes of up to 4 KiB. Each file holds 29 of them.
@@ -175,6 +176,21 @@ fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
         }
         assert!(files(&memory).is_empty());
         judge(&groups, &memory.power_cut(Loss::All), "without a journal");
+    }
+    assert_eq!(count_lines("direct writes not used: the file system"), 1);
+}
+
+#[test]
+fn a_journal_needs_only_its_own_space_and_says_if_that_is_missing() {
+    let memory = Memory::new(1);
+    let mut groups = open_few(&memory);
+    for (free_bytes, has_journal) in [(250 << 10, false), (300 << 10, true)] {
+        memory.set_size(memory.used_bytes() + free_bytes);
+        for _ in 0..30 {
+            groups[0].commit(1, 8).expect("durable");
+        }
+        assert_eq!(!files(&memory).is_empty(), has_journal);
+        assert_eq!(count_lines("the journal needs 262144 bytes"), 1);
     }
 }
 
