@@ -68,7 +68,7 @@ pub(crate) struct Append<D: Dir> {
     settling: bool,
     /// Bytes appended since the last look at the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
-    is_disk_full: bool,
+    shortage: Option<SpaceNews>,
     /// The growth of the log since the last report of it, in units of [`CHECK_SPACE_BYTES`].
     unreported_checks: u32,
     checks_per_report: u32,
@@ -124,7 +124,7 @@ impl<D: Dir> Append<D> {
             settled: true,
             settling: false,
             unchecked_bytes: 0,
-            is_disk_full: false,
+            shortage: None,
             unreported_checks: 0,
             checks_per_report: (unit_bytes / REPORTS_PER_UNIT / CHECK_SPACE_BYTES as u64) as u32,
         }
@@ -294,22 +294,27 @@ impl<D: Dir> Append<D> {
         failed.map_or(Ok(taken), Err)
     }
 
-    /// Reports the growth of the log. Reports a full disk once for each segment, while the one in
-    /// use still has room.
+    /// Reports the growth of the log. Reports a full disk once for each attempt, while the segment
+    /// in use still has room.
     #[cold]
     fn check_space(&mut self) {
         self.unreported_checks += (self.unchecked_bytes / CHECK_SPACE_BYTES) as u32;
         self.unchecked_bytes %= CHECK_SPACE_BYTES;
         let error = self.log.preallocation_error();
         let is_full = error.is_some_and(StorageError::is_disk_full);
-        if is_full && !self.is_disk_full {
-            self.shared.space.announce(SpaceNews::LogFull);
+        let news = if self.log.retries_preallocation() {
+            SpaceNews::SegmentRefused
+        } else {
+            SpaceNews::LogFull
+        };
+        if is_full && self.shortage != Some(news) {
+            self.shared.space.announce(news);
         }
         if self.unreported_checks >= self.checks_per_report {
             self.unreported_checks = 0;
             self.shared.space.announce(SpaceNews::LogGrown);
         }
-        self.is_disk_full = is_full;
+        self.shortage = is_full.then_some(news);
     }
 
     /// Publishes the flushes that have ended, and returns their number.

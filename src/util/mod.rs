@@ -9,3 +9,4 @@ pub(crate) mod rate_limit;
 pub(crate) mod shared_window;
 pub(crate) mod sparse;
 pub(crate) mod sync;
+pub(crate) mod volume;

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::util::clock::Clock;
 use crate::util::shared_window::SharedWindows;
+use crate::util::volume::Volume;
 
 /// The bytes of this time may be moved at once after a pause. Also the longest turn of one user.
 const BURST_US: u64 = 20_000;
@@ -17,6 +18,7 @@ pub(crate) struct Budgets {
     pub(crate) sending: RateLimit,
     pub(crate) scrubbing: RateLimit,
     pub(crate) windows: SharedWindows,
+    pub(crate) volume: Volume,
 }
 
 impl Budgets {
@@ -30,6 +32,7 @@ impl Budgets {
             sending: limit(snapshot_bytes_per_second.unwrap_or(0)),
             scrubbing: limit(scrub_bytes_per_second),
             windows: SharedWindows::default(),
+            volume: Volume::default(),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! until the follower has reached the part that is kept anyway, and all committed entries are on
 //! their way to it. Otherwise the next compaction could overtake it again.
 //!
-//! That *hold* ends earlier if the leader needs the space (`flow/space`), or the follower is silent
+//! That *hold* ends earlier if the host needs the space (`flow/space`), or the follower is silent
 //! or stuck. On a thin link one message may take minutes. So a follower counts as stuck only when
 //! entries could go that were committed after its last progress.
 //!
@@ -27,6 +27,9 @@ const STUCK_TIMEOUTS: u64 = 10;
 const OFFER_TIMEOUTS: u64 = 2;
 /// After a restart, a follower verifies its part before it goes on. A slow disk reads 50 MB/s.
 const VERIFIED_BYTES_PER_US: u64 = 50;
+/// The log queues only a few dozen segments for removal. A purge of more than so many is repeated
+/// until all are gone, since a quiet group has no next one.
+const SHORT_PURGE_SEGMENTS: usize = 16;
 
 pub(super) struct Retention {
     /// The log is compacted up to here.
@@ -35,8 +38,10 @@ pub(super) struct Retention {
     allowed: Index,
     catch_up_bytes: u64,
     followers: Vec<CatchingUp>,
-    /// `u64::MAX` unless the log is held back, or a follower has a hold.
+    /// `u64::MAX` unless the log is held back or being purged, or a follower has a hold.
     due_us: u64,
+    /// Set during a long purge: the last write before its latest request.
+    purge_after_write: Option<u64>,
 }
 
 struct CatchingUp {
@@ -57,6 +62,7 @@ impl Retention {
             catch_up_bytes,
             followers: Vec::new(),
             due_us: u64::MAX,
+            purge_after_write: None,
         }
     }
 }
@@ -90,9 +96,12 @@ impl Engine {
                 .any(|it| it.after < watermarks.compact_past_followers.get())
     }
 
-    /// The log of a quiescent group does not grow, so it can wait.
+    /// The log of a quiescent group does not grow, so it can wait unless it has space to release.
     pub(super) fn retention_due_us(&self) -> u64 {
-        if self.core.is_quiescent() {
+        if self.core.is_quiescent()
+            && self.retention.purge_after_write.is_none()
+            && self.shared.space.held_bytes() == 0
+        {
             u64::MAX
         } else {
             self.retention.due_us
@@ -106,7 +115,11 @@ impl Engine {
         let forced = self.shared.watermarks.must_compact.get();
         let allowed = self.shared.watermarks.compact.get();
         let needed = self.needed_by_followers(now_us, allowed);
-        let upto = needed.min(self.needed_by_subscribers(allowed)).max(forced);
+        let without_followers = self.needed_by_subscribers(allowed);
+        let upto = needed.min(without_followers).max(forced);
+        self.shared
+            .space
+            .report_held(self.bytes_between(upto, without_followers));
         self.retention.allowed = allowed;
         self.retention.due_us = if upto < allowed || !self.retention.followers.is_empty() {
             now_us + REVIEW_US
@@ -117,9 +130,37 @@ impl Engine {
             self.retention.compacted = upto;
             self.core.compact(now_us, upto, &self.sizes);
             self.act(now_us, None);
-            self.send_write(0, LogOperation::Purge { before: upto + 1 }, |_| {});
+            self.purge();
+        } else if let Some(write) = self.retention.purge_after_write
+            // Otherwise a hung disk would let the requests fill the ring.
+            && write <= self.shared.watermarks.durable_write.get()
+        {
+            self.purge();
+        }
+        if self.retention.purge_after_write.is_some() {
+            self.retention.due_us = now_us + REVIEW_US;
         }
         1
+    }
+
+    fn purge(&mut self) {
+        let retention = &mut self.retention;
+        let segments = self.sizes.extent().segments_before(retention.compacted);
+        let is_long = SHORT_PURGE_SEGMENTS < segments
+            || 0 < segments && retention.purge_after_write.is_some();
+        retention.purge_after_write = is_long.then(|| self.core.last_write());
+        let before = retention.compacted + 1;
+        self.send_write(0, LogOperation::Purge { before }, |_| {});
+    }
+
+    /// About the bytes that a compaction up to `later` frees beyond one up to `earlier`.
+    fn bytes_between(&self, earlier: Index, later: Index) -> u64 {
+        if later <= earlier {
+            return 0;
+        }
+        let extent = self.sizes.extent();
+        let kept = |index: Index| extent.bytes_from(extent.back_from(index + 1, 0));
+        kept(earlier).saturating_sub(kept(later))
     }
 
     /// The index after which the followers that catch up need the log; `allowed` at most.
@@ -143,7 +184,7 @@ impl Engine {
                 follower.stuck_us = now_us + stuck_us;
                 follower.commit_then = core.commit();
             }
-            if is_active {
+            if is_active && !core.is_quiescent() {
                 follower.heard_us = now_us;
             }
             let is_stuck = follower.stuck_us < now_us && follower.commit_then < allowed;
@@ -160,7 +201,7 @@ impl Engine {
                     peer,
                     catch_up_bytes,
                     "log not kept for a follower that catches up, so it needs another snapshot: it is stuck, the log has outgrown \
-                     Builder::catch_up_bytes, or the disk is full or damaged"
+                     Builder::catch_up_bytes, or the disk is short of space or damaged"
                 );
             }
             fits

@@ -8,12 +8,16 @@ use ringbuf::Waker;
 use crate::types::Index;
 
 /// News for the owner. Each includes those before it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SpaceNews {
     /// It has new work for later: files to free, or a retry.
     Deadline = 1,
+    /// The log that is held for followers may have changed, or may no longer fit.
+    Hold,
     LogGrown,
-    /// The log or the feed has found no room.
+    /// The next segment has found no room. The log tries again before it needs that segment.
+    SegmentRefused,
+    /// The log or the feed cannot go on without more room.
     LogFull,
 }
 
@@ -35,6 +39,8 @@ pub(crate) struct SpaceSignals {
     news: AtomicU8,
     haste: AtomicU8,
     backups_from: AtomicU64,
+    /// The log that consensus keeps only for followers.
+    held_bytes: AtomicU64,
     /// The transfer stage takes the news.
     transfer: Waker,
 }
@@ -45,6 +51,7 @@ impl SpaceSignals {
             news: AtomicU8::new(0),
             haste: AtomicU8::new(0),
             backups_from: AtomicU64::new(0),
+            held_bytes: AtomicU64::new(0),
             transfer,
         }
     }
@@ -60,8 +67,25 @@ impl SpaceSignals {
 
     pub(crate) fn take_news(&self) -> Option<SpaceNews> {
         let taken = self.news.swap(0, Ordering::AcqRel);
-        let all = [SpaceNews::Deadline, SpaceNews::LogGrown, SpaceNews::LogFull];
+        let all = [
+            SpaceNews::Deadline,
+            SpaceNews::Hold,
+            SpaceNews::LogGrown,
+            SpaceNews::SegmentRefused,
+            SpaceNews::LogFull,
+        ];
         all.into_iter().find(|news| *news as u8 == taken)
+    }
+
+    /// Announces an unchanged hold too: other programs use the volume without any news.
+    pub(crate) fn report_held(&self, bytes: u64) {
+        if self.held_bytes.swap(bytes, Ordering::Relaxed) > 0 || bytes > 0 {
+            self.announce(SpaceNews::Hold);
+        }
+    }
+
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_backups_from(&self, index: Index) {

@@ -2,7 +2,8 @@
 //!
 //! The disk has to keep room for the snapshots that are written next, and for the log meanwhile. A
 //! group always drops unfinished files that nothing continues, and the snapshots before the two
-//! newest. It gives up more with each [`Pressure`].
+//! newest. It gives up more with each [`Pressure`]. Log that is held for a follower also has to
+//! leave room for the other users of the volume (`util/volume.rs`).
 //!
 //! Invariants:
 //! - The newest snapshot stays, as does one that is still to be verified, installed or restored.
@@ -24,7 +25,7 @@ pub(super) enum Pressure {
     /// Even then they leave no room for one. Followers lose their holds, backups of removed
     /// snapshots end, and a snapshot is due.
     Short,
-    /// A write has found no room. Subscribers lose their holds.
+    /// A write has found no room. Subscribers lose their holds if the log cannot go on otherwise.
     Full,
 }
 
@@ -49,13 +50,13 @@ pub(super) struct Activity {
     pub(super) restoring: Option<Index>,
     /// The snapshot that a leader has offered last, until it is stored.
     pub(super) offered: Option<SnapshotId>,
-    /// The index of the oldest snapshot that is being sent.
-    pub(super) sending: Option<Index>,
     /// The last own snapshot has found no room after so many bytes.
     pub(super) least_bytes: u64,
     /// The log is damaged up to this index, so a snapshot has to supersede it.
     pub(super) damaged_upto: Option<Index>,
-    /// The log has found no room, and no snapshot was taken since.
+    /// A segment has found no room, and no snapshot was taken since.
+    pub(super) is_segment_refused: bool,
+    /// The log cannot go on without more room, and no snapshot was taken since.
     pub(super) is_log_full: bool,
 }
 
@@ -107,6 +108,10 @@ pub(super) struct Facts<'a> {
     pub(super) free_bytes: u64,
     /// A write has found no room. That also shows a quota, which free space does not.
     pub(super) is_full: bool,
+    /// The log that is kept only for followers.
+    pub(super) held_bytes: u64,
+    /// The space that this log has to leave to the other users of the volume; 0 without such log.
+    pub(super) reserved_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -120,7 +125,7 @@ pub(super) struct Decision<'a> {
     pub(super) supersedes_damage: bool,
     /// The backups of earlier snapshots end, since their open files keep space.
     pub(super) backups_from: Index,
-    /// The free space without pressure.
+    /// The free space without pressure, apart from `Facts::reserved_bytes`.
     pub(super) wanted_bytes: u64,
     /// The next snapshot fits.
     pub(super) has_room: bool,
@@ -133,18 +138,25 @@ pub(super) struct Decision<'a> {
 }
 
 pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
-    let Facts { log, limits, .. } = *facts;
+    let Facts {
+        log,
+        limits,
+        held_bytes,
+        ..
+    } = *facts;
     let (snapshots, base) = (facts.snapshots(), facts.base());
     let base_index = base.map_or(0, |id| id.index);
     let needed = facts.bytes_to_write();
-    let fits = |pressure, segments: u64| {
-        needed.saturating_add(segments * limits.segment_bytes) <= facts.room_at(pressure)
+    let with_reserved = needed.saturating_add(facts.reserved_bytes);
+    let spare = |bytes: u64, segments: u64, pressure| {
+        (facts.room_at(pressure).checked_sub(bytes))?.checked_sub(segments * limits.segment_bytes)
     };
+    let spare_for_hold = spare(with_reserved, 1, Pressure::Low);
     let pressure = if facts.is_full {
         Pressure::Full
-    } else if fits(Pressure::None, 2) {
+    } else if spare(with_reserved, 2, Pressure::None).is_some() {
         Pressure::None
-    } else if fits(Pressure::Low, 1) {
+    } else if spare(needed, 1, Pressure::Low).is_some() {
         Pressure::Low
     } else {
         Pressure::Short
@@ -152,7 +164,7 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
 
     // A damaged log is of no use to a follower, nor to the older snapshot.
     let supersedes_damage = (facts.activity.damaged_upto).is_some_and(|upto| upto <= base_index);
-    let must_compact = if pressure == Pressure::Full || supersedes_damage {
+    let must_compact = if facts.activity.is_log_full || supersedes_damage {
         base_index
     } else {
         0
@@ -160,7 +172,8 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
     // A hold within the segment of the snapshot costs no space.
     let before_segment = |index: Index| log.back_from(index + 1, 0).saturating_sub(1).min(index);
     let compact_past_followers = match pressure {
-        Pressure::Short => before_segment(base_index).max(must_compact),
+        Pressure::Full => base_index,
+        _ if spare_for_hold.is_none() => before_segment(base_index).max(must_compact),
         _ => must_compact,
     };
     let compact = match snapshots[..] {
@@ -178,8 +191,6 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
 
     let frees_segment = before_segment(base_index) < before_segment(facts.applied);
     let is_late = log.bytes_after(base_index) / 3 > limits.every_bytes / 2;
-    let needed_by_followers = (facts.activity.sending).map_or(0, |index| log.bytes_after(index));
-    let held_bytes = needed_by_followers.saturating_sub(log.bytes_after(before_segment(compact)));
     Decision {
         pressure,
         removals: facts.removals(pressure).collect(),
@@ -197,7 +208,8 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
         needs_snapshot: pressure == Pressure::Full || pressure == Pressure::Short && frees_segment,
         hurries_writing: pressure >= Pressure::Low || is_late,
         hurries_sending: held_bytes > 0 && pressure >= Pressure::Low
-            || held_bytes > limits.catch_up_bytes / 2,
+            || held_bytes > limits.catch_up_bytes / 2
+            || held_bytes > spare_for_hold.unwrap_or(0),
     }
 }
 
@@ -223,7 +235,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The bytes that the next snapshots still take. An own one is expected to be like the newest.
-    fn bytes_to_write(&self) -> u64 {
+    pub(super) fn bytes_to_write(&self) -> u64 {
         let rest = |bytes: u64, kind| {
             let begun = self.files.iter().filter(|file| file.kind == kind);
             bytes.saturating_sub(begun.map(|file| file.bytes).sum())
@@ -338,16 +350,15 @@ mod tests {
                 catch_up_bytes: 1000,
                 is_on_disk: false,
             },
-            activity: Activity {
-                sending: Some(1),
-                ..Activity::default()
-            },
+            activity: Activity::default(),
             reserve: None,
             committed: 499,
             applied: 499,
             installed: 0,
             free_bytes: 1000,
             is_full: false,
+            held_bytes: 298,
+            reserved_bytes: 0,
         };
         change(&mut facts);
         decide(&facts)
@@ -380,17 +391,45 @@ mod tests {
         assert_eq!(with_free(10), "305; 405 0 0");
         assert_eq!(with_free(9), "305; 405 399 0");
         let full = outcome("305 405 1.bad 600.part", |it| it.is_full = true);
-        assert_eq!(full, "305 1.bad 600.part; 405 405 405");
+        assert_eq!(full, "305 1.bad 600.part; 405 405 0");
+        let log_full = outcome("305 405", |it| {
+            it.is_full = true;
+            it.activity.is_log_full = true;
+        });
+        assert_eq!(log_full, "305; 405 405 405");
+    }
+
+    #[test]
+    fn a_hold_hurries_and_then_ends_for_the_other_users_of_the_volume() {
+        let beside = |bytes| outcome("305 405", |it| it.reserved_bytes = bytes);
+        assert_eq!(beside(880), "; 305 0 0");
+        assert_eq!(beside(990), "305; 405 0 0");
+        assert_eq!(beside(991), "305; 405 399 0");
+        let two = files("305 405");
+        assert!(decided(&two, |it| it.reserved_bytes = 700).hurries_sending);
+        let ended = decided(&two, |it| {
+            it.free_bytes = u64::MAX;
+            it.reserved_bytes = u64::MAX;
+        });
+        assert_eq!(
+            (ended.pressure, ended.compact_past_followers),
+            (Pressure::Low, 399)
+        );
     }
 
     #[test]
     fn a_snapshot_replaces_nothing_before_it_is_read_back_or_installed() {
         let unverified = outcome("305 405", |it| {
             it.activity.taking = Some(405);
+            it.activity.is_log_full = true;
             it.is_full = true;
         });
         assert_eq!(unverified, "; 305 305 305");
-        assert_eq!(outcome("305 600", |it| it.is_full = true), "; 305 305 305");
+        let uninstalled = outcome("305 600", |it| {
+            it.activity.is_log_full = true;
+            it.is_full = true;
+        });
+        assert_eq!(uninstalled, "; 305 305 305");
     }
 
     #[test]
@@ -413,7 +452,7 @@ mod tests {
         assert!(decided(&two, |it| it.free_bytes = 100).hurries_sending);
         let held_by_subscriber = decided(&two, |it| {
             it.limits.catch_up_bytes = 500;
-            it.activity.sending = Some(405);
+            it.held_bytes = 0;
         });
         assert!(!held_by_subscriber.hurries_sending);
     }

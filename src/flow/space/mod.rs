@@ -5,6 +5,7 @@
 //! the snapshots that it receives, and as the log grows, since it waits for no user code. The two
 //! share the owner under a lock, which no stage on the path of an entry takes.
 
+mod account;
 mod decision;
 
 use std::io;
@@ -15,6 +16,7 @@ use storage::record::encoded_len;
 use storage::snapshot::{FileKind, StoredFile};
 use storage::{Dir, Extent, Reclaim, SnapshotId, Snapshots, StorageError};
 
+use self::account::Account;
 use self::decision::{
     Activity, Decision, Facts, InterimReserve, Limits, LogExtent, Pressure, decide,
 };
@@ -27,6 +29,10 @@ use crate::flow::shared::Shared;
 use crate::flow::shared::failures::Work;
 use crate::flow::shared::watermarks::SpaceWatermarks;
 use crate::types::Index;
+use crate::util::volume::Usage;
+
+/// A short log has short segments. Its next one is at most so many times as long as its entries.
+const NEXT_SEGMENT_FACTOR: u64 = 8;
 
 pub(crate) struct Space<D: Dir> {
     pub(crate) snapshots: Snapshots<D>,
@@ -40,6 +46,7 @@ pub(crate) struct Space<D: Dir> {
 struct State<D: Dir> {
     watermarks: SpaceWatermarks,
     pressure: Pressure,
+    account: Account,
     /// Set if the group takes interim snapshots.
     reserve: Option<Box<InterimReserve>>,
     /// The next snapshot repeats a failed one.
@@ -61,8 +68,10 @@ struct Busy<D: Dir> {
 enum Occasion {
     /// The set of snapshots, or their use, has changed.
     Change,
-    /// A snapshot has found no room.
+    /// An offered snapshot has found no room, or the group opens without room for a segment.
     NoRoom,
+    /// An own snapshot has ended, possibly for lack of room.
+    Taken { is_full: bool },
     /// The log has grown. Only then is an early snapshot due, so a failed one causes no loop.
     Growth,
     /// It is time to repeat a failed snapshot.
@@ -97,13 +106,14 @@ impl<D: Dir> Space<D> {
         });
         let space = Self {
             snapshots: context.log.snapshots(),
-            shared,
+            shared: shared.clone(),
             extent: context.log.extent(),
             limits,
             consensus: context.wakers.consensus.clone(),
             state: Mutex::new(State {
                 watermarks,
                 pressure: Pressure::None,
+                account: Account::new(shared),
                 reserve,
                 is_retry: false,
                 settled_from_bytes: u64::MAX,
@@ -153,12 +163,7 @@ impl<D: Dir> Space<D> {
             reserve.note_regular(index);
         }
         let is_full = outcome.as_ref().is_err_and(is_disk_full);
-        let was_log_full = std::mem::take(&mut self.state().busy().activity.is_log_full);
-        let occasion = if is_full || was_log_full {
-            Occasion::NoRoom
-        } else {
-            Occasion::Change
-        };
+        let occasion = Occasion::Taken { is_full };
         let written = self.shared.report.snapshots().taking;
         self.review(occasion, |activity| {
             activity.taking = None;
@@ -212,12 +217,7 @@ impl<D: Dir> Space<D> {
         });
     }
 
-    /// The oldest snapshot that is being sent has changed.
-    pub(crate) fn note_sending(&self, index: Option<Index>) {
-        self.review(Occasion::Change, |it| it.sending = index);
-    }
-
-    /// A snapshot was set aside, or is not received further.
+    /// A snapshot was set aside, or is not sent or received further.
     pub(crate) fn note_change(&self) {
         self.review(Occasion::Change, |_| ());
     }
@@ -239,9 +239,15 @@ impl<D: Dir> Space<D> {
     pub(crate) fn poll(&self, now_us: u64) -> u64 {
         let shared = &self.shared;
         match shared.space.take_news() {
-            Some(SpaceNews::LogFull) => self.review(Occasion::Growth, |it| it.is_log_full = true),
+            Some(news @ (SpaceNews::SegmentRefused | SpaceNews::LogFull)) => {
+                self.review(Occasion::Growth, |activity| {
+                    activity.is_segment_refused = true;
+                    activity.is_log_full |= news == SpaceNews::LogFull;
+                });
+            }
             // A review allocates, which a steady load must not cause.
-            Some(SpaceNews::LogGrown) if self.state().settled_from_bytes < self.free_bytes() => {}
+            Some(SpaceNews::LogGrown | SpaceNews::Hold) if self.confirm_decision() => {}
+            Some(SpaceNews::Hold) => self.note_change(),
             Some(SpaceNews::LogGrown) => self.review(Occasion::Growth, |_| ()),
             Some(SpaceNews::Deadline) | None => {}
         }
@@ -260,6 +266,46 @@ impl<D: Dir> Space<D> {
         state.release_memory();
         let reclaim_us = pause_us.map_or(u64::MAX, |pause_us| shared.clock.now_us() + pause_us);
         reclaim_us.min(shared.report.failures.retry_us())
+    }
+
+    /// Returns whether the last decision stands, and then reports the log's growth to the host.
+    fn confirm_decision(&self) -> bool {
+        let (state, free_bytes) = (&mut *self.state(), self.free_bytes());
+        let last = state.account.usage();
+        if free_bytes <= state.settled_from_bytes
+            || last.held_bytes != self.shared.space.held_bytes()
+        {
+            return false;
+        }
+        let to_write = state.settled_from_bytes - 2 * self.limits.segment_bytes;
+        let reserved = self.report(&mut state.account, last, to_write, free_bytes);
+        reserved.saturating_add(last.held_bytes) < free_bytes - state.settled_from_bytes
+    }
+
+    /// Reports `usage` to the host, with the needs of a group whose next snapshots take `to_write`
+    /// bytes. Returns `Facts::reserved_bytes`.
+    fn report(
+        &self,
+        account: &mut Account,
+        mut usage: Usage,
+        to_write: u64,
+        free_bytes: u64,
+    ) -> u64 {
+        let for_log =
+            (NEXT_SEGMENT_FACTOR * self.extent.bytes_from(0)).min(2 * self.limits.segment_bytes);
+        // A database may rewrite all its files before it removes the old ones.
+        let for_state = if self.limits.is_on_disk {
+            usage.snapshot_bytes
+        } else {
+            0
+        };
+        usage.needed_bytes = to_write.saturating_add(for_log + for_state);
+        let reserved = account.report(usage, free_bytes);
+        if usage.held_bytes > 0 {
+            reserved.saturating_add(for_state)
+        } else {
+            0
+        }
     }
 
     fn review(&self, occasion: Occasion, change: impl FnOnce(&mut Activity)) {
@@ -287,7 +333,7 @@ impl<D: Dir> Space<D> {
         let (activity, free_bytes) = (state.busy().activity, self.free_bytes());
         // In this order: a snapshot is announced before its index is published as committed.
         let (applied, committed) = (known.applied.get(), known.committed.get());
-        let decision = decide(&Facts {
+        let mut facts = Facts {
             files: &files,
             log: &self.extent,
             limits: self.limits,
@@ -297,8 +343,35 @@ impl<D: Dir> Space<D> {
             applied,
             installed: known.restore.get(),
             free_bytes: free_bytes.saturating_add(state.busy().removed.bytes()),
-            is_full: activity.is_log_full || occasion == Occasion::NoRoom,
+            is_full: activity.is_segment_refused
+                || matches!(
+                    occasion,
+                    Occasion::NoRoom | Occasion::Taken { is_full: true }
+                ),
+            held_bytes: self.shared.space.held_bytes(),
+            reserved_bytes: 0,
+        };
+        if facts.is_full {
+            self.shared.budgets.volume.end_holds();
+        }
+        let newest = files.iter().rev().find_map(|file| match file.kind {
+            FileKind::Whole(id) => Some(id),
+            _ => None,
         });
+        let mut usage = state.account.usage();
+        usage.held_bytes = facts.held_bytes;
+        let newest_bytes = newest.map_or(0, |id| id.bytes);
+        // Only a rare copy shows the size of a state on disk.
+        if !self.limits.is_on_disk || usage.snapshot_bytes < newest_bytes {
+            usage.snapshot_bytes = newest_bytes;
+        }
+        facts.reserved_bytes = self.report(
+            &mut state.account,
+            usage,
+            facts.bytes_to_write(),
+            facts.free_bytes,
+        );
+        let decision = decide(&facts);
         self.log(&decision, state.pressure);
         state.pressure = decision.pressure;
         self.publish(&decision, &mut state.watermarks);
@@ -308,6 +381,10 @@ impl<D: Dir> Space<D> {
             .damaged_upto
             .take_if(|_| decision.supersedes_damage);
         activity.offered.take_if(|id| id.index <= committed);
+        if matches!(occasion, Occasion::Taken { .. }) {
+            activity.is_segment_refused = false;
+            activity.is_log_full = false;
+        }
         let outcome = self.snapshots.remove(&decision.removals, removed);
         if decision.pressure > Pressure::None || free_bytes < decision.wanted_bytes {
             *removed = Reclaim::default(); // Frees them at once.
@@ -315,10 +392,6 @@ impl<D: Dir> Space<D> {
         let is_left = |file: &&StoredFile| outcome.is_err() || !decision.removals.contains(file);
         let disk_bytes = files.iter().filter(is_left).map(|file| file.bytes).sum();
         if activity.taking.is_none() {
-            let newest = files.iter().rev().find_map(|file| match file.kind {
-                FileKind::Whole(id) => Some(id),
-                _ => None,
-            });
             self.shared.report.snapshots().keep(newest, disk_bytes);
             let is_early = occasion == Occasion::Growth && decision.needs_snapshot;
             // Only an attempt shows whether the state has shrunk.

@@ -235,7 +235,7 @@ impl<D: Dir> Transfer<D> {
         work += receiving.turn(tools, now_us);
         work += sending.turn(tools, now_us);
         if sending.oldest() != oldest {
-            tools.space.note_sending(sending.oldest());
+            tools.space.note_change();
         }
         if work > 0 {
             let mut view = tools.shared.report.snapshots();

@@ -249,6 +249,7 @@ impl<D: Dir> Log<D> {
     fn needs_spare_at(&self, tail: u64) -> bool {
         let len = self.active().0.view.map.len() as u64;
         tail >= SPARE_AT.min(len / 2) && !self.preallocator.is_requested()
+            || tail >= len / 4 * 3 && self.preallocator.may_retry()
     }
 
     fn append_all(&mut self, mut records: &[u8]) -> Result<(), StorageError> {
@@ -278,6 +279,7 @@ impl<D: Dir> Log<D> {
             }
             if !full {
                 if self.needs_spare_at(self.tail) {
+                    self.preallocator.forget_failure();
                     self.preallocator
                         .request(len as u64, 0, self.takes_short_flushes());
                     if self.needs_reserve() {
@@ -597,6 +599,15 @@ impl<D: Dir> Log<D> {
     /// one.
     pub fn preallocation_error(&mut self) -> Option<&StorageError> {
         self.preallocator.error()
+    }
+
+    /// Whether the failed preallocation is repeated early enough to make room after a second
+    /// failure: in the last quarter of the segment, unless that is short.
+    #[doc(hidden)]
+    pub fn retries_preallocation(&self) -> bool {
+        /// The caller polls for the error a few times within so many bytes.
+        const MIN_ROOM_BYTES: usize = 256 << 10;
+        self.preallocator.may_retry() && MIN_ROOM_BYTES <= self.room()
     }
 
     /// The error that stopped the log, if it has failed.

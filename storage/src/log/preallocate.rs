@@ -400,6 +400,8 @@ pub(crate) struct Preallocator<D: Dir> {
     work: Work,
     /// The next segment was requested, and is not taken yet.
     is_requested: bool,
+    /// That request repeats a failed one.
+    is_retry: bool,
     /// Why it could not be prepared.
     error: Option<Box<StorageError>>,
 }
@@ -431,6 +433,7 @@ impl<D: Dir> Preallocator<D> {
             wait,
             work: Arc::new(work),
             is_requested: false,
+            is_retry: false,
             error: None,
         }
     }
@@ -465,6 +468,20 @@ impl<D: Dir> Preallocator<D> {
 
     pub(crate) fn is_requested(&self) -> bool {
         self.is_requested
+    }
+
+    /// Whether the first request for the next segment is known to have failed.
+    pub(crate) fn may_retry(&self) -> bool {
+        self.error.is_some() && !self.is_retry
+    }
+
+    /// Lets the next request repeat a failed one.
+    pub(crate) fn forget_failure(&mut self) {
+        if self.error.take().is_some() {
+            self.jobs.spare.take();
+            self.is_requested = false;
+            self.is_retry = true;
+        }
     }
 
     /// Requests a file in reserve, as long as the segment that was requested last.
@@ -503,6 +520,7 @@ impl<D: Dir> Preallocator<D> {
             spare = self.jobs.spare.take();
         }
         self.is_requested = false;
+        self.is_retry = false;
         self.error = None;
         *spare.expect("it was requested")
     }

@@ -475,6 +475,14 @@ impl Extent {
         bytes_from(&self.published.list().1, index)
     }
 
+    /// The number of segments before that of record `index`.
+    #[doc(hidden)]
+    pub fn segments_before(&self, index: u64) -> usize {
+        let (_, list) = self.published.list();
+        list.partition_point(|view| view.base <= index)
+            .saturating_sub(1)
+    }
+
     /// Goes back from record `index` by whole segments that have at most `bytes` together. Returns
     /// the first index of the segment it arrives at. Stops at the front of the log.
     pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
