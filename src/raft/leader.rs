@@ -218,6 +218,13 @@ impl Core {
         }
     }
 
+    /// [`Core::entries_loaded`] for all peers.
+    pub(crate) fn resume_replication(&mut self, now_us: u64, sizes: &impl EntrySizes) {
+        for at in 0..self.peers.len() {
+            self.entries_loaded(now_us, self.peers[at].id, sizes);
+        }
+    }
+
     /// An append without entries, which follows an entry of the log.
     pub(super) fn empty_append(&self, prev_index: u64) -> Append {
         let prev_term = self

@@ -20,6 +20,8 @@
 //! ```
 
 #[cfg(test)]
+mod backlog_tests;
+#[cfg(test)]
 mod batch_tests;
 mod capacity;
 mod clients;

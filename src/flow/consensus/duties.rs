@@ -57,7 +57,7 @@ macro_rules! duties {
 
 duties! {
     always: HostLags, LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, LoadTimer, TrimTimer, ReviewTimer, Pacing, Fitness;
-    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, Version, BulkMessages, Proposals,
+    with_room: Replication, SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, Version, BulkMessages, Proposals,
         JointChange, LifeCycle, LeadershipTransfer, ReadAhead, Trimming, Status;
 }
 
@@ -277,6 +277,23 @@ impl Duty for Fitness {
     }
 }
 
+/// Sends the entries that were withheld while ring 5 was short of room.
+struct Replication;
+
+impl Duty for Replication {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.can_resume_replication()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        let resumes = engine.can_resume_replication();
+        if resumes {
+            engine.resume_replication(now_us);
+        }
+        resumes.into()
+    }
+}
+
 /// Takes votes, heartbeats, acknowledgements and changes of the connections.
 struct SmallMessages;
 
@@ -404,7 +421,7 @@ struct Compaction;
 
 impl Duty for Compaction {
     fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
-        engine.can_compact()
+        engine.can_compact() && engine.has_room_to_compact()
     }
 
     fn deadline_us(engine: &Engine) -> u64 {

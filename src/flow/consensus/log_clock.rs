@@ -169,7 +169,7 @@ impl Engine {
     fn ask_for_time(&mut self, now_us: u64, peer: u64) {
         let token = self.time_token(now_us);
         let question = BulkMessage::Time(TimeMessage::Question { token });
-        self.try_send_bulk(peer, question, |_| {});
+        self.try_send_bulk(peer, question);
     }
 
     /// A monotonic time, shifted by a random number of this process, so that an answer to an
@@ -185,7 +185,7 @@ impl Engine {
         match (message, self.log_clock.reference) {
             (TimeMessage::Question { token }, None) => {
                 let answer = BulkMessage::Time(TimeMessage::WallClock { token, wall_us });
-                self.try_send_bulk(peer, answer, |_| {});
+                self.try_send_bulk(peer, answer);
             }
             (TimeMessage::Question { token }, Some(reference)) => {
                 let log_us = if self.core.is_leader() {
@@ -194,7 +194,7 @@ impl Engine {
                     reference.at(now_us)
                 };
                 let answer = BulkMessage::Time(TimeMessage::Answer { token, log_us });
-                self.try_send_bulk(peer, answer, |_| {});
+                self.try_send_bulk(peer, answer);
             }
             (TimeMessage::Answer { token, log_us }, reference) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);

@@ -29,6 +29,8 @@ pub(crate) struct LogSizes {
     in_log: u64,
     /// In a cell, because the core asks through a shared reference.
     pub(super) cold: RefCell<ColdReads>,
+    /// The ring to the network is short of room, so no entry counts as ready to be sent.
+    pub(super) withholds_entries: bool,
 }
 
 /// The end of a record.
@@ -52,6 +54,7 @@ impl LogSizes {
             ends: VecDeque::new(),
             in_log: 0,
             cold: RefCell::default(),
+            withholds_entries: false,
         }
     }
 
@@ -146,6 +149,9 @@ impl raft::EntrySizes for LogSizes {
     }
 
     fn in_memory(&self, peer: u64, first: u64, last: u64) -> Option<u64> {
+        if self.withholds_entries {
+            return None;
+        }
         let is_committed = || first <= self.watermarks.committed.get();
         // The entries of this term that wait for their commit were written moments ago.
         if first > self.low.index && !is_committed() || !self.reader.is_cold(first) {

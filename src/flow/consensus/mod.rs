@@ -5,8 +5,8 @@
 //! is lost between two stages. Only the clock always runs; a write that it causes is held here
 //! while ring 3 is full. That keeps heartbeats alive under load.
 //!
-//! Small messages and reads still find room on ring 3 when entries and proposals do not: a slow
-//! disk holds up no read.
+//! Small messages and reads still find room when entries and proposals do not (`room.rs`): a slow
+//! disk holds up no read, and causes no election.
 //!
 //! `duties.rs` lists the work of a turn, this file handles the inputs, and `outputs.rs` carries out
 //! the decisions. `proposals.rs` makes batches, `pacing.rs` times them, `overload.rs` limits them,
@@ -36,6 +36,7 @@ mod publish;
 mod reads;
 mod reset_members;
 mod retention;
+pub(crate) mod room;
 mod start_core;
 mod version;
 
@@ -84,13 +85,6 @@ use crate::util::clock::micros;
 
 /// Maximum inputs of one kind taken in one turn.
 const TURN: usize = 256;
-/// Free slots of the send rings without which no input is taken: one input makes at most a few
-/// messages per peer.
-const ROOM: usize = 64;
-/// Free slots of the entry ring without which no input is taken.
-const ENTRY_ROOM: usize = 4;
-/// Free slots of the entry ring without which no input that brings entries is taken.
-const BULK_ENTRY_ROOM: usize = 8;
 
 /// The rings that the stage reads.
 pub(crate) struct Inputs {
@@ -305,10 +299,10 @@ impl Consensus {
         }
     }
 
-    /// Whether a full ring keeps it from taking input.
+    /// Whether a full ring keeps it from taking entries.
     #[cfg(feature = "sim")]
     pub(crate) fn is_held_back(&mut self) -> bool {
-        !self.engine.has_room()
+        !self.engine.has_bulk_room()
     }
 
     /// The core, for the simulator's checks.
@@ -382,18 +376,6 @@ impl Engine {
         self.held.release_memory();
         self.unconfirmed.release_memory();
         self.timed.shrink_to_fit();
-    }
-
-    fn has_room(&mut self) -> bool {
-        self.held.is_empty()
-            && self.outputs.entry.has_room(ENTRY_ROOM)
-            && self.outputs.send_small.has_room(ROOM)
-            && self.outputs.send_bulk.has_room(ROOM)
-    }
-
-    /// Whether an input that brings entries may be taken.
-    fn has_bulk_room(&mut self) -> bool {
-        self.has_room() && self.outputs.entry.has_room(BULK_ENTRY_ROOM)
     }
 
     fn small(&mut self, now_us: u64, slot: &InSmall) -> Take {

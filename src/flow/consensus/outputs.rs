@@ -6,7 +6,8 @@ use storage::entries;
 use storage::record::{self, Header};
 
 use crate::entry::KIND_TERM_START;
-use crate::flow::consensus::{BULK_ENTRY_ROOM, Engine, Outputs, ROOM};
+use crate::flow::consensus::room::{BULK_ENTRY_ROOM, ORDER_RESERVE, SEND_ROOM};
+use crate::flow::consensus::{Engine, Outputs};
 use crate::flow::life_cycle::controller::{Event, LifeCycle};
 use crate::flow::rings::trim::{self};
 use crate::flow::rings::{BulkMessage, InBulk, LogOperation, Order, SnapshotRequest};
@@ -209,16 +210,6 @@ impl Engine {
         message: BulkMessage,
         fill: impl FnOnce(&mut Vec<u8>),
     ) {
-        let sent = self.try_send_bulk(to, message, fill);
-        assert!(sent, "room was checked before");
-    }
-
-    pub(super) fn try_send_bulk(
-        &mut self,
-        to: u64,
-        message: BulkMessage,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) -> bool {
         let trim = &mut self.trim_bulk;
         let sent = self.outputs.send_bulk.try_send(|slot| {
             slot.to = to;
@@ -227,16 +218,24 @@ impl Engine {
             fill(&mut slot.bytes);
             trim.sends(&mut slot.bytes);
         });
-        sent.is_ok()
+        assert!(sent.is_ok(), "room was checked before");
+    }
+
+    /// Sends a message without a payload on the bulk lane. Without room it is lost.
+    pub(super) fn try_send_bulk(&mut self, to: u64, message: BulkMessage) {
+        if self.outputs.send_bulk.has_room(ORDER_RESERVE + 1) {
+            self.send_bulk(to, message, |_| {});
+        }
+        self.pause_replication_if_full();
     }
 
     /// Sends a message of the core. Without room, which the clock does not check, it is lost as any
     /// message may be.
     pub(super) fn send(&mut self, to: u64, message: raft::Message) {
         if let Message::Append(_) = message {
-            self.try_send_bulk(to, BulkMessage::Append(message), |_| {});
+            self.try_send_bulk(to, BulkMessage::Append(message));
         } else if let Message::Paused { .. } = message {
-            self.try_send_bulk(to, BulkMessage::Paused(message), |_| {});
+            self.try_send_bulk(to, BulkMessage::Paused(message));
         } else {
             let _ = self.outputs.send_small.try_send(|slot| {
                 slot.to = to;
@@ -254,7 +253,7 @@ impl Engine {
             entry, send_bulk, ..
         } = &mut self.outputs;
         self.trim_entry.is_trimming() && is_spare(entry, BULK_ENTRY_ROOM)
-            || self.trim_bulk.is_trimming() && is_spare(send_bulk, ROOM)
+            || self.trim_bulk.is_trimming() && is_spare(send_bulk, SEND_ROOM)
     }
 
     /// Decides whether the buffers of the rings are to shrink: when no large batch was sent for a
@@ -293,7 +292,7 @@ impl Engine {
             sent += 1;
         }
         let entries = sent;
-        while sent < entries + bulk && is_spare(&mut self.outputs.send_bulk, ROOM) {
+        while sent < entries + bulk && is_spare(&mut self.outputs.send_bulk, SEND_ROOM) {
             self.send_bulk(0, BulkMessage::Nothing, |_| {});
             sent += 1;
         }

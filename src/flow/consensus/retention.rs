@@ -109,7 +109,11 @@ impl Engine {
     }
 
     pub(super) fn compact(&mut self, now_us: u64) -> usize {
-        if !self.can_compact() && now_us < self.retention_due_us() || !self.has_room() {
+        if !self.can_compact() && now_us < self.retention_due_us() {
+            return 0;
+        }
+        if !self.has_room_to_compact() {
+            self.retention.due_us = now_us + REVIEW_US;
             return 0;
         }
         let forced = self.shared.watermarks.must_compact.get();

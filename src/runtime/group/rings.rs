@@ -6,6 +6,7 @@ use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
 use crate::config::Config;
 use crate::config::group::GroupConfig;
 use crate::flow::consensus;
+use crate::flow::consensus::room::SEND_ROOM;
 use crate::flow::network;
 use crate::flow::rings::{
     ApplyEvent, InBulk, InSmall, InTransfer, Ingress, LogWrite, Proposal, ReadRequest, SendBulk,
@@ -42,8 +43,8 @@ impl RingSizes {
     pub(crate) fn of(config: &GroupConfig) -> Self {
         let messages = config.max_inflight_messages.next_power_of_two();
         Self {
-            small: (4 * messages).clamp(128, 1024),
-            bulk: (2 * messages).clamp(64, 512),
+            small: (4 * messages).clamp(2 * SEND_ROOM, 1024),
+            bulk: (2 * messages).clamp(2 * SEND_ROOM, 512),
             inbound_bulk: (messages / 4).clamp(16, 64),
             is_preallocated: false,
         }
@@ -108,7 +109,7 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
     );
 
     // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network.
-    // Full: consensus takes no input.
+    // Ring 4 is full: consensus takes no input. Ring 5: it takes and sends no entries.
     let (send_small, small) = ring_with_room(
         "send_small",
         sizes.small,
@@ -323,6 +324,36 @@ impl Ends {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::consensus::room::BULK_ENTRY_ROOM;
+    use crate::flow::network::backlog::max_waiting_bytes;
+    use crate::types::NodeId;
+
+    #[test]
+    fn each_valid_configuration_has_room_beyond_its_reserves() {
+        let powers = || (0..18).map(|exponent| 1_usize << exponent);
+        let mut valid = 0;
+        for preset in [
+            GroupConfig::new,
+            GroupConfig::one_of_many,
+            GroupConfig::election,
+        ] {
+            for messages in powers().flat_map(|power| [power - 1, power, power + 1]) {
+                for entry_ring in powers() {
+                    let mut config = preset(0, Vec::new());
+                    (config.max_inflight_messages, config.entry_ring) = (messages, entry_ring);
+                    if config.check(NodeId(1)).is_err() {
+                        continue;
+                    }
+                    valid += 1;
+                    let sizes = RingSizes::of(&config);
+                    assert!(sizes.small.min(sizes.bulk) >= 2 * SEND_ROOM, "{config:?}");
+                    assert!(entry_ring >= 2 * BULK_ENTRY_ROOM, "{config:?}");
+                    assert!(max_waiting_bytes(&config) > config.max_inflight_bytes);
+                }
+            }
+        }
+        assert!(valid > 1000, "only {valid} are valid");
+    }
 
     #[test]
     fn a_group_is_preallocated_unless_its_limits_are_small_or_huge() {
