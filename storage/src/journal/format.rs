@@ -200,18 +200,9 @@ impl<'a> Round<'a> {
         self.first + u64::from(self.count)
     }
 
-    /// Grows with each round that adds entries or makes any void.
-    pub(super) fn progress(&self) -> (u64, u64) {
-        (self.end(), self.live_from)
-    }
-
-    /// Whether the round after the one with this progress was durable when this one was written.
-    /// It is another round than this.
-    pub(super) fn vouches_beyond(&self, progress: (u64, u64)) -> bool {
-        match self.unreported {
-            0 => self.progress() > progress,
-            count => self.first.saturating_sub(count.into()) > progress.0,
-        }
+    /// Whether the entry with this number was durable when this round was written.
+    pub(super) fn vouches_for(&self, number: u64) -> bool {
+        number < self.first.saturating_sub(self.unreported.into())
     }
 
     /// Returns the round's length in the file, with its padding.

@@ -46,6 +46,7 @@ mod flusher;
 mod format;
 mod gathered;
 mod health;
+mod live_rounds;
 mod names;
 mod newer;
 mod overlap;

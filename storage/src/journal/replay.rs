@@ -17,6 +17,7 @@ use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::journal::epoch::{self, LastEpoch, Provenance};
 use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Round, STEP, State};
+use crate::journal::live_rounds::{LiveRounds, Place};
 use crate::journal::overlay::{Overlay, Patch, Patches};
 use crate::journal::{newer, writer};
 use crate::medium::{Dir, File, LOCK_NAME, LockError};
@@ -426,10 +427,10 @@ impl Contents {
         Ok(Self { files, salt })
     }
 
-    fn rounds<D: Dir>(&self, root: &D) -> Result<Vec<Round<'_>>, StorageError> {
-        valid_rounds(&self.files, self.salt).map_err(|(file, at)| {
+    fn rounds<D: Dir>(&self, root: &D) -> Result<LiveRounds<'_>, StorageError> {
+        LiveRounds::find(&self.files, self.salt).map_err(|Place { file, offset }| {
             let detail = format!("a round of the journal is missing, {IN_PART}");
-            StorageError::corrupt(&root.path(NAMES[file]), at, detail)
+            StorageError::corrupt(&root.path(NAMES[file]), offset as u64, detail)
         })
     }
 }
@@ -447,76 +448,21 @@ fn read<F: File>(file: &F) -> Result<Vec<u8>, StorageError> {
     Ok(bytes)
 }
 
-/// The rounds in one file, from its beginning on, and where they end.
-fn chain(bytes: &[u8], salt: u64) -> (Vec<Round<'_>>, usize) {
-    let (mut rounds, mut at) = (Vec::<Round<'_>>::new(), STEP as usize);
-    while let Some(round) = bytes.get(at..).and_then(|rest| Round::decode(rest, salt))
-        && rounds.last().is_none_or(|last| last.end() == round.first)
-    {
-        at += round.step();
-        rounds.push(round);
-    }
-    (rounds, at)
-}
-
-/// All rounds that count, in order. They end at the first hole: nothing from there on was
-/// acknowledged. If a round says otherwise, returns the number of the file, and the offset.
-fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usize, u64)> {
-    let [first, second] = [chain(&files[0], salt), chain(&files[1], salt)];
-    let end = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.last().map(Round::end);
-    // The file in use has the higher numbers. If they are equal, it has only a mark, or nothing.
-    let begin = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.first().map(|round| round.first);
-    let newest = usize::from((end(&second), begin(&second)) > (end(&first), begin(&first)));
-    let [(mut rounds, old_ends_at), (new, new_ends_at)] = match newest {
-        0 => [second, first],
-        _ => [first, second],
-    };
-    let Some(last) = new.last().copied() else {
-        return if is_hole_damage(files, salt, (0, 0)) {
-            Err((newest, STEP))
-        } else {
-            Ok(Vec::new())
-        };
-    };
-    if is_hole_damage(files, salt, last.progress()) {
-        return Err((newest, new_ends_at as u64));
-    }
-    let begins = new[0].first;
-    if last.live_from >= begins {
-        rounds.clear();
-    } else if rounds.last().is_none_or(|old| old.end() != begins)
-        || rounds[0].first > last.live_from
-    {
-        return Err((1 - newest, old_ends_at as u64));
-    }
-    rounds.extend(new);
-    Ok(rounds)
-}
-
-/// Whether a valid round vouches for the missing one after this [`Round::progress`].
-fn is_hole_damage(files: &[Vec<u8>; 2], salt: u64, progress: (u64, u64)) -> bool {
-    files.iter().any(|bytes| {
-        (STEP as usize..bytes.len())
-            .step_by(STEP as usize)
-            .filter_map(|at| Round::decode(&bytes[at..], salt))
-            .any(|round| round.vouches_beyond(progress))
-    })
-}
-
 /// The entries that are not void, by folder and incarnation of their logs. Their names are relative
 /// to the folder.
-fn needed_entries<'a>(rounds: &[Round<'a>]) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
-    let live_from = rounds.last().map_or(0, |last| last.live_from);
-    let entries = || rounds.iter().flat_map(Round::entries);
+fn needed_entries<'a>(rounds: &LiveRounds<'a>) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
     let mut forgotten: BTreeMap<&[u8], u64> = BTreeMap::new();
-    for (_, entry) in entries().filter(|(_, entry)| entry.kind == Kind::Forget) {
+    for (_, entry) in rounds
+        .entries()
+        .filter(|(_, entry)| entry.kind == Kind::Forget)
+    {
         let below = forgotten.entry(entry.name).or_default();
         *below = entry.value.max(*below);
     }
     let mut logs: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (number, entry) in entries() {
+    for (number, entry) in rounds.entries() {
         let needed_from = forgotten.get(entry.name).copied().unwrap_or(0);
-        if entry.kind == Kind::Write && number >= needed_from.max(live_from) {
+        if entry.kind == Kind::Write && number >= needed_from {
             let (folder, name) = split_at_log(entry.name);
             let of_log = logs.entry((folder, entry.incarnation)).or_default();
             of_log.push(Entry { name, ..entry });

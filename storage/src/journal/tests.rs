@@ -541,7 +541,7 @@ fn a_damaged_round_without_entries_does_not_hide_the_next_one() {
         rounds.nth_back(1).expect("there are more")[8] ^= 1;
     };
     left.damage(NAMES[0], damage_last_but_one).expect("damaged");
-    assert_refused(&left, NAMES[0]);
+    judge(&groups, &left, "the next round has a record");
 }
 
 #[test]

@@ -141,6 +141,49 @@ fn damage_is_noticed_in_a_round_for_which_an_overlapping_one_vouches() {
 }
 
 #[test]
+fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
+    let mut host = Host::new();
+    let (mut refused, mut void) = (0, 0);
+    for step in 0..80 {
+        host.groups[step % 3].commit(1, 600).expect("durable");
+        if step % 16 != 15 {
+            continue;
+        }
+        let live_from = host.core().gathered().next;
+        host.core().write_back(live_from).expect("flushed");
+        (0..3).for_each(|at| host.groups[at].commit(1, 600).expect("durable"));
+        let next = host.core().gathered().next;
+        let Ok(format::State::InUse { salt, .. }) = replay::state(&host.memory) else {
+            panic!("the journal is in use");
+        };
+        for (name, page) in NAMES
+            .into_iter()
+            .flat_map(|name| (1..32).map(move |at| (name, at)))
+        {
+            let (left, mut round) = (host.memory.power_cut(Loss::All), None);
+            let flip = |bytes: &mut [u8]| {
+                round =
+                    format::Round::decode(&bytes[page << 12..], salt).map(|it| it.first..it.end());
+                bytes[(page << 12) + 8] ^= 1;
+            };
+            left.damage(name, flip).expect("damaged");
+            match round {
+                Some(entries) if entries.is_empty() || entries.end <= live_from => {
+                    judge(&host.groups, &left, &format!("{step}: {name}, page {page}"));
+                    void += 1;
+                }
+                Some(entries) if entries.end < next => {
+                    assert_refused(&left, name);
+                    refused += 1;
+                }
+                _ => {} // No round, or the last one, which may be torn.
+            }
+        }
+    }
+    assert!(refused >= 10 && void > 100, "{refused} live, {void} void");
+}
+
+#[test]
 fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed() {
     let mut host = Host::new();
     let next = host.core().gathered().next;
@@ -148,7 +191,8 @@ fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed(
     assert!(host.begin(1) && host.begin(1));
     let offset = host.offset();
     assert_eq!(host.end(0) + host.end(1), 2);
-    assert!(verify(&host.damaged(offset)).expect("it passes for a torn end"));
+    let has_entries = verify(&host.damaged(offset)).expect("it passes for a torn end");
+    assert!(!has_entries, "the second round declares them void too");
     assert!(host.core().gathered().has(SEGMENT.as_bytes()));
     assert!(host.begin(1) && host.end(0) == 1);
     assert_refused(&host.damaged(offset), NAMES[0]);
