@@ -12,6 +12,7 @@ use crate::admin::report::{GroupReport, HostReport};
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
 use crate::types::{Member, NodeId};
+use crate::util::sweep::Sweep;
 
 /// Clients that are served at a time. Further ones are closed at once.
 const MAX_CLIENTS: usize = 32;
@@ -32,6 +33,7 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     by_group: Mutex<BTreeMap<u32, WeakNode>>,
+    sweep: Mutex<Sweep>,
     opening: Mutex<BTreeSet<u32>>,
     host: OnceLock<Weak<dyn HostCommands>>,
 }
@@ -48,7 +50,8 @@ impl Nodes {
 
     pub(crate) fn add(&self, group: u32, node: &Node) {
         let mut nodes = self.lock();
-        nodes.retain(|_, node| node.is_alive());
+        let mut sweep = self.sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        sweep.retain(&mut nodes, WeakNode::is_alive);
         nodes.insert(group, node.downgrade());
     }
 

@@ -1,11 +1,13 @@
 //! The handle of a host. A host runs any number of groups, and owns the resources that they share.
 
 mod admin;
+mod open_files;
 mod spread;
 mod stored;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -32,6 +34,7 @@ use crate::runtime::threads::HostThreads;
 use crate::runtime::worker::MAX_GROUPS;
 use crate::state_machine::StateMachine;
 use crate::status::Status;
+use crate::util::sweep::Sweep;
 
 /// The most connections from nodes that no group has as a member, and from others.
 const NON_PEERS: usize = 64;
@@ -92,12 +95,14 @@ struct Inner {
     /// A group has been opened, or could not be.
     opened: Condvar,
     spreader: Mutex<Option<Spreader>>,
+    has_warned_of_open_files: AtomicBool,
 }
 
 /// The open groups, and those that are being opened.
 #[derive(Default)]
 struct OpenGroups {
     by_id: BTreeMap<u32, OpenGroup>,
+    sweep: Sweep,
     /// Numbers below `highest` that no group has.
     free: Vec<usize>,
     highest: usize,
@@ -116,18 +121,34 @@ struct OpenGroup {
     limit: Duration,
 }
 
+impl OpenGroup {
+    /// Whether the group has ended. Its number is then added to the free ones.
+    fn release_if_over(&self, free: &mut Vec<usize>) -> bool {
+        let is_over = self.handles.as_ref().is_some_and(|it| it.ending.is_over());
+        free.extend(is_over.then_some(self.number));
+        is_over
+    }
+}
+
 impl OpenGroups {
     /// Forgets the groups that have ended.
     fn prune(&mut self) {
         let Self { by_id, free, .. } = self;
-        by_id.retain(|_, group| {
-            let handles = group.handles.as_ref();
-            let is_over = handles.is_some_and(|handles| handles.ending.is_over());
-            if is_over {
-                free.push(group.number);
-            }
-            !is_over
-        });
+        by_id.retain(|_, group| !group.release_if_over(free));
+    }
+
+    /// Prunes this group and a few others, and all only if no number is left.
+    fn prune_for(&mut self, id: u32) {
+        let Self {
+            by_id, free, sweep, ..
+        } = self;
+        if by_id.get(&id).is_some_and(|it| it.release_if_over(free)) {
+            by_id.remove(&id);
+        }
+        sweep.retain(by_id, |group| !group.release_if_over(free));
+        if by_id.len() == MAX_GROUPS {
+            self.prune();
+        }
     }
 
     /// Finds a number for a group that is about to be opened.
@@ -139,7 +160,7 @@ impl OpenGroups {
         if self.is_closing {
             return Err(refused("this host has been shut down".into()));
         }
-        self.prune();
+        self.prune_for(id);
         if self.by_id.contains_key(&id) {
             return Err(refused(format!("group {id} is open on this host")));
         }
@@ -246,6 +267,7 @@ impl Host {
             groups: Mutex::default(),
             opened: Condvar::new(),
             spreader: Mutex::default(),
+            has_warned_of_open_files: AtomicBool::new(false),
         };
         let inner = Arc::new(inner);
         inner.nodes.set_host(Arc::<Inner>::downgrade(&inner));
@@ -266,6 +288,7 @@ impl Host {
         let id = config.group.id;
         let limit = ShutdownError::limit(config.group.proposal_timeout);
         let (number, mut opening) = self.inner.reserve(id, limit)?;
+        self.inner.check_open_files(id)?;
         let handles = build::open_group(
             &self.inner.threads,
             Some(number),

@@ -2,7 +2,6 @@
 //! everything that wakes the thread. `flow/network/multiplexer.rs` passes what arrives to the
 //! groups.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use crate::flow::network::Network;
 use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
+use crate::runtime::peer_addresses::PeerAddresses;
 use crate::runtime::scheduler::{Agent, Common, Groups};
 use crate::wire::presence::Announcement;
 
@@ -63,8 +63,7 @@ pub(crate) struct Connections {
     multiplexer: Multiplexer,
     /// The thread of the consensus stages, if it is another one.
     consensus: Option<(ConsensusPulse, Waker)>,
-    /// The members and the listed nodes of each group.
-    members: BTreeMap<u32, Arc<Membership>>,
+    peers: PeerAddresses,
 }
 
 impl Connections {
@@ -80,7 +79,7 @@ impl Connections {
             on_client,
             flushes,
             consensus: None,
-            members: BTreeMap::new(),
+            peers: PeerAddresses::default(),
         }
     }
 
@@ -91,15 +90,8 @@ impl Connections {
         self
     }
 
-    /// Dials every node that is a member of an open group, or on its list. Its address is that of
-    /// the group that was opened last.
     fn dial_members(&mut self) {
-        let groups = self.members.values();
-        let members = groups.flat_map(|membership| membership.members());
-        let peers: BTreeMap<u64, &str> = members.map(|one| (one.id, &*one.address)).collect();
-        let peers = peers.into_iter().map(|(id, address)| (id, address.into()));
-        let peers: Vec<(u64, String)> = peers.collect();
-        self.net.set_named_peers(&peers);
+        self.net.set_named_peers(&self.peers.list());
     }
 
     fn hand_over_clients(&mut self) {
@@ -173,7 +165,7 @@ impl Link for Connections {
     }
 
     fn set_members(&mut self, group: u32, members: Arc<Membership>) {
-        self.members.insert(group, members);
+        self.peers.set(group, members);
         self.dial_members();
     }
 
@@ -219,7 +211,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
 
     fn closed(&mut self, group: u32) {
         self.multiplexer.close(group);
-        self.members.remove(&group);
+        self.peers.remove(group);
         self.dial_members();
         self.announce();
     }

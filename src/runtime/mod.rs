@@ -18,6 +18,7 @@ pub(crate) mod lifetime;
 pub(crate) mod listen;
 mod loan;
 mod long_turns;
+mod peer_addresses;
 pub(crate) mod resources;
 mod round;
 pub(crate) mod scheduler;

@@ -8,5 +8,6 @@ pub(crate) mod panic;
 pub(crate) mod rate_limit;
 pub(crate) mod shared_window;
 pub(crate) mod sparse;
+pub(crate) mod sweep;
 pub(crate) mod sync;
 pub(crate) mod volume;

@@ -126,7 +126,7 @@ pub use log::reader::{Extent, Reader, Slice};
 pub use log::wait::SegmentWait;
 pub use log::{FlushState, Log};
 pub use medium::descriptor::{
-    address_space_limit, descriptor_limit, max_descriptors, min_descriptors,
+    address_space_limit, descriptor_limit, descriptors_in_use, max_descriptors, min_descriptors,
 };
 pub use medium::disk::Disk;
 pub use medium::flush::DiskFlusher;

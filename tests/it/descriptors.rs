@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-use ringraft::{Batch, Builder, Member, Node, NodeId, StartError, StateMachine};
+use ringraft::{Batch, Builder, Host, Member, Node, NodeId, StartError, StateMachine};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{DEADLINE, in_its_own_process};
@@ -100,4 +100,56 @@ fn too_few() {
         pending.wait().expect("committed");
     }
     node.shutdown().expect("in order");
+}
+
+#[test]
+fn a_group_beyond_the_limit_is_refused_and_harms_no_other() {
+    in_its_own_process("descriptors::too_many_groups");
+}
+
+#[test]
+#[ignore = "lowers the limit of its process; the test above runs it in a separate process"]
+fn too_many_groups() {
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let log = temp.path().join("log.txt");
+    let file = File::create(&log).expect("created");
+    tracing_subscriber::fmt().with_writer(file).init();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (id, addr) = (NodeId(1), listener.local_addr().expect("bound").to_string());
+    limit_descriptors(200);
+    let host = Host::builder(id, temp.path().join("data"), &addr, "files");
+    let host = host.listener(listener).start().expect("it starts");
+    let open = |group| {
+        let builder = host.group(group, vec![Member::voter(id, &addr)]);
+        builder.one_of_many().start(Nothing)
+    };
+    let mut nodes = Vec::new();
+    let (group, refused) = (0..100)
+        .find_map(|group| Some((group, open(group).map(|node| nodes.push(node)).err()?)))
+        .expect("200 descriptors are too few for 100 groups");
+    assert!(group > 50, "{refused}");
+    let log = std::fs::read_to_string(log).expect("a descriptor is left");
+    assert_eq!(log.matches("limit of open files too low").count(), 1);
+    assert!(!host.stored_groups().expect("listed").contains(&group));
+
+    let write = |node: &Node, bytes| {
+        node.wait_for_leader(DEADLINE).expect("a leader");
+        let pending = node.propose(&vec![7; bytes]).expect("not busy");
+        pending.wait().expect("committed");
+    };
+    nodes.iter().for_each(|node| write(node, 100));
+    (0..10).for_each(|_| write(&nodes[0], 60_000));
+
+    // The number in the error is enough for new segments in all groups.
+    let text = refused.to_string();
+    let needed = text
+        .split("needs ")
+        .nth(1)
+        .and_then(|it| it.split(';').next());
+    limit_descriptors(needed.expect(&text).parse().expect(&text));
+    nodes.push(open(group).expect("it opens"));
+    for node in nodes.iter().cycle().take(4 * nodes.len()) {
+        write(node, 60_000);
+    }
+    host.shutdown().expect("in order");
 }

@@ -59,6 +59,16 @@ pub fn descriptor_limit() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
+/// A lower bound of the descriptors that this process has open, at a cost that does not grow with
+/// them: a new descriptor gets the lowest free number. `None` if it is unknown.
+#[doc(hidden)]
+pub fn descriptors_in_use() -> Option<u64> {
+    match fs::File::open("/") {
+        Ok(probe) => u64::try_from(probe.as_raw_fd()).ok(),
+        Err(error) => descriptor_limit().filter(|_| is_own_limit(&error)),
+    }
+}
+
 /// Whether the process (`EMFILE`) or the system (`ENFILE`) has no descriptor left. That may pass.
 pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     let code = error.raw_os_error();
