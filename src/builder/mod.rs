@@ -2,6 +2,7 @@
 //! the functions that earlier releases start with.
 
 mod earlier;
+mod many;
 mod options;
 #[cfg(test)]
 mod tests;
@@ -207,8 +208,8 @@ impl Builder<Host> {
 /// # A group on a host
 impl Builder<Group> {
     /// Opens the group: its log, its state, its place on the threads. Blocks while log and state
-    /// are read; several threads can open groups at the same time. On the thread of a [`Driver`],
-    /// the other groups wait meanwhile.
+    /// are read; several threads can open groups at the same time, as [`Builder::start_all`] does.
+    /// On the thread of a [`Driver`], the other groups wait meanwhile.
     ///
     /// The returned [`Node`] is this host's member of the group. Keep it: the group closes when its
     /// last handle is dropped, or by [`Node::shutdown`]. Then it can be opened again.

@@ -66,6 +66,8 @@ pub(crate) struct Append<D: Dir> {
     settled: bool,
     /// The only running flush settles the log.
     settling: bool,
+    /// See [`Append::write_or_announce_wait`].
+    is_wait_announced: bool,
     /// Bytes appended since the last look at the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
     shortage: Option<SpaceNews>,
@@ -123,6 +125,7 @@ impl<D: Dir> Append<D> {
             save_commit_at_us: 0,
             settled: true,
             settling: false,
+            is_wait_announced: false,
             unchecked_bytes: 0,
             shortage: None,
             unreported_checks: 0,
@@ -143,9 +146,46 @@ impl<D: Dir> Append<D> {
     /// Writes the batches that wait in the ring. Those before a wait for the disk get their flush
     /// first.
     pub(crate) fn write(&mut self, now_us: u64) -> Result<usize, Fault> {
+        self.is_wait_announced = false;
+        self.write_while(now_us, |_, _| true)
+    }
+
+    /// Like [`Append::write`], but stops once before a write that may wait for flushes. The caller
+    /// can then move the stage to another thread, for [`Append::write_or_fail`].
+    pub(crate) fn write_or_announce_wait(&mut self, now_us: u64) -> Result<usize, Fault> {
+        if self.is_wait_announced {
+            return self.write(now_us);
+        }
+        let mut waits = false;
+        let work = self.write_while(now_us, |log, write| {
+            waits = may_wait_for_flushes(log, write);
+            !waits
+        })?;
+        self.is_wait_announced = waits;
+        Ok(work)
+    }
+
+    pub(crate) fn is_wait_announced(&self) -> bool {
+        self.is_wait_announced
+    }
+
+    /// Writes and starts the flush, outside of a turn. `false`: the group has failed.
+    pub(crate) fn write_or_fail(&mut self) -> bool {
+        let written = self.write(self.shared.clock.now_us());
+        let done = written.and_then(|_| self.flush(self.shared.clock.now_us()));
+        done.map_err(|fault| self.shared.fail(fault)).is_ok()
+    }
+
+    fn write_while(
+        &mut self,
+        now_us: u64,
+        mut admits: impl FnMut(&Log<D>, &LogWrite) -> bool,
+    ) -> Result<usize, Fault> {
         self.log.set_prefault(!self.is_disk_quick(now_us));
         let last = self.log.last();
-        let written = self.write_entries(|log, write| log.last() == last || !may_wait(log, write));
+        let written = self.write_entries(|log, write| {
+            (log.last() == last || !may_wait(log, write)) && admits(log, write)
+        });
         let work = written.map_err(fault)?;
         self.note(work, now_us);
         Ok(work)
@@ -441,6 +481,12 @@ fn may_wait<D: Dir>(log: &Log<D>, write: &LogWrite) -> bool {
         LogOperation::Nothing => false,
         _ => true,
     }
+}
+
+/// Whether a write may wait for whole flushes. A vote joins the next flush, and a purge is queued.
+fn may_wait_for_flushes<D: Dir>(log: &Log<D>, write: &LogWrite) -> bool {
+    use LogOperation::{Purge, Vote};
+    may_wait(log, write) && !matches!(write.operation, Vote { .. } | Purge { .. })
 }
 
 fn fault(error: StorageError) -> Fault {

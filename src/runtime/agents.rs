@@ -82,6 +82,14 @@ impl Agent for SharedAgent {
         self.reply.close();
     }
 
+    fn has_long_close(&self) -> bool {
+        self.apply.has_long_close()
+    }
+
+    fn long_close(&mut self) {
+        self.apply.long_close();
+    }
+
     fn stage(&self) -> &'static str {
         self.core.at
     }
@@ -186,10 +194,17 @@ impl Agent for Consensus {
 
 impl Agent for Append<SharedDisk> {
     const KNOWS_ITS_WORK: bool = true;
+    const HAS_DISK_WAITS: bool = true;
     type Common = Flushes;
 
     fn turn(&mut self, _: &mut Flushes, now_us: u64) -> Result<usize, Fault> {
-        Ok(self.finish(now_us)? + self.write(now_us)?)
+        Ok(self.finish(now_us)? + self.write_or_announce_wait(now_us)?)
+    }
+    fn has_long_turn(&self) -> bool {
+        self.is_wait_announced()
+    }
+    fn long_turn(&mut self) {
+        self.write_or_fail();
     }
     fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
         Append::flush(self, now_us)
@@ -206,7 +221,11 @@ impl Agent for Append<SharedDisk> {
     fn release_memory(&mut self) {
         Append::release_memory(self);
     }
-    fn close(&mut self) {
+    fn close(&mut self) {}
+    fn has_long_close(&self) -> bool {
+        true
+    }
+    fn long_close(&mut self) {
         self.close_or_fail();
     }
     fn stage(&self) -> &'static str {
@@ -266,6 +285,12 @@ impl Agent for Apply {
     }
     fn close(&mut self) {
         Apply::close(self);
+    }
+    fn has_long_close(&self) -> bool {
+        self.is_durable()
+    }
+    fn long_close(&mut self) {
+        self.close_durable_state();
     }
     fn stage(&self) -> &'static str {
         "apply"
@@ -352,10 +377,20 @@ impl Agent for BackgroundWorker<SharedDisk> {
 }
 
 impl Agent for Transfer<SharedDisk> {
+    const HAS_DISK_WAITS: bool = true;
     type Common = ();
 
     fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        if self.peer_files.announce_wait() {
+            return Ok(1);
+        }
         Ok(self.poll(now_us))
+    }
+    fn has_long_turn(&self) -> bool {
+        self.peer_files.has_work()
+    }
+    fn long_turn(&mut self) {
+        self.peer_files.poll();
     }
     fn has_work(&mut self) -> bool {
         Transfer::has_work(self)

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The stage moves as a whole, so its log and its watermarks keep a single writer. All its wakers
-//! lead to the thread `node`.
+//! lead to the thread `node`. With several groups, `disk` passes the turns that wait for flushes on
+//! to a pool (`disk_waits.rs`).
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -114,7 +115,16 @@ impl Drop for Lender {
     }
 }
 
+impl Borrower {
+    fn return_stage(&self, stage: Stage) {
+        let lender = stage.consensus_waker();
+        self.0.exchange().returned = Some(stage);
+        lender.wake();
+    }
+}
+
 impl Agent for Borrower {
+    const HAS_DISK_WAITS: bool = true;
     const KNOWS_ITS_WORK: bool = true;
     const ENDS_WHEN_DRAINED: bool = true;
     type Common = ();
@@ -123,15 +133,33 @@ impl Agent for Borrower {
         let Some(mut stage) = self.0.exchange().lent.take() else {
             return Ok(0);
         };
-        let done = stage.write(now_us).and_then(|_| stage.flush(now_us));
+        let written = stage.write_or_announce_wait(now_us);
+        if written.is_ok() && stage.is_wait_announced() {
+            self.0.exchange().lent = Some(stage);
+            return Ok(1);
+        }
+        let done = written.and_then(|_| stage.flush(now_us));
         if done.is_err() {
-            self.0.exchange().lent = Some(stage); // For `close`, once the group has failed.
+            self.0.exchange().lent = Some(stage); // For `long_close`, once the group has failed.
             return done;
         }
-        let lender = stage.consensus_waker();
-        self.0.exchange().returned = Some(stage);
-        lender.wake();
+        self.return_stage(stage);
         Ok(1)
+    }
+    fn has_long_turn(&self) -> bool {
+        self.0
+            .exchange()
+            .lent
+            .as_ref()
+            .is_some_and(|it| it.is_wait_announced())
+    }
+    fn long_turn(&mut self) {
+        let Some(mut stage) = self.0.exchange().lent.take() else {
+            return;
+        };
+        if stage.write_or_fail() {
+            self.return_stage(stage);
+        }
     }
     fn has_work(&mut self) -> bool {
         self.0.exchange().lent.is_some()
@@ -142,7 +170,11 @@ impl Agent for Borrower {
     fn drained(&mut self) -> bool {
         self.0.exchange().has_lender_ended
     }
-    fn close(&mut self) {
+    fn close(&mut self) {}
+    fn has_long_close(&self) -> bool {
+        true
+    }
+    fn long_close(&mut self) {
         let mut exchange = self.0.exchange();
         let stage = exchange.returned.take().or(exchange.lent.take());
         drop(exchange);

@@ -9,6 +9,7 @@
 pub(crate) mod agents;
 pub(crate) mod build;
 pub(crate) mod connections;
+mod disk_waits;
 pub(crate) mod driver;
 pub(crate) mod flushes;
 pub(crate) mod group;

@@ -37,6 +37,9 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const KNOWS_ITS_WORK: bool = false;
     /// Whether it has work that may take long ([`Agent::long_turn`]).
     const HAS_LONG_TURNS: bool = false;
+    /// Whether its long turns are waits for the disk (`disk_waits.rs`). [`Agent::turn`] makes such
+    /// a turn itself if it was due before the call.
+    const HAS_DISK_WAITS: bool = false;
     /// Whether [`Agent::drained`] alone decides when it ends, and not the stop of its group.
     const ENDS_WHEN_DRAINED: bool = false;
     /// The longest sleep of its thread.
@@ -46,11 +49,11 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
     /// One turn. Returns how much was done.
     fn turn(&mut self, common: &mut Self::Common, now_us: u64) -> Result<usize, Fault>;
-    /// Whether such work is due. [`Agent::turn`] leaves it alone.
+    /// Whether a long turn is due.
     fn has_long_turn(&self) -> bool {
         false
     }
-    /// Does that work, on a thread of its own (`long_turns.rs`).
+    /// Makes that turn, on another thread (`long_turns.rs`, `disk_waits.rs`).
     fn long_turn(&mut self) {}
     /// Starts the flush of what the turn has written, after the messages of all groups have left.
     fn flush(&mut self, _now_us: u64) -> Result<usize, Fault> {
@@ -70,6 +73,12 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn release_memory(&mut self) {}
     /// Ends the stages in order. Never called after a panic.
     fn close(&mut self);
+    /// Whether [`Agent::close`] has left work that waits for the disk.
+    fn has_long_close(&self) -> bool {
+        false
+    }
+    /// Does that work, where it holds up no other group (`disk_waits.rs`).
+    fn long_close(&mut self) {}
     /// The stage that is running, for the text of a fault.
     fn stage(&self) -> &'static str;
 }
@@ -159,6 +168,8 @@ pub(crate) struct Groups<A> {
     round: Round,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
+    /// The parts of ended groups that wait for their long close.
+    closing: Vec<Part<A>>,
     /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more
     /// has no meaning.
     timers: BinaryHeap<Reverse<(u64, usize)>>,
@@ -173,12 +184,17 @@ impl<A: Agent> Groups<A> {
             current: Vec::new(),
             round: Round::default(),
             ended: Vec::new(),
+            closing: Vec::new(),
             timers: BinaryHeap::new(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.numbers.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.numbers.len()
     }
 
     pub(crate) fn add(&mut self, number: usize, part: Part<A>) {
@@ -305,6 +321,10 @@ impl<A: Agent> Groups<A> {
         self.round.take_lag_us(now_us)
     }
 
+    pub(super) fn take_closing(&mut self) -> std::vec::IntoIter<Part<A>> {
+        std::mem::take(&mut self.closing).into_iter()
+    }
+
     /// The id of a group that has ended.
     pub(crate) fn take_ended(&mut self) -> Option<u32> {
         self.ended.pop()
@@ -414,6 +434,7 @@ impl<A: Agent> Groups<A> {
 
     /// Drops all groups without another turn.
     pub(crate) fn remove_all(&mut self) {
+        self.take_closing().for_each(Part::leave);
         for number in 0..self.entries.len() {
             self.remove(number);
         }
@@ -422,19 +443,28 @@ impl<A: Agent> Groups<A> {
     /// Ends a group in order.
     pub(crate) fn end(&mut self, number: usize) {
         if let Some(Some(entry)) = self.entries.get_mut(number) {
-            entry.part.guarded(A::close);
-            self.remove(number);
+            if entry.part.guarded(A::close).is_some() && entry.part.agent.has_long_close() {
+                let part = self.take_part(number);
+                self.closing.extend(part);
+            } else {
+                self.remove(number);
+            }
         }
     }
 
     /// Drops what the thread holds of a group. None of its code runs any more.
     fn remove(&mut self, number: usize) {
-        if let Some(entry) = self.entries[number].take() {
-            let group = entry.part.shared.group;
-            self.numbers.remove(&group);
-            self.ended.push(group);
-            entry.part.leave();
+        if let Some(part) = self.take_part(number) {
+            part.leave();
         }
+    }
+
+    /// Takes the part of a group that has ended on this thread.
+    fn take_part(&mut self, number: usize) -> Option<Part<A>> {
+        let part = self.entries[number].take()?.part;
+        self.numbers.remove(&part.shared.group);
+        self.ended.push(part.shared.group);
+        Some(part)
     }
 }
 
@@ -490,6 +520,11 @@ impl<A: Agent> Part<A> {
         }
         self.leave();
         None
+    }
+
+    pub(super) fn run_long_close(mut self) {
+        self.guarded(A::long_close);
+        self.leave();
     }
 
     /// The thread has ended before it took this part: the group has to end everywhere.

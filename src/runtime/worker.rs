@@ -13,6 +13,7 @@ use std::time::Duration;
 use ringbuf::{Backoff, IdleAction, ReadySet, Sleeper, Waker};
 
 use crate::error::Fault;
+use crate::runtime::disk_waits::DiskWaits;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::long_turns::LongTurns;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
@@ -68,6 +69,7 @@ pub(crate) struct Worker<A: Agent> {
     groups: Groups<A>,
     arriving: Arc<Mutex<Arriving<A>>>,
     long_turns: LongTurns<A>,
+    disk_waits: DiskWaits<A>,
     ready: ReadySet,
     sleeper: Sleeper,
     backoff: Backoff,
@@ -104,6 +106,7 @@ impl<A: Agent> Worker<A> {
             groups: Groups::new(),
             arriving,
             long_turns: LongTurns::new(inbox.thread()),
+            disk_waits: DiskWaits::new(inbox.thread()),
             ready,
             sleeper,
             backoff,
@@ -148,7 +151,8 @@ impl<A: Agent> Worker<A> {
     /// Whether the thread is to end: the host is ending, and no group is left here. Then none can
     /// arrive any more.
     pub(super) fn has_ended(&self) -> bool {
-        if !self.groups.is_empty() || !self.long_turns.is_empty() || !self.lifetime.is_ending() {
+        let is_any_away = !self.long_turns.is_empty() || !self.disk_waits.is_empty();
+        if !self.groups.is_empty() || is_any_away || !self.lifetime.is_ending() {
             return false;
         }
         let mut arriving = self.arriving();
@@ -188,6 +192,7 @@ impl<A: Agent> Worker<A> {
         }
         let now_us = self.clock.now_us();
         self.groups.poll_due(now_us);
+        let returned = self.disk_waits.exchange(&mut self.groups);
         if A::HAS_LONG_TURNS {
             self.exchange_long_turns();
         }
@@ -206,7 +211,7 @@ impl<A: Agent> Worker<A> {
         }
         self.groups.end_turn(now_us);
         self.turn_start.clear();
-        received + work + flushed + self.note_ended()
+        returned + received + work + flushed + self.note_ended()
     }
 
     fn exchange_long_turns(&mut self) {
@@ -240,7 +245,15 @@ impl<A: Agent> Worker<A> {
             self.common.closed(group);
             count += 1;
         }
+        if count > 0 {
+            self.run_long_closes();
+        }
         count
+    }
+
+    fn run_long_closes(&mut self) {
+        let is_ending = || self.lifetime.is_ending();
+        self.disk_waits.close(&mut self.groups, is_ending);
     }
 
     fn take_arriving(&mut self) {
@@ -307,6 +320,7 @@ impl<A: Agent> Worker<A> {
         numbers
             .into_iter()
             .for_each(|number| self.groups.end(number));
+        self.run_long_closes();
     }
 
     /// Ends one group in order, without waiting for its requests.

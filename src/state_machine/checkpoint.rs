@@ -51,7 +51,8 @@ pub trait DurableState {
     ///
     /// Nothing is applied during the call. Either make both durable in it and return `None`, or
     /// return the slow part, which runs on another thread while further commands are applied. It
-    /// ends before the next call. At a shutdown, the apply thread runs it.
+    /// ends before the next call. At a shutdown, the call and its slow part run on one thread, for
+    /// which no other group waits.
     ///
     /// # Errors
     /// Stops the node, as does an error of the returned flush.

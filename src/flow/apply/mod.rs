@@ -574,8 +574,8 @@ impl Apply {
         }
     }
 
-    /// Ends leadership for the state machine, answers the reads that are left, and saves the state
-    /// for the next start.
+    /// Ends leadership for the state machine, answers the reads that are left, and captures a
+    /// state in memory for the next start. [`Apply::close_durable_state`] follows.
     pub(crate) fn close(&mut self) {
         self.close_machine();
         if let Err(fault) = self.capture_last_snapshot() {
@@ -619,9 +619,6 @@ impl Apply {
         });
         for due in self.waiting.drain() {
             table.complete(Token(due.token), Err(Failure::Stopped), &[]);
-        }
-        if let Err(fault) = self.save_last_checkpoint() {
-            self.shared.fail(fault);
         }
     }
 

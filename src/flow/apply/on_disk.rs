@@ -118,7 +118,7 @@ impl OnDisk {
                 .is_some_and(|it| it.bytes >= MAX_CHANGES_BYTES)
     }
 
-    /// Many groups may share the thread, and all have to end within the limit of the shutdown.
+    /// Many groups may wait for a thread, and all have to end within the limit of the shutdown.
     fn is_due_at_stop(&self, now_us: u64) -> bool {
         let spent_us = now_us.saturating_sub(self.stop_us.unwrap_or(now_us));
         self.max_replay_us < u64::MAX && spent_us + self.cost_us() < self.stop_limit_us
@@ -126,7 +126,7 @@ impl OnDisk {
 }
 
 impl Apply {
-    pub(super) fn is_durable(&self) -> bool {
+    pub(crate) fn is_durable(&self) -> bool {
         self.on_disk.is_some()
     }
 
@@ -218,8 +218,15 @@ impl Apply {
         Ok(())
     }
 
-    /// Saves a checkpoint at a shutdown, so that the next start applies nothing again.
-    pub(super) fn save_last_checkpoint(&mut self) -> Result<(), Fault> {
+    /// Saves a checkpoint at a shutdown, so that the next start applies nothing again. Waits for
+    /// its flush.
+    pub(crate) fn close_durable_state(&mut self) {
+        if let Err(fault) = self.save_last_checkpoint() {
+            self.shared.fail(fault);
+        }
+    }
+
+    fn save_last_checkpoint(&mut self) -> Result<(), Fault> {
         let (Some(on_disk), Some(_), Stop::Drain) =
             (&self.on_disk, &self.machine, self.shared.stop())
         else {

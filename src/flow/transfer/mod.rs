@@ -121,7 +121,7 @@ pub(crate) struct Transfer<D: Dir> {
     records: Records<D>,
     read_ahead: ReadAhead,
     commit_stall: CommitStall,
-    peer_files: PeerFiles<D>,
+    pub(crate) peer_files: PeerFiles<D>,
     /// When the owner of the space has work without news.
     space_due_us: u64,
 }

@@ -71,6 +71,7 @@ impl<D: Dir> Stages<D> {
         let settled = if settle { self.append.close() } else { Ok(()) };
         self.apply.close();
         while self.reply.poll() > 0 {}
+        self.apply.close_durable_state();
         settled
     }
 }

@@ -159,6 +159,7 @@ pub(crate) fn replace_file<D: Dir>(
     if sync {
         file.sync().doing("flush", &path)?;
     }
+    drop(file); // Many logs do this at the same time, and each needs only one descriptor.
     dir.rename(&temporary, name).doing("rename", &path)?;
     if sync {
         dir.sync_dir("").doing("flush the directory of", &path)?;

@@ -13,14 +13,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal::{self, Epoch};
 use crate::journal::{Core, locked};
-use crate::medium::{Dir, File};
+use crate::medium::{Dir, File, parallel};
 
 /// The logs whose flags name this journal.
 #[derive(Default)]
@@ -30,6 +30,8 @@ pub(super) struct Flags {
     /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares
     /// [`Flag::is_set`].
     logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
+    /// The most logs that had flags at the same time. Threads of low priority read it.
+    most_logs: AtomicUsize,
 }
 
 /// The flag as the flusher of a log knows it.
@@ -68,19 +70,34 @@ impl<D: Dir> Core<D> {
     /// succeeds.
     pub(super) fn set_flag(&self, flag: &mut Flag, meta: &D::File) -> io::Result<()> {
         let epoch = *self.flags.epoch.get().expect("the journal is in use");
-        locked(&self.flags.logs).insert(self.folder_of(meta.path()), flag.is_set.clone());
+        let mut logs = locked(&self.flags.logs);
+        logs.insert(self.folder_of(meta.path()), flag.is_set.clone());
+        self.flags
+            .most_logs
+            .fetch_max(logs.len(), Ordering::Relaxed);
+        drop(logs);
         flag.is_set.store(true, Ordering::Relaxed);
         flag.is_due = false;
         needs_journal::set(meta, epoch)
     }
 
+    /// The number of threads that may flush the files of the logs: one for each log.
+    pub(super) fn flush_threads(&self) -> usize {
+        if D::BACKGROUND {
+            let logs = self.flags.most_logs.load(Ordering::Relaxed);
+            logs.clamp(1, parallel::MAX_THREADS)
+        } else {
+            1
+        }
+    }
+
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        self.release_all(dir)?;
         let folder = self.folder_of(&dir.join(META_NAME));
         let Some(is_set) = locked(&self.flags.logs).get(&folder).cloned() else {
-            return Ok(());
+            return Ok(()); // The journal takes no flush without the flag.
         };
+        self.release_all(dir)?;
         let gathered = self.gathered();
         if !gathered.files_in(dir).is_empty() {
             return Ok(()); // The log has flushed again meanwhile.
@@ -93,9 +110,9 @@ impl<D: Dir> Core<D> {
     /// Clears the flags of all logs. Everything is written back.
     pub(super) fn clear_flags(&self) -> io::Result<()> {
         let folders: Vec<_> = locked(&self.flags.logs).keys().cloned().collect();
-        folders
-            .iter()
-            .try_for_each(|folder| self.clear_flag(folder))
+        parallel::try_for_each(self.flush_threads(), folders.iter(), |it| {
+            self.clear_flag(it)
+        })
     }
 
     fn clear_flag(&self, folder: &str) -> io::Result<()> {

@@ -55,6 +55,8 @@ pub(super) struct Live<F> {
     /// Numbers of the oldest and the newest entry.
     first: u64,
     last: u64,
+    /// The bytes of its entries since it was last listed for a write-back.
+    pub(super) new_bytes: u64,
     health: Arc<Health>,
 }
 
@@ -246,14 +248,17 @@ impl<F: File> Gathered<F> {
         let may_copy = is_wanted || is_known && self.is_in_use();
         if may_copy && self.round.copy(name, &written, most_bytes) {
             let number = self.next;
+            let new_bytes = written.range.end - written.range.start;
             self.next += 1;
             if let Some(live) = self.live.get_mut(name) {
                 live.last = number;
+                live.new_bytes += new_bytes;
             } else {
                 let live = Live {
                     file: file.clone(),
                     first: number,
                     last: number,
+                    new_bytes,
                     health: Arc::default(),
                 };
                 self.names.insert(name);
@@ -265,7 +270,7 @@ impl<F: File> Gathered<F> {
         if health.is_some() {
             self.forget(name, self.next);
         }
-        self.round.add_separate_flush(file.clone(), health);
+        self.round.add_separate_flush(&written, health);
         Ok(())
     }
 
@@ -342,8 +347,11 @@ impl<F: File> Gathered<F> {
     }
 
     /// Lists the files with entries below this number.
-    pub(super) fn to_write_back(&self, below: u64, list: &mut Vec<Live<F>>) {
+    pub(super) fn to_write_back(&mut self, below: u64, list: &mut Vec<Live<F>>) {
         self.list(|live| live.first < below, list);
+        for live in self.live.values_mut().filter(|live| live.first < below) {
+            live.new_bytes = 0;
+        }
     }
 
     /// The files below this directory.

@@ -20,7 +20,7 @@ use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Ro
 use crate::journal::live_rounds::{LiveRounds, Place};
 use crate::journal::overlay::{Overlay, Patch, Patches};
 use crate::journal::{newer, writer};
-use crate::medium::{Dir, File, LOCK_NAME, LockError};
+use crate::medium::{Dir, File, LOCK_NAME, LockError, parallel};
 use crate::record::is_zero;
 use crate::warnings::{OrWarn, Survived};
 
@@ -55,7 +55,8 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         let _lock = log.lock(root)?;
         log.spare_newer(root)?;
     }
-    for log in &logs {
+    let threads = if D::BACKGROUND { logs.len() } else { 1 };
+    parallel::try_for_each(threads, logs.iter(), |log| {
         // An error that persists is reported when the log opens.
         let path = root.path(&log.folder);
         let is_restored = log.is_in(root)
@@ -68,7 +69,8 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         if !is_restored {
             set_aside(root, log.incarnation, &log.patches)?;
         }
-    }
+        Ok::<_, StorageError>(())
+    })?;
     if has_files {
         writer::remove(root).doing("remove", &root.path(NAMES[0]))
     } else {

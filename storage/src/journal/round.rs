@@ -9,7 +9,7 @@ use crate::buffer;
 use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
 use crate::journal::health::Health;
 use crate::medium::ticket::Ticket;
-use crate::medium::{Dir, File, FlushError, Map};
+use crate::medium::{Dir, File, FlushError, Map, parallel};
 use crate::warnings::{OrWarn, Survived, warn};
 
 /// The sectors of a file that were written since its last flush.
@@ -38,6 +38,8 @@ impl<F: File> Written<'_, F> {
 /// A file that is flushed beside the round.
 struct SeparateFlush<F> {
     file: F,
+    incarnation: u64,
+    outcome: io::Result<()>,
     /// The log that asked for it, as an index.
     ticket: usize,
     /// The entry which says that the journal is not needed for it any more, as an index, and the
@@ -129,9 +131,17 @@ impl<F> Round<F> {
 
     /// Has a file flushed beside the round, for the next ticket. With its `health`, the journal has
     /// entries of it, which the last [`Round::forget`] is for.
-    pub(super) fn add_separate_flush(&mut self, file: F, health: Option<Arc<Health>>) {
+    pub(super) fn add_separate_flush(
+        &mut self,
+        written: &Written<'_, F>,
+        health: Option<Arc<Health>>,
+    ) where
+        F: Clone,
+    {
         self.separate_flushes.push(SeparateFlush {
-            file,
+            file: written.file.clone(),
+            incarnation: written.incarnation,
+            outcome: Ok(()),
             ticket: self.tickets.len(),
             forgotten: health.map(|health| (self.forgotten.len() - 1, health)),
         });
@@ -168,14 +178,28 @@ impl<F: File> Round<F> {
         is_read
     }
 
-    /// Flushes the files that are not part of the round.
-    pub(super) fn flush_separately(&mut self) {
+    /// Flushes the files that are not part of the round, on at most so many threads.
+    pub(super) fn flush_separately(&mut self, threads: usize) {
+        let flush_in_order = |flushes: &mut [SeparateFlush<F>]| {
+            for flush in flushes {
+                flush.outcome = match &flush.forgotten {
+                    Some((at, health)) => health.sync(&flush.file, self.forgotten[*at].below),
+                    None => flush.file.sync(),
+                };
+            }
+        };
+        let flushes = &mut self.separate_flushes;
+        if 1 < threads.min(flushes.len()) {
+            // Those of one log keep their order: of two flushes of a file, the first one has to
+            // learn of a failed write.
+            flushes.sort_by_key(|flush| flush.incarnation);
+            let logs = Vec::from_iter(flushes.chunk_by_mut(|a, b| a.incarnation == b.incarnation));
+            parallel::for_each(threads, logs.into_iter(), flush_in_order);
+        } else {
+            flush_in_order(flushes);
+        }
         for flush in self.separate_flushes.drain(..) {
-            let flushed = match &flush.forgotten {
-                Some((at, health)) => health.sync(&flush.file, self.forgotten[*at].below),
-                None => flush.file.sync(),
-            };
-            let Err(source) = flushed else {
+            let Err(source) = flush.outcome else {
                 continue;
             };
             if let Some((at, _)) = flush.forgotten {

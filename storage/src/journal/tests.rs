@@ -4,6 +4,7 @@
 mod copies;
 mod missing;
 mod overlap;
+mod parallel;
 mod short;
 
 use std::time::Duration;

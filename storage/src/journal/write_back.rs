@@ -3,6 +3,9 @@
 //! The thread that asks for a write-back lists the files. The background thread flushes them, and
 //! reports through atomics. It has a low priority, so it never takes the lock of what is gathered:
 //! every flush of a log needs that one. A round that has run out of room does the rest itself.
+//!
+//! The files of several logs are flushed in parallel, in batches. A batch counts only when all of
+//! its flushes have succeeded.
 
 use std::io;
 use std::sync::Mutex;
@@ -13,15 +16,19 @@ use crate::journal::gathered::{Gathered, Live};
 use crate::journal::writer::Writer;
 use crate::journal::{Core, locked};
 use crate::medium::budget::Throttle;
-use crate::medium::{Dir, File};
+use crate::medium::{Dir, File, parallel};
 use crate::warnings::{Survived, warn};
 
 /// A write-back makes pauses only while at most this part of the journal's file in use is filled.
 /// Rounds wait for it from three quarters on.
 const UNHURRIED_PART: u64 = 8;
 
+/// A batch in the background takes no further file once it has so many bytes to write. The rounds
+/// wait behind them at the disk.
+const BATCH_BYTES: u64 = 1 << 20;
+
 pub(super) struct WriteBack<F> {
-    /// Held while a file is flushed, so the logs only try to lock it.
+    /// Held while a batch is flushed, so the logs only try to lock it.
     listed: Mutex<Listed<F>>,
     /// The files have everything from the entries below this number, durably.
     done_below: AtomicU64,
@@ -70,7 +77,7 @@ impl<F: File> WriteBack<F> {
         true
     }
 
-    fn list(&self, listed: &mut Listed<F>, gathered: &Gathered<F>, below: u64) {
+    fn list(&self, listed: &mut Listed<F>, gathered: &mut Gathered<F>, below: u64) {
         listed.below = below;
         gathered.to_write_back(below, &mut listed.files);
         listed.files.reverse();
@@ -113,7 +120,7 @@ impl<D: Dir> Core<D> {
             .store(is_urgent, Ordering::Relaxed);
     }
 
-    /// Flushes the listed files, each as one piece of bulk I/O.
+    /// Flushes the listed files, each batch as one piece of bulk I/O.
     pub(super) fn write_back_listed(&self) {
         let throttle = Throttle::new(self.root.budget(), self.options.file_bytes / UNHURRIED_PART);
         while throttle.piece(0, || self.step_write_back()) {
@@ -122,10 +129,10 @@ impl<D: Dir> Core<D> {
         throttle.pause_us(); // The other jobs make the pause for the last file.
     }
 
-    /// Flushes one listed file. Returns whether more are left.
+    /// Flushes one batch of the listed files. Returns whether more are left.
     pub(super) fn step_write_back(&self) -> bool {
         let listed = &mut *locked(&self.write_back.listed);
-        self.flush_next(listed).is_ok() && !listed.files.is_empty()
+        self.flush_batch(listed, BATCH_BYTES).is_ok() && !listed.files.is_empty()
     }
 
     /// Flushes the files with entries below this number on this thread, after those that are
@@ -139,9 +146,9 @@ impl<D: Dir> Core<D> {
                 break;
             }
             if listed.files.is_empty() {
-                self.write_back.list(listed, &self.gathered(), wanted);
+                self.write_back.list(listed, &mut self.gathered(), wanted);
             }
-            let flushed = self.flush_next(listed);
+            let flushed = self.flush_batch(listed, u64::MAX);
             // A list for later entries has files that the caller may not need.
             if listed.below <= wanted {
                 flushed?;
@@ -150,11 +157,25 @@ impl<D: Dir> Core<D> {
         Ok(())
     }
 
-    fn flush_next(&self, listed: &mut Listed<D::File>) -> io::Result<()> {
-        let (Some(live), below) = (listed.files.pop(), listed.below) else {
+    fn flush_batch(&self, listed: &mut Listed<D::File>, max_bytes: u64) -> io::Result<()> {
+        if listed.files.is_empty() {
             return Ok(());
+        }
+        let (threads, below, mut bytes) = (self.flush_threads(), listed.below, 0);
+        let fits = |live: &&Live<D::File>| {
+            let has_room = bytes < max_bytes;
+            bytes += live.new_bytes;
+            has_room
         };
-        if let Err(error) = live.write_back(below) {
+        let count = listed
+            .files
+            .iter()
+            .rev()
+            .take(threads)
+            .take_while(fits)
+            .count();
+        let batch = listed.files.drain(listed.files.len() - count..);
+        if let Err(error) = parallel::try_for_each(threads, batch, |live| live.write_back(below)) {
             warn(
                 Survived::JournalWriteBack,
                 &self.root.path(NAMES[0]),

@@ -273,6 +273,7 @@ impl Dir for Disk {
     }
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<DiskFlusher> {
+        self.0.env.note_log(&self.0.root);
         if !options.sync {
             return Ok(DiskFlusher::without_sync());
         }

@@ -5,7 +5,8 @@
 //! - A log fails alone: an error, a panic or a slow disk of one log does not fail the others.
 //! - The threads end when the last user of the environment is gone.
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use crate::medium::budget::Budget;
 use crate::medium::descriptor::Reserve;
@@ -21,6 +22,8 @@ struct Shared {
     reserve: Arc<Reserve>,
     budget: Arc<Budget>,
     worker: Worker,
+    /// The directory of the first log that was opened.
+    first_log: OnceLock<Arc<Path>>,
     /// `None`: a log by itself, which flushes as its own options say.
     flusher: Option<Arc<FlushService>>,
 }
@@ -33,6 +36,16 @@ impl DiskEnv {
             flusher: Some(flusher),
             ..Shared::default()
         }))
+    }
+
+    /// Notes that a log is opened. From the second one on, the environment may add threads.
+    pub(crate) fn note_log(&self, root: &Arc<Path>) {
+        if let Some(flusher) = self.flusher()
+            && self.0.first_log.get_or_init(|| root.clone()) != root
+        {
+            flusher.allow_growth();
+            self.0.worker.allow_growth();
+        }
     }
 
     pub(crate) fn flusher(&self) -> Option<&Arc<FlushService>> {

@@ -49,6 +49,15 @@ impl FlushService {
         Ok(FlushService::Thread(FlushThread::start()?))
     }
 
+    /// Lets the flushes of several logs have more threads than those of one.
+    pub(crate) fn allow_growth(&self) {
+        match self {
+            #[cfg(all(target_os = "linux", feature = "io-uring"))]
+            FlushService::Uring(_) => {}
+            FlushService::Thread(thread) => thread.allow_growth(),
+        }
+    }
+
     fn start_flush(&self, files: &mut Vec<DiskFile>, ticket: &Arc<Ticket>) {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]

@@ -27,6 +27,10 @@ mod free_space;
 pub(crate) mod lock;
 pub(crate) mod low_priority;
 pub mod memory;
+#[doc(hidden)]
+pub mod parallel;
+#[doc(hidden)]
+pub mod pool;
 mod private;
 pub mod probe;
 pub(crate) mod shared_bytes;

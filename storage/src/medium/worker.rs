@@ -3,12 +3,17 @@
 //! A log keeps its jobs itself, in order, and only tells the thread that there are some. So a log
 //! that needs a result before the thread has come to it does the job itself, and no log depends on
 //! the jobs of another.
+//!
+//! With several logs, the thread passes their work to a pool, so that their flushes overlap. Only
+//! threads of low priority take the locks of that pool.
 
+use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use crate::medium::low_priority::at_low_priority;
+use crate::medium::pool::Pool;
 
 /// Does the waiting jobs of one log. Must not panic.
 pub type Work = Arc<dyn Fn() + Send + Sync>;
@@ -25,13 +30,33 @@ struct WorkerThread {
     /// `None` only while it is being dropped.
     queue: Option<SyncSender<Work>>,
     handle: Option<JoinHandle<()>>,
+    /// Set once there are several logs. Dropped after the thread has ended: a job of the pool may
+    /// be waiting for that, so the thread must not wait for the pool.
+    pool: Arc<OnceLock<WorkPool>>,
 }
+
+/// Runs each [`Work`] on one thread at a time, so that a log with many jobs does not take them all.
+struct WorkPool {
+    threads: Pool<Work>,
+    announced: Arc<Announced>,
+}
+
+/// The work in the pool by its address, and whether it was announced since its last call began.
+#[derive(Default)]
+struct Announced(Mutex<HashMap<usize, bool>>);
 
 impl Worker {
     /// Starts the thread now. With the first job it would inherit the core to which the appending
     /// thread is pinned.
     pub(crate) fn start() -> Worker {
         Worker(OnceLock::from(WorkerThread::start()))
+    }
+
+    /// Lets different work run at the same time from now on.
+    pub(crate) fn allow_growth(&self) {
+        if let Some(Some(thread)) = self.0.get() {
+            thread.pool.get_or_init(WorkPool::new);
+        }
     }
 
     /// Has `work` called soon, unless too much is waiting already. Never blocks.
@@ -54,6 +79,8 @@ impl WorkerThread {
 
     fn start() -> Option<WorkerThread> {
         let (queue, to_do): (_, Receiver<Work>) = sync_channel(MAX_WAITING);
+        let pool = Arc::<OnceLock<WorkPool>>::default();
+        let of_thread = pool.clone();
         let handle = thread::Builder::new()
             .name("ringraft-preallocate".into())
             .spawn(move || {
@@ -61,7 +88,10 @@ impl WorkerThread {
                 // A receiver that blocks in the channel would share a lock with the senders.
                 loop {
                     match to_do.try_recv() {
-                        Ok(work) => work(),
+                        Ok(work) => match of_thread.get() {
+                            Some(pool) => pool.add(work),
+                            None => work(),
+                        },
                         Err(TryRecvError::Empty) => thread::park(),
                         Err(TryRecvError::Disconnected) => return,
                     }
@@ -70,8 +100,48 @@ impl WorkerThread {
         Some(WorkerThread {
             queue: Some(queue),
             handle: Some(handle.ok()?),
+            pool,
         })
     }
+}
+
+impl WorkPool {
+    fn new() -> Self {
+        let announced = Arc::<Announced>::default();
+        let of_pool = announced.clone();
+        let threads = Pool::new("ringraft-preallocate".into(), move |work: Work| {
+            while of_pool.take(&work) {
+                work();
+            }
+        });
+        Self { threads, announced }
+    }
+
+    fn add(&self, work: Work) {
+        if self.announced.lock().insert(address(&work), true).is_none() {
+            self.threads.add(work);
+        }
+    }
+}
+
+impl Announced {
+    fn lock(&self) -> MutexGuard<'_, HashMap<usize, bool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the work has to be called. Otherwise it leaves the pool.
+    fn take(&self, work: &Work) -> bool {
+        let mut announced = self.lock();
+        let is_due = announced.insert(address(work), false) == Some(true);
+        if !is_due {
+            announced.remove(&address(work));
+        }
+        is_due
+    }
+}
+
+fn address(work: &Work) -> usize {
+    Arc::as_ptr(work).addr()
 }
 
 impl Drop for WorkerThread {
@@ -100,6 +170,21 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn work_that_is_announced_while_it_runs_takes_one_thread_and_runs_again() {
+        let ((begin, begun), disk) = (mpsc::channel(), Arc::new(Mutex::new(())));
+        let (pool, of_work, held) = (WorkPool::new(), disk.clone(), disk.lock());
+        let work: Work = Arc::new(move || {
+            begin.send(thread::current().id()).expect("the test waits");
+            drop(of_work.lock());
+        });
+        pool.add(work.clone());
+        let first = begun.recv().expect("it runs");
+        (0..100).for_each(|_| pool.add(work.clone()));
+        drop((held, pool));
+        assert_eq!(Vec::from_iter(begun.try_iter()), [first]);
+    }
 
     #[test]
     fn the_last_job_may_end_the_thread() {

@@ -1,0 +1,58 @@
+//! Overlaps the waits for the disk in a step that concerns many logs. A disk serves many flushes at
+//! a time, and a file system commits its own journal once for all that wait.
+
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+/// The most threads that wait for the disk in one such step, or in one pool (`pool.rs`). It is the
+/// queue depth of a SATA disk.
+pub const MAX_THREADS: usize = 32;
+
+/// Calls `run` for each item on at most `threads` threads, one of which is the caller's. Returns
+/// when all calls have ended. With one thread it keeps the order, and does not allocate.
+///
+/// # Errors
+/// The first error that has occurred. No call begins after it.
+pub fn try_for_each<T, E: Send>(
+    threads: usize,
+    mut items: impl ExactSizeIterator<Item = T> + Send,
+    run: impl Fn(T) -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    let threads = threads.min(items.len()).min(MAX_THREADS);
+    if threads <= 1 {
+        return items.try_for_each(run);
+    }
+    let left = Mutex::new(Ok(items));
+    let lock = || left.lock().unwrap_or_else(PoisonError::into_inner);
+    let next = || lock().as_mut().ok()?.next();
+    let work = || {
+        if let Err(error) = std::iter::from_fn(next).try_for_each(&run)
+            && let left @ Ok(_) = &mut *lock()
+        {
+            *left = Err(error);
+        }
+    };
+    let has_more = || lock().as_ref().is_ok_and(|items| items.len() > 1);
+    thread::scope(|scope| {
+        for _ in (1..threads).take_while(|_| has_more()) {
+            // If the system refuses a thread, the others do its share.
+            let thread = thread::Builder::new().name("ringraft-io".into());
+            let _ = thread.spawn_scoped(scope, work);
+        }
+        work();
+    });
+    let left = left.into_inner().unwrap_or_else(PoisonError::into_inner);
+    left.map(drop)
+}
+
+/// Like [`try_for_each`], for calls that cannot fail.
+pub fn for_each<T>(
+    threads: usize,
+    items: impl ExactSizeIterator<Item = T> + Send,
+    run: impl Fn(T) + Sync,
+) {
+    let Ok(()) = try_for_each(threads, items, |item| {
+        run(item);
+        Ok::<_, std::convert::Infallible>(())
+    });
+}

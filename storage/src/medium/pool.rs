@@ -1,0 +1,199 @@
+//! A bounded pool of threads for jobs that wait for the disk. It grows with its load, and shrinks
+//! when idle.
+//!
+//! The thread that takes a job starts a spare one if no other is idle. So a caller starts at most
+//! the first thread, and all inherit the priority and the cores of that one.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{fmt, io};
+
+use crate::medium::parallel::MAX_THREADS;
+
+/// A thread ends after this time without a job. By then its requests have left io_uring, which
+/// would cancel them.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins jobs in order. Dropping it waits for all of them.
+pub struct Pool<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    name: String,
+    run: Box<dyn Fn(T) + Send + Sync>,
+    /// Never held during a job, or while a thread is started.
+    state: Mutex<State<T>>,
+    added: Condvar,
+}
+
+struct State<T> {
+    jobs: VecDeque<T>,
+    handles: Vec<JoinHandle<()>>,
+    /// The threads that run or are being started, and those of them that have a job.
+    thread_count: usize,
+    busy_count: usize,
+    min_threads: usize,
+    max_threads: usize,
+    is_ending: bool,
+}
+
+// Jobs do not panic, and neither does any code that holds the lock.
+impl<T> std::panic::RefUnwindSafe for Shared<T> {}
+
+impl<T: Send + 'static> Pool<T> {
+    /// A pool of up to [`MAX_THREADS`] threads, which has none while idle. `run` must not panic.
+    pub fn new(name: String, run: impl Fn(T) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(Shared {
+            name,
+            run: Box::new(run),
+            state: Mutex::new(State {
+                jobs: VecDeque::new(),
+                handles: Vec::new(),
+                thread_count: 0,
+                busy_count: 0,
+                min_threads: 0,
+                max_threads: MAX_THREADS,
+                is_ending: false,
+            }),
+            added: Condvar::new(),
+        }))
+    }
+
+    /// Starts so many permanent threads. The pool gets no others before [`Pool::allow_growth`].
+    pub(crate) fn with_threads(self, count: usize) -> io::Result<Self> {
+        self.0.state().min_threads = count;
+        self.0.state().max_threads = count;
+        (0..count).try_for_each(|_| self.0.start_thread(self.0.state()))?;
+        Ok(self)
+    }
+
+    pub(crate) fn allow_growth(&self) {
+        self.0.state().max_threads = MAX_THREADS;
+    }
+
+    /// Queues a job. If the system refuses the pool's first thread, the job runs here.
+    pub fn add(&self, job: T) {
+        let mut state = self.0.state();
+        state.jobs.push_back(job);
+        if state.thread_count > 0 {
+            drop(state);
+            self.0.added.notify_one();
+        } else if self.0.start_thread(state).is_err() {
+            std::iter::from_fn(|| self.0.state().jobs.pop_front()).for_each(&self.0.run);
+        }
+    }
+}
+
+impl<T> Shared<T> {
+    fn state(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Send + 'static> Shared<T> {
+    fn start_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) -> io::Result<()> {
+        state.thread_count += 1;
+        drop(state);
+        let (own, thread) = (self.clone(), thread::Builder::new().name(self.name.clone()));
+        let started = thread.spawn(move || own.work());
+        let mut state = self.state();
+        let handle = started.inspect_err(|_| state.thread_count -= 1)?;
+        state.handles.push(handle);
+        Ok(())
+    }
+
+    fn work(self: &Arc<Self>) {
+        let (mut state, mut has_timed_out) = (self.state(), false);
+        loop {
+            if let Some(job) = state.jobs.pop_front() {
+                state.busy_count += 1;
+                if state.busy_count == state.thread_count && state.busy_count < state.max_threads {
+                    let _ = self.start_thread(state); // Without it, later jobs wait longer.
+                } else {
+                    drop(state);
+                }
+                (self.run)(job);
+                state = self.state();
+                state.busy_count -= 1;
+                has_timed_out = false;
+            } else if state.is_ending {
+                return;
+            } else if state.thread_count <= state.min_threads {
+                state = (self.added.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            } else if has_timed_out && !state.has_one_spare() {
+                state.thread_count -= 1;
+                let own = thread::current().id();
+                state.handles.retain(|handle| handle.thread().id() != own);
+                return;
+            } else {
+                let waited = self.added.wait_timeout(state, IDLE_TIMEOUT);
+                let (locked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+                state = locked;
+                has_timed_out = timeout.timed_out();
+            }
+        }
+    }
+}
+
+impl<T> State<T> {
+    /// Whether jobs run, and only one thread is left for the next.
+    fn has_one_spare(&self) -> bool {
+        0 < self.busy_count && self.busy_count + 1 == self.thread_count
+    }
+}
+
+impl<T> Drop for Pool<T> {
+    fn drop(&mut self) {
+        self.0.state().is_ending = true;
+        self.0.added.notify_all();
+        for handle in std::iter::from_fn(|| self.0.state().handles.pop()) {
+            // A job may drop the pool. Its thread ends afterwards.
+            if handle.thread().id() != thread::current().id() {
+                let _ = handle.join(); // A panic was reported where it happened.
+            }
+        }
+    }
+}
+
+impl<T> fmt::Debug for Pool<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool")
+            .field("name", &self.0.name)
+            .field("waiting", &self.0.state().jobs.len())
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{RwLock, mpsc};
+
+    use super::*;
+
+    #[test]
+    fn a_pool_grows_only_to_its_limit_and_finishes_its_jobs() {
+        for limit in [3, MAX_THREADS] {
+            let (disk, (begin, begun)) = (Arc::new(RwLock::new(())), mpsc::channel());
+            let of_jobs = disk.clone();
+            let pool = Pool::new("pool".into(), move |()| {
+                begin.send(()).expect("the test waits");
+                drop(of_jobs.read());
+            });
+            let pool = pool.with_threads(3).expect("they start");
+            if limit == MAX_THREADS {
+                pool.allow_growth();
+            }
+            let held = disk.write();
+            (0..100).for_each(|_| pool.add(()));
+            for _ in 0..limit {
+                begun
+                    .recv_timeout(Duration::from_secs(60))
+                    .expect("another job begins");
+            }
+            assert_eq!(pool.0.state().thread_count, limit);
+            drop((held, pool));
+            assert_eq!(begun.try_iter().count(), 100 - limit);
+        }
+    }
+}

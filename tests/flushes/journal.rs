@@ -1,0 +1,96 @@
+//! The steps of the journal that flush the files of many logs.
+
+use std::path::Path;
+
+use storage::journal::{JournalOptions, replay};
+use storage::record::{Header, encode_into};
+use storage::{Disk, Env, FlushBackend, Log, Options, SharedDisk};
+use test_support::wait::until;
+
+use crate::disk::{GROUPS, all_use_the_journal, exclusive, overlapping};
+
+struct Logs {
+    logs: Vec<Log<SharedDisk>>,
+    env: Env,
+}
+
+impl Logs {
+    /// Logs whose next flushes go to the journal.
+    fn open(dir: &Path) -> Self {
+        let journal = JournalOptions {
+            file_bytes: 1 << 20,
+            from_logs: 1,
+        };
+        let env = Env::start_with(dir, FlushBackend::Thread, journal).expect("it starts");
+        let open = |id| {
+            let disk = env.disk(dir.join(format!("group-{id}")));
+            Log::open(disk, Options::default(), 1, id, 1)
+                .expect("it opens")
+                .0
+        };
+        let logs = (0..GROUPS).map(open).collect();
+        let mut logs = Self { logs, env };
+        until("all logs use the journal", || {
+            logs.commit(1);
+            all_use_the_journal(dir)
+        });
+        logs
+    }
+
+    /// Appends a record to each log, and flushes them in one round.
+    fn commit(&mut self, bytes: usize) {
+        for log in &mut self.logs {
+            let (index, mut record) = (log.last() + 1, Vec::new());
+            let header = Header {
+                index,
+                term: 1,
+                time_us: 0,
+                origin: 1,
+                token: 1,
+                kind: 1,
+            };
+            encode_into(&mut record, &header, &vec![1; bytes]);
+            log.append(&record, index, index).expect("there is room");
+            log.start_flush().expect("the disk works");
+        }
+        for log in &mut self.logs {
+            log.wait_flush().expect("the disk works");
+        }
+    }
+}
+
+#[test]
+fn write_back_and_close_overlap() {
+    let (_turn, dir) = (exclusive(), tempfile::tempdir().expect("a directory"));
+    let (dir, mut logs) = (dir.path(), Logs::open(dir.path()));
+    overlapping(dir, |file, _| file.ends_with(".seg"), || logs.commit(1));
+    logs.logs.clear();
+    overlapping(dir, |file, _| file.ends_with("meta"), || logs.env.close()).expect("it closes");
+}
+
+#[test]
+fn flushes_beside_a_round_overlap() {
+    let (_turn, dir) = (exclusive(), tempfile::tempdir().expect("a directory"));
+    let (dir, mut logs) = (dir.path(), Logs::open(dir.path()));
+    overlapping(
+        dir,
+        |file, _| file.ends_with(".seg"),
+        || {
+            logs.commit(1);
+            logs.commit(20_000);
+        },
+    );
+}
+
+#[test]
+fn a_replay_overlaps() {
+    let (_turn, dir) = (exclusive(), tempfile::tempdir().expect("a directory"));
+    let dir = dir.path();
+    Logs::open(dir).commit(1);
+    overlapping(
+        dir,
+        |file, _| file.ends_with("meta"),
+        || replay(&Disk::new(dir)),
+    )
+    .expect("it is intact");
+}
