@@ -100,7 +100,7 @@ impl Engine {
     pub(super) fn retention_due_us(&self) -> u64 {
         if self.core.is_quiescent()
             && self.retention.purge_after_write.is_none()
-            && self.shared.space.held_bytes() == 0
+            && self.retention.followers.is_empty()
         {
             u64::MAX
         } else {
@@ -121,9 +121,13 @@ impl Engine {
         let needed = self.needed_by_followers(now_us, allowed);
         let without_followers = self.needed_by_subscribers(allowed);
         let upto = needed.min(without_followers).max(forced);
-        self.shared
-            .space
-            .report_held(self.bytes_between(upto, without_followers));
+        let freed = |upto: Index| self.sizes.extent().file_bytes_before(upto + 1);
+        let held_bytes = if upto < without_followers {
+            freed(without_followers).saturating_sub(freed(upto))
+        } else {
+            0
+        };
+        self.shared.space.report_held(held_bytes);
         self.retention.allowed = allowed;
         self.retention.due_us = if upto < allowed || !self.retention.followers.is_empty() {
             now_us + REVIEW_US
@@ -155,16 +159,6 @@ impl Engine {
         retention.purge_after_write = is_long.then(|| self.core.last_write());
         let before = retention.compacted + 1;
         self.send_write(0, LogOperation::Purge { before }, |_| {});
-    }
-
-    /// About the bytes that a compaction up to `later` frees beyond one up to `earlier`.
-    fn bytes_between(&self, earlier: Index, later: Index) -> u64 {
-        if later <= earlier {
-            return 0;
-        }
-        let extent = self.sizes.extent();
-        let kept = |index: Index| extent.bytes_from(extent.back_from(index + 1, 0));
-        kept(earlier).saturating_sub(kept(later))
     }
 
     /// The index after which the followers that catch up need the log; `allowed` at most.

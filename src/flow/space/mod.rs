@@ -291,8 +291,10 @@ impl<D: Dir> Space<D> {
         to_write: u64,
         free_bytes: u64,
     ) -> u64 {
-        let for_log =
-            (NEXT_SEGMENT_FACTOR * self.extent.bytes_from(0)).min(2 * self.limits.segment_bytes);
+        // The index of a short closed segment does not show its entries.
+        let closed_bytes = self.extent.file_bytes_before(Index::MAX);
+        let log_bytes = self.extent.bytes_from(0).max(closed_bytes);
+        let for_log = (NEXT_SEGMENT_FACTOR * log_bytes).min(2 * self.limits.segment_bytes);
         // A database may rewrite all its files before it removes the old ones.
         let for_state = if self.limits.is_on_disk {
             usage.snapshot_bytes

@@ -483,6 +483,14 @@ impl Extent {
             .saturating_sub(1)
     }
 
+    /// The length of the segments before that of record `index`.
+    #[doc(hidden)]
+    pub fn file_bytes_before(&self, index: u64) -> u64 {
+        let (_, list) = self.published.list();
+        let before = list.windows(2).take_while(|pair| pair[1].base <= index);
+        before.map(|pair| pair[0].map.len() as u64).sum()
+    }
+
     /// Goes back from record `index` by whole segments that have at most `bytes` together. Returns
     /// the first index of the segment it arrives at. Stops at the front of the log.
     pub fn back_from(&self, index: u64, bytes: u64) -> u64 {

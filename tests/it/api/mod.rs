@@ -55,6 +55,7 @@ mod subscriptions;
 mod timers;
 mod transfer;
 mod versions;
+mod volume;
 mod watch;
 
 use std::io;

@@ -9,7 +9,8 @@ use test_support::small_disk::SmallDisk;
 use test_support::wait::DEADLINE;
 
 /// The first byte of a command is the new size of the state.
-struct Zeros {
+#[derive(Default)]
+pub(super) struct Zeros {
     mib: u64,
 }
 
@@ -45,12 +46,12 @@ impl<F: FnOnce()> Write for Slow<F> {
     }
 }
 
-fn start() -> Option<(SmallDisk, Node)> {
+pub(super) fn start(segment_bytes: u64) -> Option<(SmallDisk, Node)> {
     let disk = SmallDisk::mount(32)?;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("bound").to_string();
     let node = Node::builder(NodeId(1), disk.path(), vec![Member::voter(NodeId(1), addr)])
-        .segment_bytes(1 << 20)
+        .segment_bytes(segment_bytes)
         .max_entry_bytes(64 << 10)
         .listener(listener)
         .start(Zeros { mib: 0 })
@@ -64,14 +65,14 @@ fn resize(node: &Node, mib: u8) {
     pending.wait().expect("applied");
 }
 
-fn takes_snapshot(node: &Node, mib: u8) -> bool {
+pub(super) fn takes_snapshot(node: &Node, mib: u8) -> bool {
     resize(node, mib);
     node.snapshot().expect("room").wait().is_ok()
 }
 
 #[test]
 fn the_backup_of_a_removed_snapshot_ends_only_if_its_space_is_needed() {
-    let Some((_disk, node)) = start() else {
+    let Some((_disk, node)) = start(1 << 20) else {
         return;
     };
     let back_up = |mib, later_snapshots| {
@@ -87,7 +88,7 @@ fn the_backup_of_a_removed_snapshot_ends_only_if_its_space_is_needed() {
 
 #[test]
 fn a_snapshot_that_found_no_room_is_repeated_after_the_state_has_shrunk() {
-    let Some((_disk, node)) = start() else {
+    let Some((_disk, node)) = start(1 << 20) else {
         return;
     };
     assert!(takes_snapshot(&node, 20));
@@ -101,7 +102,7 @@ fn a_snapshot_that_found_no_room_is_repeated_after_the_state_has_shrunk() {
 
 #[test]
 fn a_hopeless_retry_does_not_fill_the_disk() {
-    let Some((_disk, node)) = start() else {
+    let Some((_disk, node)) = start(1 << 20) else {
         return;
     };
     assert!(!takes_snapshot(&node, 40));
