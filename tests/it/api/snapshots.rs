@@ -494,7 +494,7 @@ fn a_full_disk_is_freed_by_an_early_snapshot() {
     write_through_a_small_volume(false);
 }
 
-/// Only a write that finds no room ends a subscriber's hold.
+/// Only a segment that finds no room twice ends a subscriber's hold.
 #[test]
 fn a_full_disk_is_freed_although_a_subscriber_holds_the_log() {
     write_through_a_small_volume(true);
@@ -509,10 +509,14 @@ fn write_through_a_small_volume(is_held: bool) {
     });
     let _feed = is_held.then(|| node.subscribe(1).expect("it runs").hold_log(1 << 30));
     // Three times the volume, whose three long segments take 384 commands. The node asks for a
-    // snapshot after 372 at most, and the wait gives its threads the time for that.
+    // snapshot after 372 at most, and the wait gives its threads the time for that. A hold ends a
+    // quarter of a segment later, which exceeds that number only with the two short segments.
     for _ in 0..1500 {
         let last = commit(&node, &[7; 8000]).index;
-        until("the log is dropped", || last < node.status().first + 378);
+        until("the log is dropped", || {
+            let first = node.status().first;
+            last < first + 378 || is_held && last < 378 + 32
+        });
     }
     assert!(node.status().first > 1000, "{:?}", node.status());
 }
