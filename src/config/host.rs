@@ -19,7 +19,8 @@ const CONNECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(60)..=Duration::from_secs(3600);
 
 /// The threads that run the stages of all groups. Timeouts, snapshots, transfers and the log's
-/// waits for the disk have up to four more threads, which sleep most of the time.
+/// waits for the disk have up to four more threads, which sleep most of the time. With several
+/// groups, bounded pools add threads while these wait for flushes.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Threads {

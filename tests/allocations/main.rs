@@ -236,10 +236,14 @@ fn an_idle_group_is_small() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = start_hosts(dir.path());
-    let first = open_groups(&mut cluster, 0..10);
+    let mut first = open_groups(&mut cluster, 0..1);
+    let of_one = threads();
+    first.extend(open_groups(&mut cluster, 1..10));
+    wait_for_threads(&of_one);
     let before = allocator::live_bytes();
     let per_member = |nodes: &[Node]| (allocator::live_bytes() - before) / nodes.len() as u64;
     let nodes = open_groups(&mut cluster, 10..35);
+    wait_for_threads(&of_one);
     let unused = per_member(&nodes);
     for group in nodes.chunks(3) {
         let proposed = group[0].propose(&[0x5a; 16]).and_then(Pending::wait);
@@ -256,19 +260,26 @@ fn an_idle_group_is_small() {
     );
 }
 
+/// The names of the library's threads; none without `/proc`.
+fn threads() -> Vec<String> {
+    let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+    let mut names: Vec<_> = tasks
+        .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok())
+        .filter(|name| name.starts_with("rr") || name.starts_with("ringraft-"))
+        .collect();
+    names.sort();
+    names
+}
+
+/// Waits until the threads of the pools have ended, and only these are left.
+fn wait_for_threads(names: &[String]) {
+    test_support::wait::until(format!("the threads are {names:?}"), || threads() == names);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
-fn many_groups_have_no_more_threads_than_one() {
+fn many_idle_groups_have_no_more_threads_than_one() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let threads = || {
-        let tasks = std::fs::read_dir("/proc/self/task").expect("Linux lists them");
-        let mut names: Vec<_> = tasks
-            .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok())
-            .filter(|name| name.starts_with("rr") || name.starts_with("ringraft-"))
-            .collect();
-        names.sort();
-        names
-    };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = start_hosts(dir.path());
     let _first = open_groups(&mut cluster, 0..1);
@@ -281,6 +292,6 @@ fn many_groups_have_no_more_threads_than_one() {
     }
     wait_for_quiescence(&nodes);
     assert!(!of_one.is_empty());
-    assert_eq!(threads(), of_one);
+    wait_for_threads(&of_one);
     cluster.shutdown().expect("the nodes stop in order");
 }
