@@ -16,8 +16,8 @@ use crate::medium::flush::FlushService;
 /// The directory of a log among others: see [`Env::disk`].
 pub type SharedDisk = Journaled<Disk>;
 
-/// The resources that the logs of a process share, so that thousands of idle ones need no more threads
-/// than one, and two descriptors each. Clones are the same environment.
+/// The resources that the logs of a process share, so that thousands of idle ones need no more
+/// threads than one, and two descriptors each. Clones are the same environment.
 ///
 /// [`Env::disk`] returns directories for its logs. Each has a lock of its own, which takes no
 /// descriptor on Linux. Lock the directory above them too: the journal is there.
