@@ -22,7 +22,7 @@
 
 use std::sync::Arc;
 
-use crate::raft::Core;
+use crate::raft::{Core, Role};
 
 /// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
 /// so may the timer or the flush that precedes it.
@@ -82,7 +82,14 @@ impl Core {
         if let Some(leader) = self.leader {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
-        let allowance_us = self.longest_allowance_us();
+        // If all live voters have answered, the vote is split, and no message is late.
+        let is_awaited = |id: &u64| {
+            self.role != Role::Candidate
+                || self.memberships.current().is_voter(*id)
+                    && self.votes.iter().all(|vote| vote.0 != *id)
+        };
+        let awaited = self.peers.iter().map(|peer| peer.id).filter(is_awaited);
+        let allowance_us = awaited.map(|id| self.allowance_us(id)).max().unwrap_or(0);
         let is_open = |due_us| self.now_us < due_us + allowance_us;
         allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
     }

@@ -94,6 +94,9 @@ impl Core {
             self.reply_to_vote(from, term, pre, granted);
             if granted {
                 self.yield_to_rival(from, last);
+            } else if self.role == Role::PreCandidate {
+                // The rival cannot win, and may have ignored this node while it had a leader.
+                self.outcome_due_us = None;
             }
             return;
         }

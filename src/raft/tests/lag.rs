@@ -251,3 +251,30 @@ fn an_allowance_extends_no_lease_and_confirms_no_read() {
     assert!(group.core(1).is_leader());
     assert_eq!(group.cluster.node(1).reads.len(), 1);
 }
+
+#[test]
+fn an_election_that_has_failed_is_repeated_without_an_allowance() {
+    for is_split in [true, false] {
+        let mut group = Lagging::new(config(), [0; 3]);
+        group.announce([500; 3], &IDS);
+        if !is_split {
+            // Only node 2 can win.
+            group.is_lost = |it| it.to == 3;
+            group.cluster.propose(1, &[1]);
+            group.run(10);
+        }
+        group.cluster.crash(1, 0);
+        group.is_lost = |it| it.to == 1 || it.from == 1;
+        for id in [2, 3] {
+            group.cluster.peer_down(id, 1);
+            group.cluster.campaign(id);
+            if is_split {
+                group.cluster.call(id, |core, _, _| core.become_candidate());
+            } else {
+                group.run(5); // Node 3 ignores the first request.
+            }
+        }
+        let took_ms = group.until(|group| group.cluster.leader().is_some());
+        assert!(took_ms < 5 * TIMEOUT_MS, "{took_ms} ms");
+    }
+}
