@@ -446,6 +446,12 @@ impl GroupConfig {
         let longest = self.max_append_bytes.max(self.max_batch_bytes);
         2 * longest.max(self.max_entry_bytes)
     }
+
+    /// Whether the last quarter of a segment takes several batches, so that a log can still make
+    /// room there.
+    pub(crate) fn has_long_segments(&self) -> bool {
+        self.longest_message() as u64 <= self.segment_bytes / 4
+    }
 }
 
 /// The form in which directories, snapshots and entries hold members.

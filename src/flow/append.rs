@@ -71,6 +71,7 @@ pub(crate) struct Append<D: Dir> {
     /// Bytes appended since the last look at the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
     shortage: Option<SpaceNews>,
+    has_long_segments: bool,
     /// The growth of the log since the last report of it, in units of [`CHECK_SPACE_BYTES`].
     unreported_checks: u32,
     checks_per_report: u32,
@@ -128,6 +129,7 @@ impl<D: Dir> Append<D> {
             is_wait_announced: false,
             unchecked_bytes: 0,
             shortage: None,
+            has_long_segments: config.group.has_long_segments(),
             unreported_checks: 0,
             checks_per_report: (unit_bytes / REPORTS_PER_UNIT / CHECK_SPACE_BYTES as u64) as u32,
         }
@@ -342,7 +344,7 @@ impl<D: Dir> Append<D> {
         self.unchecked_bytes %= CHECK_SPACE_BYTES;
         let error = self.log.preallocation_error();
         let is_full = error.is_some_and(StorageError::is_disk_full);
-        let news = if self.log.retries_preallocation() {
+        let news = if self.has_long_segments && self.log.retries_preallocation() {
             SpaceNews::SegmentRefused
         } else {
             SpaceNews::LogFull

@@ -127,7 +127,12 @@ impl<D: Dir> Space<D> {
         } else {
             Occasion::Change
         };
-        space.review(occasion, |_| ());
+        let has_time =
+            group.has_long_segments() && limits.segment_bytes / 4 < context.log.room() as u64;
+        if occasion == Occasion::NoRoom && !has_time {
+            space.review(occasion, |it| it.is_log_full = true);
+        }
+        space.review(occasion, |it| it.is_log_full = false);
         Arc::new(space)
     }
 
@@ -240,6 +245,7 @@ impl<D: Dir> Space<D> {
         let shared = &self.shared;
         match shared.space.take_news() {
             Some(news @ (SpaceNews::SegmentRefused | SpaceNews::LogFull)) => {
+                shared.budgets.volume.end_holds();
                 self.review(Occasion::Growth, |activity| {
                     activity.is_segment_refused = true;
                     activity.is_log_full |= news == SpaceNews::LogFull;
@@ -335,6 +341,10 @@ impl<D: Dir> Space<D> {
         let (activity, free_bytes) = (state.busy().activity, self.free_bytes());
         // In this order: a snapshot is announced before its index is published as committed.
         let (applied, committed) = (known.applied.get(), known.committed.get());
+        let found_no_room = matches!(
+            occasion,
+            Occasion::NoRoom | Occasion::Taken { is_full: true }
+        );
         let mut facts = Facts {
             files: &files,
             log: &self.extent,
@@ -345,15 +355,11 @@ impl<D: Dir> Space<D> {
             applied,
             installed: known.restore.get(),
             free_bytes: free_bytes.saturating_add(state.busy().removed.bytes()),
-            is_full: activity.is_segment_refused
-                || matches!(
-                    occasion,
-                    Occasion::NoRoom | Occasion::Taken { is_full: true }
-                ),
+            is_full: activity.is_segment_refused || found_no_room,
             held_bytes: self.shared.space.held_bytes(),
             reserved_bytes: 0,
         };
-        if facts.is_full {
+        if found_no_room {
             self.shared.budgets.volume.end_holds();
         }
         let newest = files.iter().rev().find_map(|file| match file.kind {

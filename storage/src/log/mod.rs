@@ -238,7 +238,8 @@ impl<D: Dir> Log<D> {
     }
 
     /// The bytes of records that the last segment still takes.
-    fn room(&self) -> usize {
+    #[doc(hidden)]
+    pub fn room(&self) -> usize {
         let (segment, base) = self.active();
         // An entry takes at least one byte.
         let entries_left = (MAX_ENTRIES - (self.last + 1 - base)) as usize;

@@ -494,7 +494,7 @@ fn a_full_disk_is_freed_by_an_early_snapshot() {
     write_through_a_small_volume(false);
 }
 
-/// Only a segment that finds no room twice ends a subscriber's hold.
+/// Only a write that finds no room ends a subscriber's hold.
 #[test]
 fn a_full_disk_is_freed_although_a_subscriber_holds_the_log() {
     write_through_a_small_volume(true);
@@ -509,20 +509,21 @@ fn write_through_a_small_volume(is_held: bool) {
     });
     let _feed = is_held.then(|| node.subscribe(1).expect("it runs").hold_log(1 << 30));
     // Three times the volume, whose three long segments take 384 commands. The node asks for a
-    // snapshot after 372 at most, and the wait gives its threads the time for that. A hold ends a
-    // quarter of a segment later, which exceeds that number only with the two short segments.
+    // snapshot after 372 at most, and the wait gives its threads the time for that.
     for _ in 0..1500 {
         let last = commit(&node, &[7; 8000]).index;
-        until("the log is dropped", || {
-            let first = node.status().first;
-            last < first + 378 || is_held && last < 378 + 32
-        });
+        until("the log is dropped", || last < node.status().first + 378);
     }
     assert!(node.status().first > 1000, "{:?}", node.status());
 }
 
 #[test]
 fn a_node_that_starts_on_a_full_disk_drops_the_log_that_its_snapshot_covers() {
+    start_on_a_full_disk(false);
+    start_on_a_full_disk(true);
+}
+
+fn start_on_a_full_disk(is_held: bool) {
     let Some(volume) = Volume::of("8m") else {
         return;
     };
@@ -533,11 +534,17 @@ fn a_node_that_starts_on_a_full_disk_drops_the_log_that_its_snapshot_covers() {
         })
     };
     let node = start();
+    // The shorter log has no spare segment, whose space the start would get.
+    let commands = if is_held { 160 } else { 200 };
     for _ in 0..2 {
-        (0..200).for_each(|_| drop(commit(&node, &[7; 8000])));
+        (0..commands).for_each(|_| drop(commit(&node, &[7; 8000])));
         snapshot(&node).expect("taken");
     }
     assert_eq!(node.status().first, 1, "there is room");
+    if is_held {
+        let held = node.hold_log("export", ringraft::Position::at(1), u64::MAX);
+        held.expect("stored");
+    }
     node.shutdown().expect("it ends in order");
     let mut other = File::create(dir.join("other")).expect("created");
     io::copy(&mut io::repeat(1).take(9 << 20), &mut other).expect_err("the disk is full");
