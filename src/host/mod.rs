@@ -7,7 +7,6 @@ mod stored;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -20,6 +19,7 @@ use crate::config::host::HostConfig;
 use crate::config::start::StartOptions;
 use crate::error::{ShutdownError, StartError};
 use crate::flow::shared::Stop;
+use crate::host::open_files::OpenFiles;
 use crate::host::spread::Spreader;
 use crate::node::Node;
 use crate::request::completion_queue::CompletionQueue;
@@ -95,7 +95,7 @@ struct Inner {
     /// A group has been opened, or could not be.
     opened: Condvar,
     spreader: Mutex<Option<Spreader>>,
-    has_warned_of_open_files: AtomicBool,
+    open_files: OpenFiles,
 }
 
 /// The open groups, and those that are being opened.
@@ -267,7 +267,7 @@ impl Host {
             groups: Mutex::default(),
             opened: Condvar::new(),
             spreader: Mutex::default(),
-            has_warned_of_open_files: AtomicBool::new(false),
+            open_files: OpenFiles::default(),
         };
         let inner = Arc::new(inner);
         inner.nodes.set_host(Arc::<Inner>::downgrade(&inner));
@@ -288,7 +288,8 @@ impl Host {
         let id = config.group.id;
         let limit = ShutdownError::limit(config.group.proposal_timeout);
         let (number, mut opening) = self.inner.reserve(id, limit)?;
-        self.inner.check_open_files(id)?;
+        let groups = self.inner.groups().by_id.len();
+        let _permit = self.inner.open_files.admit(config.host.id, id, groups)?;
         let handles = build::open_group(
             &self.inner.threads,
             Some(number),

@@ -1,10 +1,10 @@
 //! Checks the limit of open files before a group opens. A new group would otherwise keep the
 //! descriptors that all logs have in reserve.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::error::StartError;
-use crate::host::Inner;
+use crate::types::NodeId;
 
 /// The descriptors of a group while it opens.
 const TO_OPEN: u64 = 4;
@@ -14,30 +14,50 @@ const KEPT_FREE: u64 = 8;
 /// previous one until the journal has written it back.
 const WHEN_BUSY: u64 = 2;
 
-impl Inner {
-    /// Refuses a reserved group for which too few descriptors are left. Warns once as soon as they
-    /// would run out if all groups were busy.
-    pub(super) fn check_open_files(&self, group: u32) -> Result<(), StartError> {
-        let (Some(limit), Some(used)) =
-            (storage::descriptor_limit(), storage::descriptors_in_use())
-        else {
-            return Ok(());
-        };
-        let opening = self.nodes.opening().len() as u64;
-        let groups = self.groups().by_id.len() as u64;
-        let least = used + TO_OPEN * opening + KEPT_FREE;
-        let needed = least + WHEN_BUSY * groups;
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    state: Mutex<State>,
+    released: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of [`Permit`]s.
+    opening: u64,
+    has_warned: bool,
+}
+
+/// Held while a group opens.
+pub(super) struct Permit<'a>(&'a OpenFiles);
+
+impl OpenFiles {
+    /// Refuses a group for which too few descriptors are left. Close to the limit, groups open one
+    /// at a time. Warns once as soon as descriptors would run out if all `groups` were busy.
+    pub(super) fn admit(
+        &self,
+        node: NodeId,
+        group: u32,
+        groups: usize,
+    ) -> Result<Permit<'_>, StartError> {
+        let limit = storage::descriptor_limit().unwrap_or(u64::MAX);
+        let mut least = 0;
+        let waited = self.released.wait_while(self.state(), |state| {
+            least = storage::descriptors_in_use().unwrap_or(0) + TO_OPEN + KEPT_FREE;
+            state.opening > 0 && limit < least + TO_OPEN * state.opening
+        });
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let needed = least + WHEN_BUSY * groups as u64;
         if limit < least {
             let problem = format!(
-                "the process may have {limit} and has {used}, so group {group} cannot open: with {groups} busy groups this host \
-                 needs {needed}; raise the limit (ulimit -n, LimitNOFILE=), or close a group"
+                "the process may have {limit} and has nearly all, so group {group} cannot open: with {groups} busy groups this \
+                 host needs {needed}; raise the limit (ulimit -n, LimitNOFILE=) to that and 4 for each further group"
             );
             let option = "open files";
             return Err(StartError::Config { option, problem });
         }
-        if limit < needed && !self.has_warned_of_open_files.swap(true, Ordering::Relaxed) {
+        if limit < needed && !std::mem::replace(&mut state.has_warned, true) {
             tracing::warn!(
-                node = self.config.id.0,
+                node = node.0,
                 limit,
                 needed,
                 groups,
@@ -45,6 +65,18 @@ impl Inner {
                  raise it (ulimit -n, LimitNOFILE=)"
             );
         }
-        Ok(())
+        state.opening += 1;
+        Ok(Permit(self))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.0.state().opening -= 1;
+        self.0.released.notify_all();
     }
 }

@@ -119,12 +119,14 @@ fn too_many_groups() {
     limit_descriptors(200);
     let host = Host::builder(id, temp.path().join("data"), &addr, "files");
     let host = host.listener(listener).start().expect("it starts");
-    let open = |group| {
-        let builder = host.group(group, vec![Member::voter(id, &addr)]);
-        builder.one_of_many().start(Nothing)
+    let builder = |group| {
+        host.group(group, vec![Member::voter(id, &addr)])
+            .one_of_many()
     };
-    let mut nodes = Vec::new();
-    let (group, refused) = (0..100)
+    let open = |group| builder(group).start(Nothing);
+    let at_once = Builder::start_all((0..50).map(|group| (builder(group), Nothing)));
+    let mut nodes = Vec::from_iter(at_once.into_iter().map(|it| it.expect("it fits")));
+    let (group, refused) = (50..100)
         .find_map(|group| Some((group, open(group).map(|node| nodes.push(node)).err()?)))
         .expect("200 descriptors are too few for 100 groups");
     assert!(group > 50, "{refused}");
