@@ -94,3 +94,25 @@ fn a_replay_overlaps() {
     )
     .expect("it is intact");
 }
+
+#[test]
+fn a_replay_does_not_lock_itself_out_of_a_linked_log() {
+    let (_turn, dir) = (exclusive(), tempfile::tempdir().expect("a directory"));
+    let dir = dir.path();
+    drop(Logs::open(dir));
+    // Only a log without entries in the journal is searched for.
+    drop(
+        Log::open(
+            Disk::new(dir.join("idle")),
+            Options::default(),
+            1,
+            GROUPS,
+            1,
+        )
+        .expect("it opens"),
+    );
+    for link in 0..64 {
+        std::os::unix::fs::symlink("idle", dir.join(format!("link-{link}"))).expect("linked");
+    }
+    replay(&Disk::new(dir)).expect("it is intact");
+}

@@ -15,6 +15,7 @@
 //! - After a failed write, every round that is not reported yet fails.
 
 use std::fmt::Display;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Instant;
 
@@ -38,10 +39,10 @@ impl<D: Dir> Core<D> {
     /// Whether to create the files only for short flushes. Logs the reason if not.
     pub(super) fn is_worth_creating(&self) -> bool {
         let needed = 2 * self.options.file_bytes;
-        // A failed allocation would take the last space of the logs for a moment.
-        if let Some(free) = self.root.free_bytes().filter(|free| *free < needed) {
+        let kept = self.kept_free_bytes.load(Ordering::Relaxed);
+        if let Some(free) = self.root.free_bytes().filter(|free| *free < needed + kept) {
             self.explain(&format_args!(
-                "the journal needs {needed} bytes, and {free} are free"
+                "the journal needs {needed} bytes, the logs {kept}, and {free} are free"
             ));
             return false;
         }

@@ -81,10 +81,11 @@ impl<D: Dir> Core<D> {
         needs_journal::set(meta, epoch)
     }
 
-    /// The number of threads that may flush the files of the logs: one for each log.
+    /// The number of threads that may flush the files of the logs: one for each log. A few logs
+    /// would gain less than the start of a thread costs.
     pub(super) fn flush_threads(&self) -> usize {
-        if D::BACKGROUND {
-            let logs = self.flags.most_logs.load(Ordering::Relaxed);
+        let logs = self.flags.most_logs.load(Ordering::Relaxed);
+        if D::BACKGROUND && logs >= self.options.from_logs {
             logs.clamp(1, parallel::MAX_THREADS)
         } else {
             1

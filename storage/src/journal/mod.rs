@@ -66,7 +66,7 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -158,6 +158,8 @@ struct Core<D: Dir> {
     is_closing: AtomicBool,
     /// Ends the zeros of files that are being created.
     is_stopping: AtomicBool,
+    /// The space that a journal for short flushes leaves to the logs.
+    kept_free_bytes: AtomicU64,
     /// Never held during a write or flush. Threads of low priority take it only for a file in
     /// `names`.
     gathered: Mutex<Gathered<D::File>>,
@@ -213,6 +215,7 @@ impl<D: Dir> Journal<D> {
             flushing: AtomicUsize::new(0),
             is_closing: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            kept_free_bytes: AtomicU64::new(0),
             gathered: Mutex::new(gathered),
             changed: Condvar::new(),
             writer: Mutex::new(None),
@@ -229,6 +232,10 @@ impl<D: Dir> Journal<D> {
             *locked(&core.thread) = Some(thread.spawn(move || own.run())?);
         }
         Ok(Arc::new(Self(core)))
+    }
+
+    pub(crate) fn keep_free(&self, bytes: u64) {
+        self.0.kept_free_bytes.fetch_max(bytes, Ordering::Relaxed);
     }
 
     /// Lets the logs that close from now on leave their entries to [`Journal::close`], which needs

@@ -55,8 +55,7 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         let _lock = log.lock(root)?;
         log.spare_newer(root)?;
     }
-    let threads = if D::BACKGROUND { logs.len() } else { 1 };
-    parallel::try_for_each(threads, logs.iter(), |log| {
+    let replay_log = |log: &OfLog| {
         // An error that persists is reported when the log opens.
         let path = root.path(&log.folder);
         let is_restored = log.is_in(root)
@@ -70,7 +69,17 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
             set_aside(root, log.incarnation, &log.patches)?;
         }
         Ok::<_, StorageError>(())
-    })?;
+    };
+    if D::BACKGROUND {
+        // A link shows a log under two paths, which share its lock.
+        logs.sort_by_key(|log| log.incarnation);
+        let paths = Vec::from_iter(logs.chunk_by(|a, b| a.incarnation == b.incarnation));
+        parallel::try_for_each(paths.len(), paths.iter(), |it| {
+            it.iter().try_for_each(replay_log)
+        })?;
+    } else {
+        logs.iter().try_for_each(replay_log)?;
+    }
     if has_files {
         writer::remove(root).doing("remove", &root.path(NAMES[0]))
     } else {

@@ -181,10 +181,11 @@ fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
 }
 
 #[test]
-fn a_journal_needs_only_its_own_space_and_says_if_that_is_missing() {
+fn a_journal_needs_only_its_space_and_that_of_the_logs_and_says_so() {
     let memory = Memory::new(1);
     let mut groups = open_few(&memory);
-    for (free_bytes, has_journal) in [(250 << 10, false), (300 << 10, true)] {
+    groups[0].log.dir.journal().keep_free(100 << 10);
+    for (free_bytes, has_journal) in [(350 << 10, false), (400 << 10, true)] {
         memory.set_size(memory.used_bytes() + free_bytes);
         for _ in 0..30 {
             groups[0].commit(1, 8).expect("durable");
