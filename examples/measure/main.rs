@@ -3,10 +3,10 @@
 //!
 //! `cargo run --release --example measure -- --help` lists the commands.
 //!
-//! Three durable nodes and the load run in this process (except for `failover`), over loopback, in
-//! a temporary directory that is removed at the end. Measurements that are compared alternate
-//! within a round. A figure is the median of the rounds, with their minimum and maximum, and a
-//! ratio is the quotient of two medians.
+//! Three durable nodes and the load run in this process (except for `failover` and `hosts`), over
+//! loopback, in a temporary directory that is removed at the end. Measurements that are compared
+//! alternate within a round. A figure is the median of the rounds, with their minimum and maximum,
+//! and a ratio is the quotient of two medians.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,6 +21,7 @@ mod groups;
 mod growth;
 mod guarded_reads;
 mod guards;
+mod hosts;
 mod idle;
 mod limits;
 mod members;
@@ -56,6 +57,11 @@ enum Command {
     Failover(failover::Args),
     /// Measures the throughput of many groups beside that of one, or the costs of idle groups.
     Groups(groups::Args),
+    /// Measures start, overload and failover of three processes with thousands of groups.
+    Hosts(hosts::Args),
+    /// Runs one of the processes of `hosts`.
+    #[command(hide = true)]
+    OneHost(hosts::HostArgs),
     /// Measures the effect on writes when members change and when another node leads.
     Members(members::Args),
     /// Measures what a shared key and TLS cost.
@@ -99,6 +105,11 @@ fn main() -> ExitCode {
         Command::Goals(args) => goals::run(&args).map(|figures| (figures, args.common)),
         Command::Failover(args) => failover::run(&args).map(|figures| (figures, args.common)),
         Command::Groups(args) => groups::run(&args).map(|figures| (figures, args.common)),
+        Command::Hosts(args) => hosts::run(&args).map(|figures| (figures, args.common)),
+        Command::OneHost(args) => match hosts::serve(&args) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => Err(error.to_string()),
+        },
         Command::Members(args) => members::run(&args).map(|figures| (figures, args.common)),
         Command::Guards(args) => guards::run(&args).map(|figures| (figures, args.common)),
         Command::Embedding(args) => embedding::run(&args).map(|figures| (figures, args.common)),
