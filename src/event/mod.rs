@@ -8,7 +8,7 @@
 pub(crate) mod notifier;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use once_cell::race::OnceBox;
@@ -21,8 +21,8 @@ use crate::types::{Member, Members, NodeId, Term};
 
 /// The number of events that are kept for subscribers.
 const KEPT: u64 = 64;
-/// Memory for them is allocated in chunks of so many.
-const CHUNK: u64 = 8;
+/// Memory for them is allocated in chunks of so many, which the idle leader of three members has.
+const CHUNK: u64 = 5;
 
 /// Something that has happened to a group on this node; see [`Node::events`](crate::Node::events).
 #[derive(Clone, Debug)]
@@ -272,11 +272,11 @@ pub(crate) struct EventLog {
     /// event.
     first: Chunk,
     /// The other chunks, which an idle group never needs.
-    later: OnceBox<[Chunk; (KEPT / CHUNK) as usize - 1]>,
+    later: OnceBox<[Chunk; KEPT.div_ceil(CHUNK) as usize - 1]>,
     /// The number of events so far.
     count: AtomicU64,
     /// The number of events so far, by name.
-    by_name: [AtomicU64; NAMES.len()],
+    by_name: [AtomicU32; NAMES.len()],
 }
 
 type EventSlot = Mutex<Option<(u64, Record)>>;
@@ -325,7 +325,7 @@ impl EventLog {
         let counts = NAMES.iter().zip(&self.by_name);
         let counts = counts.map(|(&name, count)| EventCount {
             name,
-            count: count.load(Ordering::Relaxed),
+            count: count.load(Ordering::Relaxed).into(),
         });
         counts.collect()
     }

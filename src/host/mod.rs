@@ -101,7 +101,7 @@ struct Inner {
 /// The open groups, and those that are being opened.
 #[derive(Default)]
 struct OpenGroups {
-    by_id: BTreeMap<u32, OpenGroup>,
+    by_id: BTreeMap<u32, Box<OpenGroup>>,
     sweep: Sweep,
     /// Numbers below `highest` that no group has.
     free: Vec<usize>,
@@ -181,7 +181,7 @@ impl OpenGroups {
             handles: None,
             limit,
         };
-        self.by_id.insert(id, group);
+        self.by_id.insert(id, Box::new(group));
         Ok(number)
     }
 
@@ -320,11 +320,13 @@ impl Host {
         let mut groups = self.inner.groups();
         groups.prune();
         groups.queues.retain(|queue| queue.strong_count() > 0);
-        let add = |(id, group): (&u32, &OpenGroup)| {
+        let add = |id: u32, group: &OpenGroup| {
             let handles = group.handles.as_ref();
-            handles.is_none_or(|it| queue.inbox().add(group.number, *id, &it.shared.table))
+            handles.is_none_or(|it| queue.inbox().add(group.number, id, &it.shared.table))
         };
-        if groups.queues.len() == MAX_QUEUES || !groups.by_id.iter().all(add) {
+        if groups.queues.len() == MAX_QUEUES
+            || !groups.by_id.iter().all(|(id, group)| add(*id, group))
+        {
             return None;
         }
         groups.queues.push(Arc::downgrade(queue.inbox()));

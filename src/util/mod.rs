@@ -1,6 +1,7 @@
 //! Small tools that know nothing of Raft or of the stages.
 
 pub(crate) mod clock;
+pub(crate) mod counts;
 pub(crate) mod lazy_queue;
 pub(crate) mod log_limiter;
 pub(crate) mod memory_limit;

@@ -14,9 +14,10 @@
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::raft::Lags;
+use crate::util::counts::Counts;
 
 /// Heartbeats per election timeout.
 const PER_TIMEOUT: u64 = 5;
@@ -57,8 +58,8 @@ impl Peer {
 pub(crate) struct HostHeartbeats {
     /// The election timeout of each open group.
     timeouts: BTreeMap<u32, u64>,
-    /// The same as `(timeout, group)`, the shortest first.
-    by_timeout: BTreeSet<(u64, u32)>,
+    /// The number of groups with each timeout.
+    by_timeout: Counts<u64>,
     /// The time between two heartbeats of this host: a part of the shortest timeout.
     interval_us: u64,
     due_us: u64,
@@ -72,22 +73,22 @@ pub(crate) struct HostHeartbeats {
 impl HostHeartbeats {
     pub(crate) fn open(&mut self, group: u32, election_timeout_us: u64) {
         if let Some(before_us) = self.timeouts.insert(group, election_timeout_us) {
-            self.by_timeout.remove(&(before_us, group));
+            self.by_timeout.remove(&before_us);
         }
-        self.by_timeout.insert((election_timeout_us, group));
+        self.by_timeout.add(election_timeout_us);
         self.follow_timeouts();
     }
 
     pub(crate) fn close(&mut self, group: u32) {
         if let Some(timeout_us) = self.timeouts.remove(&group) {
-            self.by_timeout.remove(&(timeout_us, group));
+            self.by_timeout.remove(&timeout_us);
         }
         self.follow_timeouts();
     }
 
     fn follow_timeouts(&mut self) {
-        let shortest = self.by_timeout.first();
-        let interval_us = shortest.map_or(0, |(timeout, _)| timeout.div_ceil(PER_TIMEOUT));
+        let shortest = self.by_timeout.keys().next();
+        let interval_us = shortest.map_or(0, |timeout| timeout.div_ceil(PER_TIMEOUT));
         if interval_us != self.interval_us {
             (self.interval_us, self.due_us) = (interval_us, 0);
         }

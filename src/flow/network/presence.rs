@@ -126,8 +126,8 @@ struct Peer {
 struct Group {
     /// This node's latest opening has been announced to the peer.
     is_told: bool,
-    /// The peer's latest announcement.
-    theirs: Option<Opening>,
+    /// The peer's latest announcement. Boxed, since the nodes of a map are half empty.
+    theirs: Option<Box<Opening>>,
     /// One side has refused the other's member, and neither has opened the group again since.
     is_refused: bool,
     is_up: bool,
@@ -285,7 +285,7 @@ impl Presence {
             let is_amended = |before: Opening| {
                 before.number == theirs.number && before.announcement.history.is_tentative
             };
-            if !known.theirs.take().is_some_and(is_amended) {
+            if !known.theirs.take().is_some_and(|it| is_amended(*it)) {
                 // If the peer has opened the group before, its member has restarted.
                 known.update(id, group, &mut self.events);
                 known.is_refused = false;
@@ -293,7 +293,7 @@ impl Presence {
                 let amended = GroupEvent::Amended { peer: id, history };
                 self.events.push_back((group, amended));
             }
-            known.theirs = Some(theirs);
+            known.theirs = Some(Box::new(theirs));
             peer.check(id, group, &self.open, &mut self.events);
         }
         if !peer.has_told && rows.len() < MAX_ROWS {
@@ -323,7 +323,7 @@ impl Presence {
             return;
         };
         if let Some(known) = state.groups.get_mut(&group)
-            && let (Some(ours), Some(theirs)) = (self.open.get(&group), known.theirs)
+            && let (Some(ours), Some(theirs)) = (self.open.get(&group), known.theirs())
         {
             known.is_up = false;
             known.refuse(peer, ours, false, refusal, &mut self.events);
@@ -370,7 +370,7 @@ impl Presence {
         let of = |opening: Option<Opening>| {
             opening.map_or(0, |it| presence::generation_in(it.announcement.kind))
         };
-        of(self.open.get(&group).copied()) == of(known.and_then(|known| known.theirs))
+        of(self.open.get(&group).copied()) == of(known.and_then(Group::theirs))
     }
 
     /// The groups of which frames may pass to and from the peer.
@@ -405,7 +405,7 @@ impl Peer {
         let (Some(ours), Some(known)) = (open.get(&group), self.groups.get_mut(&group)) else {
             return;
         };
-        let Some(theirs) = known.theirs else { return };
+        let Some(theirs) = known.theirs() else { return };
         match difference(&ours.announcement, &theirs.announcement) {
             Some(refusal) => {
                 known.refuse(id, ours, false, refusal, events);
@@ -458,6 +458,10 @@ impl Peer {
 }
 
 impl Group {
+    fn theirs(&self) -> Option<Opening> {
+        self.theirs.as_deref().copied()
+    }
+
     fn refuse(
         &mut self,
         peer: u64,
@@ -469,7 +473,7 @@ impl Group {
         let group = ours.announcement.group;
         let is_new = |opening: &Opening| opening.announcement.history.is_tentative;
         let is_routine = matches!(refusal, GroupRefusal::Founding { .. })
-            && self.theirs.is_some_and(|it| is_new(&it) != is_new(ours));
+            && self.theirs().is_some_and(|it| is_new(&it) != is_new(ours));
         self.is_refused = true;
         self.update(peer, group, events);
         let refused = GroupEvent::Refused {
@@ -484,7 +488,7 @@ impl Group {
     /// Reports `Up` or `Down` if that has changed.
     fn update(&mut self, peer: u64, group: u32, events: &mut Events) {
         let theirs = self
-            .theirs
+            .theirs()
             .filter(|_| self.is_told && !self.is_refused)
             .map(|theirs| theirs.announcement);
         if theirs.is_some() == self.is_up {
