@@ -6,6 +6,7 @@
 //! cargo run --release --example simulate -- --seeds 0..10000 --jobs 2
 //! cargo run --release --example simulate -- --seeds 0..2000 --erring-operator
 //! cargo run --release --example simulate -- --seeds 0..200 --capacities
+//! cargo run --release --example simulate -- --seeds 0..100 --many-groups
 //! cargo run --release --example simulate -- --hours 8
 //! ```
 //!
@@ -107,6 +108,7 @@ fn print_replay(seed: u64, options: &Options) {
         (true, _) => " --operator",
         (_, true) => " --erring-operator",
         _ if options.capacities => " --capacities",
+        _ if options.many_groups => " --many-groups",
         _ => "",
     };
     println!(

@@ -104,6 +104,8 @@ impl Total {
     fn missing(&self, options: &Options) -> Vec<&'static str> {
         let mut expected: Vec<_> = if options.capacities {
             sim::expected_with_capacities().collect()
+        } else if options.many_groups {
+            sim::expected_with_many_groups().collect()
         } else if options.erring_operator {
             sim::expected_with_erring_operator().collect()
         } else {

@@ -42,6 +42,9 @@ pub struct Options {
     /// Run clusters whose links, disks and state machines have capacities, and check their progress
     #[arg(long, conflicts_with_all = ["groups", "operator", "erring_operator", "trace_json"])]
     pub capacities: bool,
+    /// Run hosts whose many groups share a volume, a disk's queue and a CPU budget
+    #[arg(long, conflicts_with_all = ["groups", "operator", "erring_operator", "capacities", "trace_json"])]
+    pub many_groups: bool,
     /// Go on after a seed has failed, and print a line for each one that does
     #[arg(long, conflicts_with = "seed")]
     pub keep_going: bool,
@@ -65,6 +68,7 @@ impl Options {
         run.operator = self.operator.then_some(true);
         run.erring_operator = self.erring_operator;
         run.capacities = self.capacities;
+        run.many_groups = self.many_groups;
         run
     }
 }

@@ -317,7 +317,7 @@ impl<A: Agent> Groups<A> {
     }
 
     /// The longest lag of this thread since the last call.
-    pub(super) fn take_lag_us(&mut self, now_us: u64) -> u64 {
+    pub(crate) fn take_lag_us(&mut self, now_us: u64) -> u64 {
         self.round.take_lag_us(now_us)
     }
 

@@ -146,7 +146,6 @@ impl SimConnections {
     }
 
     /// Takes the time in which each group with work gets one turn, for the next heartbeat.
-    #[cfg(test)]
     pub(crate) fn note_lag(&mut self, lag_us: u64) {
         self.multiplexer.note_lag(lag_us);
     }

@@ -41,8 +41,18 @@ pub(crate) trait DrivenHost {
     fn poll(&mut self, group: usize, tasks: &[Task]) -> usize;
     /// `None` if the group has ended.
     fn stages(&mut self, group: usize) -> Option<&mut Stages<SimDisk>>;
-    /// Returns how much has arrived, and the bits of the groups that have received something.
-    fn receive(&mut self) -> (usize, u64);
+    fn has_work(&mut self, group: usize) -> bool {
+        self.stages(group).is_some_and(Stages::has_work)
+    }
+    /// When a group has work without any input.
+    fn group_deadline_us(&mut self, group: usize) -> u64 {
+        self.stages(group).map_or(u64::MAX, |it| it.deadline_us())
+    }
+    /// Returns how much has arrived, and names the groups that have received something.
+    fn receive(&mut self, poll_next: &mut dyn FnMut(usize)) -> usize;
+    /// Takes the scheduler's lag at a time, if a heartbeat is due. Only turns that cost CPU time
+    /// cause one.
+    fn note_lag(&mut self, _take_lag_us: &mut dyn FnMut(u64) -> u64) {}
     /// When the connections have something to do without any input.
     fn deadline_us(&mut self) -> u64;
     fn reap(&mut self);
@@ -96,11 +106,11 @@ impl Agent for DrivenGroup {
     }
 
     fn has_work(&mut self) -> bool {
-        with_host(|host| host.stages(self.0).is_some_and(Stages::has_work))
+        with_host(|host| host.has_work(self.0))
     }
 
     fn deadline_us(&self) -> u64 {
-        with_host(|host| host.stages(self.0).map_or(u64::MAX, |it| it.deadline_us()))
+        with_host(|host| host.group_deadline_us(self.0))
     }
 
     fn drained(&mut self) -> bool {
@@ -142,12 +152,8 @@ impl Common<DrivenGroup> for Descriptor {
     }
 
     fn receive(&mut self, groups: &mut Groups<DrivenGroup>) -> usize {
-        let (work, mut received) = with_host(|host| host.receive());
-        while received != 0 {
-            groups.poll_next(received.trailing_zeros() as usize + 1);
-            received &= received - 1;
-        }
-        work
+        with_host(|host| host.note_lag(&mut |now_us| groups.take_lag_us(now_us)));
+        with_host(|host| host.receive(&mut |group| groups.poll_next(group + 1)))
     }
 }
 

@@ -98,6 +98,9 @@ pub struct Options {
     /// Runs a cluster whose links, disks and state machines have capacities, and checks its
     /// progress. `groups`, `operator` and `erring_operator` have no effect then. Default: false.
     pub capacities: bool,
+    /// Like `capacities`, with many groups on each host that share its volume, its disk's queue and
+    /// its CPU time. Takes precedence over `capacities`. Default: false.
+    pub many_groups: bool,
     /// Runs an embedder's state machine and clients, see [`Cluster`].
     pub(crate) hosted: Option<SharedService>,
 }
@@ -112,6 +115,7 @@ impl Options {
             operator: None,
             erring_operator: false,
             capacities: false,
+            many_groups: false,
             hosted: None,
         }
     }
@@ -184,6 +188,11 @@ pub fn expected_with_capacities() -> impl Iterator<Item = &'static str> {
     capacity::expected()
 }
 
+/// The names that a long run must have reached with [`Options::many_groups`].
+pub fn expected_with_many_groups() -> impl Iterator<Item = &'static str> {
+    capacity::expected_with_many_groups()
+}
+
 /// Runs one seed.
 pub fn run(options: &Options) -> Report {
     run_with(options, None)
@@ -195,7 +204,7 @@ pub fn run_traced(options: &Options, listener: &mut dyn FnMut(&str)) -> Report {
 }
 
 fn run_with(options: &Options, listener: Option<trace::Listener<'_>>) -> Report {
-    if options.capacities {
+    if options.capacities || options.many_groups {
         capacity::run(options, listener)
     } else if options.erring_operator {
         site::run(options, listener)
@@ -206,7 +215,7 @@ fn run_with(options: &Options, listener: Option<trace::Listener<'_>>) -> Report 
 
 /// As [`run`], and passes each transition of a node's Raft state to `listener` as one line of JSON,
 /// in the format in which etcd's `raft` traces a run for its TLA+ specification. Ignores
-/// [`Options::erring_operator`] and [`Options::capacities`].
+/// [`Options::erring_operator`], [`Options::capacities`] and [`Options::many_groups`].
 pub fn run_with_transitions(options: &Options, listener: &mut dyn FnMut(&str)) -> Report {
     let mut world = World::new(options, None);
     world.trace.report_transitions(listener);

@@ -101,6 +101,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("seeds-clusters", f"{BUILD}\n{SIMULATE}", SEEDS, 600),
         Part("seeds-operator", f"{BUILD}\n{SIMULATE} --erring-operator", SEEDS, 300),
         Part("seeds-capacities", f"{BUILD}\n{SIMULATE} --capacities", SEEDS, 300),
+        Part("seeds-many-groups", f"{BUILD}\n{SIMULATE} --many-groups", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),

@@ -7,6 +7,12 @@ use storage::medium::SimulatedTime;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::job;
 
+/// A disk that adds up the time for which the running poll has waited.
+pub(super) trait Waits {
+    /// Ends a poll, and returns how long it keeps its thread busy.
+    fn take_waited_us(&self) -> u64;
+}
+
 #[derive(Debug)]
 pub(super) struct BulkTime {
     pub(super) clock: NodeClock,
@@ -16,9 +22,8 @@ pub(super) struct BulkTime {
     pub(super) waited_us: AtomicU64,
 }
 
-impl BulkTime {
-    /// Ends a poll, and returns how long it keeps its thread busy.
-    pub(super) fn take_waited_us(&self) -> u64 {
+impl Waits for BulkTime {
+    fn take_waited_us(&self) -> u64 {
         self.waited_us.swap(0, Ordering::Relaxed)
     }
 }

@@ -31,6 +31,8 @@ pub(super) enum Pace {
     Open { interval_us: u64 },
     /// Each of so many clients waits for its answer.
     Closed { clients: u64 },
+    /// So many requests at once, and no more.
+    Burst { requests: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -141,9 +143,12 @@ impl Testbed<'_> {
         let (count, spread_us) = match pace {
             Pace::Open { interval_us } => (1, interval_us),
             Pace::Closed { clients } => (clients, RETRY_US),
+            Pace::Burst { requests } => (requests, 1),
         };
         let clients = &mut self.clients;
-        clients.loaded.push((at, self.now_us));
+        if !matches!(pace, Pace::Burst { .. }) {
+            clients.loaded.push((at, self.now_us));
+        }
         for _ in 0..count {
             let first_us = self.now_us + clients.rng.below(spread_us);
             clients.due.insert((first_us, clients.all.len()));

@@ -14,6 +14,7 @@
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
 //! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
 //! | `space.rs`, `bulk_time.rs` | scenarios whose disks have a size, and the time of their bulk I/O |
+//! | `many_groups/` | hosts whose groups share a volume, a disk's queue and a CPU budget |
 //!
 //! The links are in `network/pipe.rs`.
 
@@ -24,6 +25,7 @@ mod clients;
 mod fitness;
 mod goals;
 mod machine;
+mod many_groups;
 mod plan;
 mod promises;
 mod server;
@@ -35,6 +37,7 @@ use std::time::Duration;
 
 use storage::Memory;
 
+pub(super) use self::many_groups::expected as expected_with_many_groups;
 use crate::request::own_thread::HostNumber;
 use crate::runtime::build::net_settings;
 use crate::sim::capacity::clients::Clients;
@@ -121,9 +124,14 @@ pub(super) fn run(options: &Options, listener: Option<Listener<'_>>) -> Report {
 impl<'a> Testbed<'a> {
     fn new(options: &Options, listener: Option<Listener<'a>>) -> Self {
         let (mut rng, mut counts) = (Rng::new(options.seed), Counts::default());
-        let (scenario, name) = scenario_of(options.seed);
+        let (plan, name) = if options.many_groups {
+            Plan::draw_many_groups(options.seed, &mut rng.fork())
+        } else {
+            let (scenario, name) = scenario_of(options.seed);
+            let plan = Plan::draw(scenario, &mut rng.fork());
+            (plan.with_extreme(options.seed / 10 % 10), name)
+        };
         counts.add(name);
-        let plan = Plan::draw(scenario, &mut rng.fork()).with_extreme(options.seed / 10 % 10);
         let config = plan.config(Replica { host: 0, group: 0 });
         assert_eq!(micros(config.group.election_timeout), ELECTION_US);
         // With pipes, these apply only to the begin and the end of a connection.
@@ -136,9 +144,10 @@ impl<'a> Testbed<'a> {
         network
             .state()
             .use_pipes(NEAR, &net_settings(&config.host, 0, 0));
+        let disks = if options.many_groups { 1 } else { plan.groups };
         let server = |_| {
             Server::new(
-                (0..plan.groups).map(|_| Memory::new(rng.next())).collect(),
+                (0..disks).map(|_| Memory::new(rng.next())).collect(),
                 plan.volume,
             )
         };
@@ -183,6 +192,7 @@ impl<'a> Testbed<'a> {
             Scenario::WaitingQuorum => self.waiting_quorum(),
             Scenario::ThinLink => self.thin_link(),
             Scenario::Outpaced => self.outpaced(),
+            Scenario::ManyGroups(shared) => self.play_many_groups(shared),
         }?;
         self.check_repeats()
     }
@@ -227,7 +237,8 @@ impl<'a> Testbed<'a> {
         network.link_events.clear();
         drop(network);
         for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
-            running.clock.set(now_us);
+            // A host that is short of CPU time is ahead until its turn has ended.
+            running.clock.set(now_us.max(running.clock.true_us()));
         }
         self.run_clients();
         for host in 0..self.plan.hosts {
@@ -235,7 +246,9 @@ impl<'a> Testbed<'a> {
             let is_woken = network.take_writable(host) || network.has_input(host);
             drop(network);
             let running = self.servers[host].running.as_ref();
-            if running.is_some_and(|running| is_woken || running.deadline_us() <= now_us) {
+            if running.is_some_and(|running| running.threads.is_some()) {
+                self.run_threads(host, is_woken)?;
+            } else if running.is_some_and(|running| is_woken || running.deadline_us() <= now_us) {
                 self.run_server(host)?;
             }
         }

@@ -1,6 +1,7 @@
 //! The parameters that a seed draws before its cluster starts.
 
 use crate::config::Config;
+use crate::sim::capacity::many_groups::plan::SharedPlan;
 use crate::sim::network::LinkSpeed;
 use crate::sim::nodes::Replica;
 use crate::sim::rng::Rng;
@@ -27,6 +28,7 @@ pub(super) enum Scenario {
     WaitingQuorum,
     ThinLink,
     Outpaced,
+    ManyGroups(SharedPlan),
 }
 
 /// The scenarios and their counters, by the last decimal digit of the seed.
@@ -206,6 +208,22 @@ impl Plan {
         }
     }
 
+    /// The plan of a seed with `Options::many_groups`, and the counter of its scenario.
+    pub(super) fn draw_many_groups(seed: u64, rng: &mut Rng) -> (Self, &'static str) {
+        let (shared, name) = SharedPlan::draw(seed, rng);
+        let plan = Self {
+            scenario: Scenario::ManyGroups(shared),
+            hosts: 3,
+            groups: shared.groups,
+            link: NEAR,
+            command_bytes: shared.command_bytes(),
+            load_percent: 0,
+            has_light_group: false,
+            volume: None,
+        };
+        (plan, name)
+    }
+
     /// Makes one parameter extreme if `digit`, the last but one of the seed, is 7, 8 or 9.
     pub(super) fn with_extreme(mut self, digit: u64) -> Self {
         use Scenario::*;
@@ -242,6 +260,9 @@ impl Plan {
         let members = (1..=self.hosts as u32).map(member).collect();
         let mut config = Config::new(NodeId(at.host as u32 + 1), "simulated", members);
         config.group.id = at.group as u32 + 1;
+        if let Scenario::ManyGroups(shared) = self.scenario {
+            return shared.configure(config);
+        }
         config.group.segment_bytes = 4 << 20;
         if self.groups > FEW_GROUPS {
             config.group = config.group.with_small_limits();

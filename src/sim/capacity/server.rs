@@ -2,6 +2,7 @@
 //!
 //! Each stage has a thread of its own. Only a stage that waits for the disk or for the state
 //! machine is *busy*: it is not polled until that wait is over. All other work takes no time.
+//! `many_groups/` has servers whose groups share their threads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,15 +17,16 @@ use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
-use crate::sim::capacity::bulk_time::BulkTime;
+use crate::sim::capacity::bulk_time::{BulkTime, Waits};
 use crate::sim::capacity::machine::Ballast;
+use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::plan::{Scenario, Volume};
 use crate::sim::connections::SimConnections;
 use crate::sim::invariants::wakes::{Threads, state_of_task};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::node::job::LongJob;
-use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
+use crate::sim::node::task::{ALL_TASKS, TASKS, Task, UNDRIVEN};
 use crate::sim::node::{Process, ProcessConfig, disk};
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;
@@ -64,7 +66,7 @@ pub(super) struct Server {
     /// The time that a command takes in a state machine.
     pub(super) command_us: Arc<AtomicU64>,
     pub(super) machine_hangs: bool,
-    /// By group.
+    /// By group, or one for all groups.
     pub(super) directories: Vec<Memory>,
     pub(super) running: Option<Running>,
 }
@@ -101,13 +103,20 @@ impl Server {
 pub(super) struct Running {
     pub(super) nodes: Nodes,
     pub(super) clock: NodeClock,
-    connections: SimConnections,
+    pub(super) connections: SimConnections,
+    /// Set if the groups share their threads.
+    pub(super) threads: Option<HostThreads>,
 }
 
 impl Running {
     /// When the process has work without any input.
     pub(super) fn deadline_us(&self) -> u64 {
         let of_nodes = self.nodes.timers.first().map_or(u64::MAX, |timer| timer.0);
+        if let Some(threads) = &self.threads {
+            return of_nodes
+                .min(threads.deadline_us())
+                .max(self.clock.true_us());
+        }
         of_nodes.min(self.clock.true_time_of(self.connections.deadline_us()))
     }
 
@@ -132,6 +141,36 @@ impl Nodes {
     /// Gives a node a turn at once.
     pub(super) fn wake(&mut self, group: usize) {
         self.wake_at(group, 0);
+    }
+
+    /// The group whose turn is next, if its time has come.
+    pub(super) fn due(&self, now_us: u64) -> Option<usize> {
+        let &(wake_us, group) = self.timers.first()?;
+        (wake_us <= now_us).then_some(group)
+    }
+
+    /// Adds the node of the next group.
+    pub(super) fn add(
+        &mut self,
+        process: Process,
+        directory: Memory,
+        bulk_time: Option<Arc<dyn Waits>>,
+    ) {
+        self.all.push(ScheduledNode {
+            process,
+            fit_since_us: None,
+            missed: 0,
+            serving_unfit_since_us: None,
+            false_alarms: 0,
+            directory,
+            bulk_time,
+            job: None,
+            wake_us: 0,
+            busy_until_us: [0; TASKS.len()],
+            spins: 0,
+            role: (Role::Follower, 0),
+        });
+        self.wake(self.all.len() - 1);
     }
 
     fn wake_at(&mut self, group: usize, wake_us: u64) {
@@ -168,16 +207,16 @@ pub(super) struct ScheduledNode {
     pub(super) false_alarms: u32,
     directory: Memory,
     /// `None`: bulk I/O takes no time.
-    bulk_time: Option<Arc<BulkTime>>,
+    bulk_time: Option<Arc<dyn Waits>>,
     /// The snapshot that is being written or restored. Dropped after `process`, whose end stops it.
     job: Option<LongJob>,
     wake_us: u64,
     /// By task.
-    busy_until_us: [u64; TASKS.len()],
+    pub(super) busy_until_us: [u64; TASKS.len()],
     /// Consecutive turns without progress, after which the node could not sleep.
     spins: u32,
     /// Role and term after the last turn.
-    role: (Role, u64),
+    pub(super) role: (Role, u64),
 }
 
 impl ScheduledNode {
@@ -284,7 +323,7 @@ fn unflushed_bytes(process: &Process) -> u64 {
     total
 }
 
-fn failed(at: Replica, error: impl std::fmt::Display) -> Violation {
+pub(super) fn failed(at: Replica, error: impl std::fmt::Display) -> Violation {
     Violation {
         check: "no node fails",
         facts: format!("n{} g{}: {error}", at.id(), at.group + 1),
@@ -299,7 +338,11 @@ impl Testbed<'_> {
             nodes: Nodes::default(),
             clock: NodeClock::new(self.now_us, TRUE_RATE, 0),
             connections: SimConnections::new(host, self.network.clone()),
+            threads: None,
         };
+        if let Scenario::ManyGroups(shared) = self.plan.scenario {
+            return self.start_threads(host, running, shared);
+        }
         let (server, threads) = (
             &mut self.servers[host],
             Threads::new(self.plan.groups, false),
@@ -347,21 +390,8 @@ impl Testbed<'_> {
             });
             let (process, _) = started.map_err(|error| failed(at, error))?;
             running.connections.open(&process.stages.network);
-            running.nodes.all.push(ScheduledNode {
-                process,
-                fit_since_us: None,
-                missed: 0,
-                serving_unfit_since_us: None,
-                false_alarms: 0,
-                directory: directory.clone(),
-                bulk_time,
-                job: None,
-                wake_us: 0,
-                busy_until_us: [0; TASKS.len()],
-                spins: 0,
-                role: (Role::Follower, 0),
-            });
-            running.nodes.wake(group);
+            let waits = bulk_time.map(|time| time as Arc<dyn Waits>);
+            running.nodes.add(process, directory.clone(), waits);
         }
         server.running = Some(running);
         Ok(())
@@ -381,8 +411,8 @@ impl Testbed<'_> {
             let poller = || format!("the connections of n{}", host + 1);
             self.standstill
                 .check(self.now_us, has_received.into(), poller)?;
-            match running.nodes.timers.first() {
-                Some(&(wake_us, group)) if wake_us <= self.now_us => {
+            match running.nodes.due(self.now_us) {
+                Some(group) => {
                     self.run_node(Replica { host, group })?;
                 }
                 _ if has_received => {}
@@ -393,10 +423,13 @@ impl Testbed<'_> {
     }
 
     /// Gives a node a turn: polls its tasks until none makes progress.
-    fn run_node(&mut self, at: Replica) -> CheckResult {
+    pub(super) fn run_node(&mut self, at: Replica) -> CheckResult {
         let (now_us, server) = (self.now_us, &mut self.servers[at.host]);
-        let tasks = ALL_TASKS & !server.hung_tasks();
+        let mut tasks = ALL_TASKS & !server.hung_tasks();
         let running = server.running.as_mut().expect("it runs");
+        if running.threads.is_some() {
+            tasks &= UNDRIVEN;
+        }
         let node = &mut running.nodes.all[at.group];
         let (mut runnable, mut total) = (tasks, 0);
         while runnable != 0 {

@@ -202,9 +202,14 @@ impl DrivenHost for Lent<'_, '_> {
         process.map(|process| &mut process.stages)
     }
 
-    fn receive(&mut self) -> (usize, u64) {
+    fn receive(&mut self, poll_next: &mut dyn FnMut(usize)) -> usize {
         let host = self.host;
-        self.run(|world| world.receive_for(host))
+        let (work, received): (_, u64) = self.run(|world| world.receive_for(host));
+        let groups = 0..self.world.groups.len();
+        groups
+            .filter(|group| received >> group & 1 == 1)
+            .for_each(poll_next);
+        work
     }
 
     fn deadline_us(&mut self) -> u64 {

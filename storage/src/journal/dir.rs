@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use crate::journal::{Journal, JournaledFlusher, LONGEST_PIECE, replay_set_aside};
 use crate::medium::budget::Budget;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, File, FileId, FlushOptions, LockError, Map};
+use crate::medium::{Dir, File, FileId, FlushOptions, LockError, Map, SimulatedQueue};
 
 /// The unit that a disk writes as a whole or not at all, in bytes.
 pub(super) const SECTOR: u64 = 512;
@@ -180,6 +180,10 @@ impl<D: Dir> Dir for Journaled<D> {
 
     fn budget(&self) -> Option<&Arc<Budget>> {
         self.dir.budget()
+    }
+
+    fn simulated_queue(&self) -> Option<Arc<dyn SimulatedQueue>> {
+        self.dir.simulated_queue()
     }
 
     fn random(&self) -> u64 {

@@ -17,7 +17,6 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
-use std::time::Instant;
 
 use crate::journal::flights::FlightState;
 use crate::journal::format::NAMES;
@@ -85,7 +84,7 @@ impl<D: Dir> Core<D> {
         if !is_possible || gathered.is_thread_writing {
             return Some(gathered);
         }
-        let now = D::BACKGROUND.then(Instant::now);
+        let now = self.root.now();
         let slot = gathered.flights.free_slot(now);
         let Some(slot) = slot.filter(|slot| *slot < self.direct.len()) else {
             return Some(gathered);
@@ -152,7 +151,7 @@ impl<D: Dir> Core<D> {
                 FlightState::Ended { is_direct: false }
             }
         };
-        gathered.flights.end(slot, state);
+        gathered.flights.end(slot, state, self.root.now());
         self.report_ended(gathered);
     }
 
@@ -172,7 +171,7 @@ impl<D: Dir> Core<D> {
             gathered.phase = Phase::Failed(Arc::new(error));
         }
         let state = FlightState::Ended { is_direct: false };
-        gathered.flights.end(slot, state);
+        gathered.flights.end(slot, state, self.root.now());
         self.report_ended(gathered);
     }
 

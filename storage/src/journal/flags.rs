@@ -85,7 +85,8 @@ impl<D: Dir> Core<D> {
     /// would gain less than the start of a thread costs.
     pub(super) fn flush_threads(&self) -> usize {
         let logs = self.flags.most_logs.load(Ordering::Relaxed);
-        if D::BACKGROUND && logs >= self.options.from_logs {
+        let has_threads = D::BACKGROUND || self.root.simulated_queue().is_some();
+        if has_threads && logs >= self.options.from_logs {
             logs.clamp(1, parallel::MAX_THREADS)
         } else {
             1
@@ -111,7 +112,7 @@ impl<D: Dir> Core<D> {
     /// Clears the flags of all logs. Everything is written back.
     pub(super) fn clear_flags(&self) -> io::Result<()> {
         let folders: Vec<_> = locked(&self.flags.logs).keys().cloned().collect();
-        parallel::try_for_each(self.flush_threads(), folders.iter(), |it| {
+        parallel::try_for_each_on(&self.root, self.flush_threads(), folders.iter(), |it| {
             self.clear_flag(it)
         })
     }

@@ -86,12 +86,12 @@ impl<F> Flights<F> {
         });
     }
 
-    pub(super) fn end(&mut self, slot: usize, state: FlightState) {
+    pub(super) fn end(&mut self, slot: usize, state: FlightState, now: Option<Instant>) {
         let flight = self.queue.iter_mut().find(|flight| flight.slot == slot);
         let flight = flight.expect("a write was begun in the slot");
         flight.state = state;
-        if let Some(began) = flight.began.take() {
-            self.overlap.count(began.elapsed(), flight.is_lone);
+        if let Some((began, now)) = flight.began.take().zip(now) {
+            self.overlap.count(now - began, flight.is_lone);
         }
     }
 

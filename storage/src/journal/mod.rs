@@ -69,7 +69,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::Instant;
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile};
@@ -346,7 +345,7 @@ impl<D: Dir> Core<D> {
         let has_entries = |file: &JournaledFile<D>| gathered.has(self.name_of(file.path()));
         if !is_wanted && (gathered.is_settled() || !files.iter().any(has_entries)) {
             let is_missing = matches!(gathered.phase, Phase::Missing);
-            let now = || D::BACKGROUND.then(Instant::now);
+            let now = || self.root.now();
             let is_demanded = is_short && is_missing && gathered.demand.count(&self.options, now());
             if (is_many || is_demanded) && gathered.should_create() {
                 drop(gathered);

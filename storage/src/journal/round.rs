@@ -179,7 +179,7 @@ impl<F: File> Round<F> {
     }
 
     /// Flushes the files that are not part of the round, on at most so many threads.
-    pub(super) fn flush_separately(&mut self, threads: usize) {
+    pub(super) fn flush_separately(&mut self, root: &impl Dir, threads: usize) {
         let flush_in_order = |flushes: &mut [SeparateFlush<F>]| {
             for flush in flushes {
                 flush.outcome = match &flush.forgotten {
@@ -194,7 +194,10 @@ impl<F: File> Round<F> {
             // learn of a failed write.
             flushes.sort_by_key(|flush| flush.incarnation);
             let logs = Vec::from_iter(flushes.chunk_by_mut(|a, b| a.incarnation == b.incarnation));
-            parallel::for_each(threads, logs.into_iter(), flush_in_order);
+            let Ok(()) = parallel::try_for_each_on(root, threads, logs.into_iter(), |flushes| {
+                flush_in_order(flushes);
+                Ok::<_, std::convert::Infallible>(())
+            });
         } else {
             flush_in_order(flushes);
         }

@@ -39,7 +39,7 @@ impl<D: Dir> Core<D> {
         writer: &mut Option<Writer<D>>,
         round: &mut Round<D::File>,
     ) -> io::Result<Option<D::File>> {
-        round.flush_separately(self.flush_threads());
+        round.flush_separately(&self.root, self.flush_threads());
         if round.count == 0 {
             return Ok(None); // Everything is in earlier rounds, or failed.
         }

@@ -137,6 +137,11 @@ impl<D: Dir> SteppedJournal<D> {
         self.core().direct[slot].poll(true);
     }
 
+    /// As [`Env::reap`](crate::Env::reap), on a medium that knows when its writes end.
+    pub fn reap(&self) {
+        self.core().poll_direct(false);
+    }
+
     /// Returns the event that the thread waits for.
     pub fn thread_waits(&self) -> ThreadWaits {
         self.core().stepper.waits()

@@ -175,7 +175,9 @@ impl<D: Dir> Core<D> {
             .take_while(fits)
             .count();
         let batch = listed.files.drain(listed.files.len() - count..);
-        if let Err(error) = parallel::try_for_each(threads, batch, |live| live.write_back(below)) {
+        if let Err(error) =
+            parallel::try_for_each_on(&self.root, threads, batch, |live| live.write_back(below))
+        {
             warn(
                 Survived::JournalWriteBack,
                 &self.root.path(NAMES[0]),

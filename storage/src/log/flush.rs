@@ -94,7 +94,7 @@ impl<D: Dir> Log<D> {
             self.to_flush.push(segment.file.file().clone());
         }
         self.flushes += 1;
-        let since = Instant::now();
+        let since = self.now();
         if let Some(budget) = self.dir.budget().filter(|_| self.sync) {
             budget.note_flush(since);
         }
@@ -152,7 +152,7 @@ impl<D: Dir> Log<D> {
             None => Ok(FlushState::Running),
             Some(Ok(())) => {
                 self.running.pop_front();
-                self.flush_time = Some(flush.since.elapsed());
+                self.flush_time = Some(self.now() - flush.since);
                 self.durable = self.durable.max(flush.covers);
                 if flush.meta {
                     self.meta.flushed();
@@ -189,6 +189,10 @@ impl<D: Dir> Log<D> {
         let meta_in_flight = self.running.front().is_some_and(|flush| flush.meta);
         let meta = self.meta.is_unwritten() || (self.meta.is_dirty() && !meta_in_flight);
         self.report_due || meta || self.is_tail_dirty()
+    }
+
+    fn now(&self) -> Instant {
+        self.dir.now().unwrap_or_else(Instant::now)
     }
 
     fn is_tail_dirty(&self) -> bool {

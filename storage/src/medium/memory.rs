@@ -19,8 +19,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::buffer;
 use crate::medium::budget::Budget;
 use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
+use crate::medium::queued_flush::QueuedFlush;
 use crate::medium::shared_bytes::SharedBytes;
-use crate::medium::simulated_time::SimulatedTime;
+use crate::medium::simulated_time::{SimulatedQueue, SimulatedTime};
+use crate::medium::worker::Work;
 use crate::medium::{
     ALIGNMENT, Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE,
 };
@@ -107,6 +109,7 @@ struct World {
     unlinked: Vec<Arc<Mutex<Inode>>>,
     peak_bytes: u64,
     time: Option<Arc<dyn SimulatedTime>>,
+    queue: Option<Arc<dyn SimulatedQueue>>,
     random: u64,
 }
 
@@ -159,14 +162,22 @@ struct Inode {
     fails_flush: bool,
     /// Each open file has a clone.
     handles: Arc<()>,
+    /// When the file was renamed, on the clock of a queue. The thread that has prepared it may be
+    /// ahead of the others, so their writes wait for this time.
+    renamed_us: u64,
 }
 
 impl Inode {
     fn new(image: Vec<u8>, grows: bool) -> Inode {
-        let live = Arc::new(SharedBytes::new(image.len()));
-        live.write(0, &image);
+        let inode = Inode::with_zeros_in_cache(image, grows);
+        inode.live.write(0, &inode.durable);
+        inode
+    }
+
+    /// Touches no page, so a long new file costs nothing.
+    fn with_zeros_in_cache(image: Vec<u8>, grows: bool) -> Inode {
         Inode {
-            live,
+            live: Arc::new(SharedBytes::new(image.len())),
             len: image.len(),
             grows,
             durable: image,
@@ -177,6 +188,7 @@ impl Inode {
             unreadable: BTreeSet::new(),
             fails_flush: false,
             handles: Arc::default(),
+            renamed_us: 0,
         }
     }
 
@@ -389,7 +401,7 @@ impl World {
     }
 
     fn set(&mut self, name: &str, grows: bool, len: usize) -> Arc<Mutex<Inode>> {
-        let inode = Arc::new(Mutex::new(Inode::new(vec![0; len], grows)));
+        let inode = Arc::new(Mutex::new(Inode::with_zeros_in_cache(vec![0; len], grows)));
         self.name_op(NameOp::Set(name.into(), inode.clone()));
         inode
     }
@@ -634,6 +646,14 @@ impl Memory {
         }
     }
 
+    /// Like [`Memory::with_time`]. All flushes and direct writes take time too, and the queue gets
+    /// the background work.
+    #[doc(hidden)]
+    pub fn with_queue(&self, queue: Arc<dyn SimulatedQueue>) -> Memory {
+        self.world().queue = Some(queue.clone());
+        self.with_time(queue)
+    }
+
     /// Changes the bytes of a file, live and durable, without counting as an operation: bit rot.
     ///
     /// # Errors
@@ -699,7 +719,8 @@ impl Dir for Memory {
         let mut world = dir.world();
         let (from, to) = (dir.full(&from), dir.full(&to));
         world.step()?;
-        world.inode(&from)?;
+        let inode = world.inode(&from)?;
+        locked(&inode).renamed_us = world.queue.as_ref().map_or(0, |queue| queue.now_us());
         world.name_op(NameOp::Rename(from, to));
         Ok(())
     }
@@ -719,8 +740,10 @@ impl Dir for Memory {
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         let (dir, folder) = self.resolve(folder);
         let (world, folder) = (dir.world(), dir.full(&folder));
-        let names = world.live.keys().map(|name| split(name));
+        let names = world.live.range(folder.clone()..).map(|(name, _)| name);
         Ok(names
+            .take_while(|name| name.starts_with(&folder))
+            .map(|name| split(name))
             .filter(|(of, _)| *of == folder)
             .map(|(_, name)| name.into())
             .collect())
@@ -751,6 +774,9 @@ impl Dir for Memory {
         let (mut world, folder) = (dir.world(), dir.full(&folder));
         world.step()?;
         world.counts.syncs += 1;
+        if let Some(queue) = &world.queue {
+            queue.block_until(queue.submit(0));
+        }
         let ops = std::mem::take(&mut world.unsynced);
         for op in ops {
             if split(op.name()).0 == folder {
@@ -776,6 +802,7 @@ impl Dir for Memory {
             world: self.world.clone(),
             files: Vec::new(),
             sync: options.sync,
+            queued: QueuedFlush::new(options.on_complete.clone()),
             running: false,
             failed: None,
         })
@@ -785,6 +812,7 @@ impl Dir for Memory {
         Some(Box::new(MemoryWriter {
             world: self.world.clone(),
             running: Mutex::new(None),
+            queued: Mutex::default(),
             on_written,
         }))
     }
@@ -793,6 +821,17 @@ impl Dir for Memory {
         let mut world = self.world();
         let size = world.capacity.filter(|_| world.is_volume)?;
         Some(size.saturating_sub(world.used_bytes()))
+    }
+
+    fn in_background(&self, work: &Work) {
+        match self.simulated_queue() {
+            Some(queue) => queue.in_background(work.clone()),
+            None => work(),
+        }
+    }
+
+    fn simulated_queue(&self) -> Option<Arc<dyn SimulatedQueue>> {
+        self.world().queue.clone()
     }
 
     fn budget(&self) -> Option<&Arc<Budget>> {
@@ -873,6 +912,9 @@ impl MemoryFile {
             world.check_space((end - len) as u64)?;
         }
         let mut inode = locked(&self.inode);
+        if let Some(queue) = &world.queue {
+            queue.block_until(inode.renamed_us);
+        }
         inode.make_readable(offset..end as u64, unit)?;
         if end > len {
             inode.grow(end);
@@ -982,6 +1024,7 @@ pub struct MemoryFlusher {
     world: Arc<Mutex<World>>,
     files: Vec<MemoryFile>,
     sync: bool,
+    queued: QueuedFlush,
     running: bool,
     failed: Option<FlushError>,
 }
@@ -1000,6 +1043,9 @@ impl Flusher for MemoryFlusher {
             return Ok(());
         }
         world.counts.flushes += 1;
+        let dirty = |file: &MemoryFile| locked(&file.inode).dirty.len() * SECTOR;
+        self.queued
+            .start(world.queue.clone(), self.files.iter().map(dirty));
         for file in &self.files {
             let mut inode = locked(&file.inode);
             match world.step_flush(&mut inode) {
@@ -1023,6 +1069,7 @@ impl Flusher for MemoryFlusher {
             world: self.world.clone(),
             files: Vec::new(),
             sync: self.sync,
+            queued: self.queued.sibling(),
             running: false,
             failed: None,
         })
@@ -1030,7 +1077,7 @@ impl Flusher for MemoryFlusher {
 
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
         let mut world = locked(&self.world);
-        if !self.running || (world.hold_flushes && !wait) {
+        if !self.running || (world.hold_flushes && !wait) || !self.queued.poll(wait) {
             return None;
         }
         world.running_flushes -= 1;
@@ -1067,6 +1114,7 @@ struct MemoryWriter {
     world: Arc<Mutex<World>>,
     /// File and first sector of the write, and how it ends unless the disk fails before.
     running: Mutex<Option<(MemoryFile, usize, WriteOutcome)>>,
+    queued: Mutex<QueuedFlush>,
     on_written: OnWritten,
 }
 
@@ -1105,6 +1153,8 @@ impl MemoryWriter {
 
 impl DirectWriter<MemoryFile> for MemoryWriter {
     fn start(&self, file: MemoryFile, offset: u64, pages: Arc<Pages>) {
+        let queue = locked(&self.world).queue.clone();
+        locked(&self.queued).start(queue, [pages.bytes().len()]);
         let begun = self.begin(&file, offset, pages.bytes());
         let outcome = begun.unwrap_or_else(WriteOutcome::Failed);
         let before = locked(&self.running).replace((file, offset as usize / SECTOR, outcome));
@@ -1112,7 +1162,9 @@ impl DirectWriter<MemoryFile> for MemoryWriter {
     }
 
     fn poll(&self, wait: bool) {
-        let is_over = |_: &mut _| wait || !locked(&self.world).hold_flushes;
+        let is_over = |_: &mut _| {
+            (wait || !locked(&self.world).hold_flushes) && locked(&self.queued).poll(wait)
+        };
         let Some((file, first, outcome)) = locked(&self.running).take_if(is_over) else {
             return;
         };

@@ -33,6 +33,7 @@ pub mod parallel;
 pub mod pool;
 mod private;
 pub mod probe;
+mod queued_flush;
 pub(crate) mod shared_bytes;
 mod simulated_time;
 pub(crate) mod ticket;
@@ -49,12 +50,13 @@ use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Instant;
 
 use crate::medium::budget::Budget;
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::shared_bytes::SharedBytes;
 #[doc(hidden)]
-pub use crate::medium::simulated_time::SimulatedTime;
+pub use crate::medium::simulated_time::{SimulatedQueue, SimulatedTime};
 use crate::medium::worker::Work;
 
 /// The alignment for direct I/O, in memory and in the file, in bytes. Sufficient for any disk.
@@ -192,6 +194,22 @@ pub trait Dir: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn budget(&self) -> Option<&Arc<Budget>> {
         None
+    }
+
+    /// The queue of a simulated disk.
+    #[doc(hidden)]
+    fn simulated_queue(&self) -> Option<Arc<dyn SimulatedQueue>> {
+        None
+    }
+
+    /// The clock that times flushes. `None` on a medium whose flushes take no time.
+    #[doc(hidden)]
+    fn now(&self) -> Option<Instant> {
+        if Self::BACKGROUND {
+            Some(Instant::now())
+        } else {
+            self.simulated_queue().map(|queue| queue.now())
+        }
     }
 
     /// A random number, used as the incarnation of a new directory.

@@ -4,6 +4,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use crate::medium::Dir;
+
 /// The most threads that wait for the disk in one such step, or in one pool (`pool.rs`). It is the
 /// queue depth of a SATA disk.
 pub const MAX_THREADS: usize = 32;
@@ -43,6 +45,29 @@ pub fn try_for_each<T, E: Send>(
     });
     let left = left.into_inner().unwrap_or_else(PoisonError::into_inner);
     left.map(drop)
+}
+
+/// Like [`try_for_each`], for calls that wait for the disk of `dir`. If that is simulated, they run
+/// in order on the caller's thread, and only their times overlap.
+pub(crate) fn try_for_each_on<T, E: Send>(
+    dir: &impl Dir,
+    threads: usize,
+    mut items: impl ExactSizeIterator<Item = T> + Send,
+    run: impl Fn(T) -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    let Some(queue) = dir.simulated_queue() else {
+        return try_for_each(threads, items, run);
+    };
+    let mut free_us = vec![queue.now_us(); threads.clamp(1, MAX_THREADS)];
+    let outcome = items.try_for_each(|item| {
+        let first_us = free_us.iter_mut().min().expect("there is a thread");
+        queue.switch_thread(*first_us);
+        let outcome = run(item);
+        *first_us = queue.now_us();
+        outcome
+    });
+    queue.block_until(free_us.into_iter().fold(0, u64::max));
+    outcome
 }
 
 /// Like [`try_for_each`], for calls that cannot fail.

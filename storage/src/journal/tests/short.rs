@@ -1,5 +1,7 @@
 //! Tests of a single log, whose short flushes are direct writes of the journal.
 
+use std::time::Instant;
+
 use super::*;
 use crate::medium::direct::WriteOutcome;
 use crate::tests::warnings::count_lines;

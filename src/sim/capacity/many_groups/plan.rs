@@ -1,0 +1,135 @@
+//! The parameters that a seed draws for hosts with many groups.
+
+use std::time::Duration;
+
+use storage::journal::JournalOptions;
+
+use crate::config::Config;
+use crate::sim::rng::Rng;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SharedScenario {
+    Burst,
+    DiskOverload,
+    Wakeup,
+    CpuOverload,
+    Hold,
+    HoldBesideDatabases,
+    Segments,
+    HostFailure,
+    QuietNeighbours,
+    Overlap,
+}
+
+/// The scenarios and their counters, by the last decimal digit of the seed.
+pub(super) const SCENARIOS: [(SharedScenario, &str); 10] = [
+    (SharedScenario::Burst, "scenario: burst"),
+    (SharedScenario::DiskOverload, "scenario: disk overload"),
+    (SharedScenario::Wakeup, "scenario: wake-up"),
+    (SharedScenario::CpuOverload, "scenario: CPU overload"),
+    (SharedScenario::Hold, "scenario: hold"),
+    (
+        SharedScenario::HoldBesideDatabases,
+        "scenario: hold beside databases",
+    ),
+    (SharedScenario::Segments, "scenario: new segments"),
+    (SharedScenario::HostFailure, "scenario: host failure"),
+    (
+        SharedScenario::QuietNeighbours,
+        "scenario: quiet neighbours",
+    ),
+    (SharedScenario::Overlap, "scenario: overlap"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Preset {
+    OneOfMany,
+    Default,
+    ElectionOnly,
+}
+
+/// Each has ten seeds in turn.
+const PRESETS: [Preset; 3] = [Preset::OneOfMany, Preset::Default, Preset::ElectionOnly];
+
+/// The length of the segments on a volume with a size. Each byte costs CPU time.
+pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim::capacity) struct SharedPlan {
+    pub(super) scenario: SharedScenario,
+    preset: Preset,
+    pub(in crate::sim::capacity) groups: usize,
+    pub(super) has_direct_writes: bool,
+    /// The length of each file of the journal.
+    journal_bytes: u64,
+}
+
+impl SharedPlan {
+    /// Also returns the counter of the scenario.
+    pub(in crate::sim::capacity) fn draw(seed: u64, rng: &mut Rng) -> (Self, &'static str) {
+        use SharedScenario::*;
+        let (scenario, name) = SCENARIOS[(seed % 10) as usize];
+        let groups: &[usize] = match scenario {
+            Hold | HoldBesideDatabases => &[2, 6, 12],
+            Overlap => &[4, 8],
+            Burst | DiskOverload | QuietNeighbours => &[12, 24, 48],
+            Segments | HostFailure => &[32, 64],
+            Wakeup | CpuOverload => &[100, 200],
+        };
+        let default_bytes = JournalOptions::default().file_bytes;
+        let plan = Self {
+            scenario,
+            preset: PRESETS[(seed / 10 % 3) as usize],
+            groups: rng.pick(groups),
+            has_direct_writes: rng.chance(600_000) || scenario == Overlap,
+            journal_bytes: match scenario {
+                Hold | HoldBesideDatabases => 4 * SEGMENT_BYTES,
+                Overlap => default_bytes,
+                // The shorter files take turns within a run.
+                _ => rng.pick(&[default_bytes / 16, default_bytes]),
+            },
+        };
+        (plan, name)
+    }
+
+    /// The length of a long command.
+    pub(in crate::sim::capacity) fn command_bytes(self) -> u64 {
+        match self.preset {
+            Preset::ElectionOnly => 7_000,
+            Preset::OneOfMany | Preset::Default => 15_000,
+        }
+    }
+
+    pub(super) fn journal(self) -> JournalOptions {
+        JournalOptions {
+            file_bytes: self.journal_bytes,
+            ..JournalOptions::default()
+        }
+    }
+
+    /// Applies the preset, and the few options that the scenario needs.
+    pub(in crate::sim::capacity) fn configure(self, mut config: Config) -> Config {
+        use SharedScenario::*;
+        config.group = match self.preset {
+            Preset::OneOfMany => config.group.with_small_limits(),
+            Preset::Default => config.group,
+            Preset::ElectionOnly => config.group.with_election_limits(),
+        };
+        let group = &mut config.group;
+        match self.scenario {
+            // Their commands may be slow, and must succeed.
+            Burst | Wakeup => group.proposal_timeout = Duration::from_secs(120),
+            Hold | HoldBesideDatabases => {
+                group.segment_bytes = SEGMENT_BYTES;
+                group.max_entry_bytes = group.max_entry_bytes.min(16 << 10);
+                group.max_append_bytes = 16 << 10;
+                group.max_inflight_bytes = SEGMENT_BYTES as usize;
+                group.snapshot_every_bytes =
+                    group.snapshot_every_bytes.min(Some(2 * SEGMENT_BYTES));
+                group.trailing_entries = 0;
+            }
+            _ => {}
+        }
+        config
+    }
+}

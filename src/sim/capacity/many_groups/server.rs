@@ -1,0 +1,202 @@
+//! Starts a server whose groups share their threads, and runs those threads.
+
+use std::sync::Arc;
+
+use storage::journal::Journaled;
+
+use crate::config::start::StartOptions;
+use crate::runtime::group::rings::RingSizes;
+use crate::sim::capacity::Testbed;
+use crate::sim::capacity::bulk_time::Waits;
+use crate::sim::capacity::machine::Ballast;
+use crate::sim::capacity::many_groups::database::Database;
+use crate::sim::capacity::many_groups::node_thread::NodeThread;
+use crate::sim::capacity::many_groups::plan::{SharedPlan, SharedScenario};
+use crate::sim::capacity::many_groups::queue::QueueSpeed;
+use crate::sim::capacity::many_groups::threads::HostThreads;
+use crate::sim::capacity::server::{Running, failed};
+use crate::sim::driver::lend;
+use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::node::task::Task;
+use crate::sim::node::{Process, ProcessConfig, disk};
+use crate::sim::nodes::Replica;
+use crate::sim::world::trace;
+use crate::state_machine::StateMachine;
+use crate::util::clock::micros;
+
+impl Testbed<'_> {
+    /// Opens all groups of a server, which takes no time. Its disk and its CPU are fast.
+    pub(in crate::sim::capacity) fn start_threads(
+        &mut self,
+        host: usize,
+        mut running: Running,
+        shared: SharedPlan,
+    ) -> CheckResult {
+        let (server, first) = (&mut self.servers[host], Replica { host, group: 0 });
+        let threads = HostThreads::start(&server.directories[0], shared, &running.clock)
+            .map_err(|error| failed(first, error))?;
+        let budgets = self.plan.config(first).host.budgets();
+        for at in self.plan.nodes_of(&[host]) {
+            let (config, wakers) = (self.plan.config(at), threads.wakers(at.group));
+            let state = Ballast {
+                bytes: 0,
+                command_us: server.command_us.clone(),
+                clock: running.clock.clone(),
+            };
+            let machine: Box<dyn StateMachine> = match shared.scenario {
+                SharedScenario::HoldBesideDatabases => {
+                    let directory = threads.root.folder(&format!("state-{}", at.number()));
+                    Box::new(Database { state, directory })
+                }
+                _ => Box::new(state),
+            };
+            let directory = threads.root.folder(&format!("group-{}", at.number()));
+            let append = wakers.append.clone();
+            let started = Process::start(ProcessConfig {
+                config: &config,
+                options: StartOptions::new(),
+                cluster: disk::CLUSTER,
+                created_us: 0,
+                rings: RingSizes::of(&config.group),
+                dir: Journaled::new(directory.clone(), Some(threads.journal.journal().clone())),
+                on_complete: Some(Arc::new(move || append.wake())),
+                machine,
+                clock: running.clock.clone(),
+                nonce: self.rng.next(),
+                host: self.number,
+                budgets: budgets.clone(),
+                wakers,
+                is_driven: true,
+            });
+            let (process, _) = started.map_err(|error| failed(at, error))?;
+            running.connections.open(&process.stages.network);
+            threads.driver.add(at.group, &process.shared);
+            running
+                .nodes
+                .add(process, directory, Some(threads.queue.clone()));
+        }
+        threads.queue.set_speed(QueueSpeed::FAST);
+        running.threads = Some(threads);
+        server.running = Some(running);
+        Ok(())
+    }
+
+    fn running(&mut self, host: usize) -> &mut Running {
+        self.servers[host].running.as_mut().expect("it runs")
+    }
+
+    pub(super) fn threads(&mut self, host: usize) -> &mut HostThreads {
+        self.running(host)
+            .threads
+            .as_mut()
+            .expect("they are shared")
+    }
+
+    pub(super) fn set_disks(&mut self, hosts: &[usize], speed: QueueSpeed) {
+        trace!(self, "disks of hosts {hosts:?}: {speed:?}");
+        for &host in hosts {
+            self.servers[host].disk.flush_us = speed.request_us;
+            self.threads(host).queue.set_speed(speed);
+        }
+    }
+
+    /// Runs the threads of a server until none has work at the present time, or its CPU is busy.
+    pub(in crate::sim::capacity) fn run_threads(
+        &mut self,
+        host: usize,
+        has_input: bool,
+    ) -> CheckResult {
+        let now_us = self.now_us;
+        if has_input {
+            self.threads(host).node_due_us = 0;
+        }
+        while self.running(host).deadline_us() <= now_us {
+            self.steps += 1;
+            self.run_background_stages(host)?;
+            self.run_disk_threads(host);
+            self.threads(host).run_storage(now_us);
+            let Some(work) = self.run_node_thread(host) else {
+                return violation("no panic", format!("the worker of n{} panics", host + 1));
+            };
+            self.threads(host).take_notices();
+            self.trace.note(now_us << 24 ^ (work << 4 ^ host) as u64);
+            self.standstill
+                .check(now_us, work, || format!("the threads of n{}", host + 1))?;
+        }
+        Ok(())
+    }
+
+    /// Also reports the fault of a group, which wakes these stages.
+    fn run_background_stages(&mut self, host: usize) -> CheckResult {
+        const TRANSFER: usize = Task::Transfer as usize;
+        let (now_us, running) = (self.now_us, self.running(host));
+        let threads = running.threads.as_mut().expect("they are shared");
+        threads.woken.take(|group| running.nodes.wake(group));
+        let mut free_us = threads.transfer_free_us;
+        while let Some(group) = self.running(host).nodes.due(now_us) {
+            let at = Replica { host, group };
+            if let Some(fault) = self.process(at).shared.fault() {
+                return Err(failed(at, fault));
+            }
+            self.running(host).nodes.all[group].busy_until_us[TRANSFER] = free_us;
+            self.run_node(at)?;
+            free_us = self.running(host).nodes.all[group].busy_until_us[TRANSFER];
+            // The last waits of a long job delay no other thread.
+            self.threads(host).queue.take_waited_us();
+        }
+        self.threads(host).transfer_free_us = free_us;
+        Ok(())
+    }
+
+    /// Takes the turns of `runtime/loan.rs`. A fault ends the run, so its stage may return too.
+    fn run_disk_threads(&mut self, host: usize) {
+        let (now_us, running) = (self.now_us, self.running(host));
+        let (own_us, nodes) = (running.clock.now_us(), &mut running.nodes.all);
+        let threads = running.threads.as_mut().expect("they are shared");
+        for group in std::mem::take(&mut threads.lent) {
+            let Process { stages, shared, .. } = &mut nodes[group].process;
+            let written = stages.append.write_or_announce_wait(own_us);
+            if written.is_ok() && stages.append.is_wait_announced() {
+                threads.disk.waiting.push_back(group);
+            } else if let Err(fault) = written.and_then(|_| stages.append.flush(own_us)) {
+                shared.fail(fault);
+            } else {
+                threads.return_stage(group);
+            }
+        }
+        let waited_us = threads.queue.take_waited_us();
+        assert_eq!(waited_us, 0, "the thread `disk` waits outside its pool");
+        for group in Vec::from_iter(threads.disk.take_ended(now_us)) {
+            threads.return_stage(group);
+        }
+        threads.disk.start(|&group| {
+            let append = &mut nodes[group].process.stages.append;
+            threads.queue.step(|| _ = append.write_or_fail())
+        });
+    }
+
+    /// Polls the worker once if it is awake. Returns how much it did; `None` after a panic.
+    fn run_node_thread(&mut self, host: usize) -> Option<usize> {
+        let running = self.servers[host].running.as_mut().expect("it runs");
+        let threads = running.threads.as_mut().expect("they are shared");
+        if self.now_us < threads.node_due_us && !threads.driver.is_notified() {
+            return Some(0);
+        }
+        let mut worker = threads.driver.worker.take().expect("no call runs");
+        let mut thread = NodeThread {
+            threads,
+            nodes: &mut running.nodes,
+            connections: &mut running.connections,
+            clock: &running.clock,
+            clients: &mut self.clients,
+            now_us: self.now_us,
+        };
+        let (work, timeout) = lend(&mut thread, || {
+            worker.drive(|it| (it.poll(), it.prepare_sleep()))
+        })?;
+        threads.driver.worker = Some(worker);
+        // A stage may spin until its clock has moved on.
+        threads.node_due_us = running.clock.true_us() + micros(timeout).max(u64::from(work == 0));
+        Some(work)
+    }
+}

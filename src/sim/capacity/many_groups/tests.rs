@@ -1,0 +1,57 @@
+//! Seeds that have found faults, for the ordinary test suite.
+
+use crate::sim::{Options, Report, run, run_traced};
+
+fn options(seed: u64) -> Options {
+    let mut options = Options::new(seed);
+    options.many_groups = true;
+    options
+}
+
+/// Runs a seed whose trace must contain these texts, so that it stays the case that its test names.
+fn passes(seed: u64, texts: &[&str]) -> Report {
+    let mut trace = String::new();
+    let report = run_traced(&options(seed), &mut |line| trace.extend([line, "\n"]));
+    assert_eq!(report.failure, None, "seed {seed}:\n{trace}");
+    for text in texts {
+        assert!(trace.contains(text), "seed {seed} lacks `{text}`:\n{trace}");
+    }
+    report
+}
+
+#[test]
+fn a_seed_with_states_on_disk_gives_the_same_run_again() {
+    let traced = passes(5, &["HoldBesideDatabases"]);
+    assert_eq!(run(&options(5)).trace_hash, traced.trace_hash);
+}
+
+#[test]
+fn entries_that_wait_for_slow_disks_cause_no_election() {
+    passes(60, &["Burst", "OneOfMany", "request_us: 50000, depth: 4"]);
+    passes(20, &["Burst", "ElectionOnly", "request_us: 100000"]);
+}
+
+#[test]
+fn hosts_that_are_short_of_cpu_time_keep_their_leaders() {
+    passes(3, &["CpuOverload", "groups: 200", "takes 3000 us"]);
+}
+
+#[test]
+fn a_hold_leaves_the_neighbours_their_space() {
+    passes(4, &["groups: 6", "log held beyond its share"]);
+}
+
+#[test]
+fn groups_get_their_new_segments_in_parallel() {
+    passes(16, &["Segments", "groups: 64", "request_us: 25000"]);
+}
+
+#[test]
+fn rounds_cease_to_overlap_on_a_disk_that_queues_them() {
+    passes(9, &["at a depth of 1"]);
+}
+
+#[test]
+fn a_hold_leaves_a_state_on_disk_room_for_its_checkpoints() {
+    passes(35, &["HoldBesideDatabases", "log held beyond its share"]);
+}

@@ -1,0 +1,183 @@
+//! The threads that the groups of a host share, in the layout `Threads::Shared`.
+//!
+//! The thread `node` is the product's worker, and the journal takes the product's steps. The
+//! threads `disk` and those that prepare segments are simulated pools of the product's size.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+
+use ringbuf::{ReadySet, Sleeper};
+use storage::journal::{SteppedJournal, ThreadWaits, replay};
+use storage::medium::OnComplete;
+use storage::medium::parallel::MAX_THREADS;
+use storage::{Memory, StorageError};
+
+use crate::flow::wakers::Wakers;
+use crate::sim::capacity::many_groups::plan::SharedPlan;
+use crate::sim::capacity::many_groups::pool::SimPool;
+use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, Work};
+use crate::sim::driver::SimDriver;
+use crate::sim::node::clock::NodeClock;
+use crate::util::clock::micros;
+
+/// All times are true times.
+pub(in crate::sim::capacity) struct HostThreads {
+    /// The host's directory, with the queue.
+    pub(super) root: Memory,
+    pub(super) queue: Arc<DiskQueue>,
+    notices: Receiver<Notice>,
+    /// The flushes and direct writes in flight, by their ends.
+    completions: BTreeMap<u64, Vec<OnComplete>>,
+    pub(super) driver: SimDriver,
+    /// When the thread `node` polls next without a wake-up.
+    pub(super) node_due_us: u64,
+    /// The CPU time of a group's turn on that thread.
+    pub(super) turn_us: u64,
+    /// By group, the number of its turns.
+    pub(super) turns: Vec<u64>,
+    /// The groups whose append stage waits for the thread `disk`.
+    pub(super) lent: Vec<usize>,
+    /// The pool of that thread. A job is a group whose write waits for flushes.
+    pub(super) disk: SimPool<usize>,
+    /// By group.
+    pub(super) is_lent: Vec<bool>,
+    preallocation: SimPool<Work>,
+    pub(super) journal: SteppedJournal<Memory>,
+    /// The ends of the last steps of the journal's thread, of the write-back and of `transfer`.
+    journal_free_us: u64,
+    write_back_free_us: u64,
+    pub(super) transfer_free_us: u64,
+    /// The groups whose background stages were woken.
+    pub(super) woken: ReadySet,
+    sleeper: Sleeper,
+}
+
+impl HostThreads {
+    /// Replays the journal on the volume, and starts the next one.
+    pub(super) fn start(
+        volume: &Memory,
+        plan: SharedPlan,
+        clock: &NodeClock,
+    ) -> Result<Self, StorageError> {
+        let (sender, notices) = mpsc::channel();
+        let queue = Arc::new(DiskQueue::new(clock.clone(), sender));
+        let root = volume.with_queue(queue.clone());
+        if !plan.has_direct_writes {
+            root.refuse_direct_writes();
+        }
+        replay(&root)?;
+        let journal = SteppedJournal::start(root.clone(), plan.journal());
+        Ok(Self {
+            root,
+            queue,
+            notices,
+            completions: BTreeMap::new(),
+            driver: SimDriver::new(clock.clone()),
+            node_due_us: 0,
+            turn_us: 0,
+            turns: vec![0; plan.groups],
+            disk: SimPool::new(MAX_THREADS),
+            lent: Vec::new(),
+            is_lent: vec![false; plan.groups],
+            preallocation: SimPool::new(MAX_THREADS),
+            journal: journal.expect("it needs no thread"),
+            journal_free_us: 0,
+            write_back_free_us: 0,
+            transfer_free_us: 0,
+            woken: ReadySet::new(plan.groups),
+            sleeper: Sleeper::new(|| ()),
+        })
+    }
+
+    pub(super) fn wakers(&self, group: usize) -> Wakers {
+        let node = || self.driver.waker(group);
+        let background = || self.woken.waker(group, &self.sleeper);
+        Wakers {
+            consensus: node(),
+            append: node(),
+            network: node(),
+            apply: node(),
+            reply: node(),
+            limits: background(),
+            background: background(),
+            transfer: background(),
+        }
+    }
+
+    /// Gives a lent append stage back to the thread `node`.
+    pub(super) fn return_stage(&mut self, group: usize) {
+        self.is_lent[group] = false;
+        self.driver.waker(group).wake();
+    }
+
+    /// When one of the threads has work.
+    pub(in crate::sim::capacity) fn deadline_us(&self) -> u64 {
+        if self.driver.is_notified() || !self.woken.is_empty() || !self.lent.is_empty() {
+            return 0;
+        }
+        let times = [
+            self.disk.deadline_us(),
+            self.preallocation.deadline_us(),
+            self.journal_due_us(),
+            self.write_back_due_us(),
+        ];
+        let completion_us = self.completions.keys().next().copied();
+        times
+            .into_iter()
+            .chain(completion_us)
+            .fold(self.node_due_us, u64::min)
+    }
+
+    /// Ends the flushes that are over, and takes the steps of the storage's threads that are due.
+    pub(super) fn run_storage(&mut self, now_us: u64) {
+        while let Some(first) = self.completions.first_entry()
+            && *first.key() <= now_us
+        {
+            first.remove().iter().for_each(|on_complete| on_complete());
+            self.node_due_us = 0;
+        }
+        while self.journal_due_us() <= now_us {
+            self.journal_free_us = self.queue.step(|| self.journal.step_thread());
+        }
+        if self.write_back_due_us() <= now_us {
+            self.write_back_free_us = self.queue.step(|| self.journal.step_write_back());
+        }
+        self.preallocation.take_ended(now_us).for_each(drop);
+        self.preallocation.start(|work| self.queue.step(|| work()));
+    }
+
+    pub(super) fn take_notices(&mut self) {
+        for notice in self.notices.try_iter() {
+            match notice {
+                Notice::Completion {
+                    time_us,
+                    on_complete,
+                } => self
+                    .completions
+                    .entry(time_us)
+                    .or_default()
+                    .extend(on_complete),
+                Notice::Background(work) => self.preallocation.waiting.push_back(work),
+            }
+        }
+    }
+
+    fn journal_due_us(&self) -> u64 {
+        match self.journal.thread_waits() {
+            ThreadWaits::WakeUp => u64::MAX,
+            // A step would report the direct write before its end.
+            ThreadWaits::Disk if self.journal.direct_writes() != 0 => u64::MAX,
+            ThreadWaits::Disk | ThreadWaits::Processor => self.journal_free_us,
+            ThreadWaits::Timeout(time) => self.journal_free_us + micros(time),
+        }
+    }
+
+    fn write_back_due_us(&self) -> u64 {
+        if self.journal.is_writing_back() {
+            self.write_back_free_us
+        } else {
+            u64::MAX
+        }
+    }
+}
