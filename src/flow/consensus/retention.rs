@@ -19,6 +19,9 @@ use crate::types::Index;
 
 /// How often a log that is held back is compacted further.
 const REVIEW_US: u64 = 100_000;
+/// A quiescent group reviews its holds after so many election timeouts. A shortage of space still
+/// ends them at once.
+const QUIESCENT_TIMEOUTS: u64 = 3;
 /// The log is not kept for a follower that has been silent for so many election timeouts.
 const SILENT_TIMEOUTS: u64 = 30;
 /// Nor for one that is stuck, after so many. They allow for the flush of a large snapshot.
@@ -98,13 +101,14 @@ impl Engine {
 
     /// The log of a quiescent group does not grow, so it can wait unless it has space to release.
     pub(super) fn retention_due_us(&self) -> u64 {
-        if self.core.is_quiescent()
-            && self.retention.purge_after_write.is_none()
-            && self.retention.followers.is_empty()
-        {
+        let retention = &self.retention;
+        if !self.core.is_quiescent() || retention.purge_after_write.is_some() {
+            retention.due_us
+        } else if retention.followers.is_empty() {
             u64::MAX
         } else {
-            self.retention.due_us
+            let wait_us = QUIESCENT_TIMEOUTS * self.limits.election_timeout_us;
+            retention.due_us.saturating_add(wait_us)
         }
     }
 
