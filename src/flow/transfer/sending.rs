@@ -86,7 +86,10 @@ impl<D: Dir> Sending<D> {
             self.term = term;
         }
         if let Some(upload) = self.uploads.iter_mut().find(|upload| upload.to == to) {
-            upload.offer(tools, now_us);
+            // After a long silence, outdated answers are arriving. One would pass for the new one.
+            if upload.outdated == 0 || upload.progress_us + tools.times.repeat_us <= now_us {
+                upload.offer(tools, now_us);
+            }
             return;
         }
         if self.waiting.contains(&to) {
@@ -158,6 +161,7 @@ impl<D: Dir> Sending<D> {
                 let is_first = upload.began_at.is_none();
                 upload.fetch(now_us, offset);
                 if is_first {
+                    upload.progress_us = now_us;
                     upload.renew_hold(tools, now_us);
                 }
             }

@@ -55,3 +55,8 @@ fn rounds_cease_to_overlap_on_a_disk_that_queues_them() {
 fn a_hold_leaves_a_state_on_disk_room_for_its_checkpoints() {
     passes(35, &["HoldBesideDatabases", "log held beyond its share"]);
 }
+
+#[test]
+fn a_snapshot_is_sent_once_after_a_long_silence() {
+    passes(15, &["HoldBesideDatabases"]);
+}

@@ -71,11 +71,9 @@ impl Testbed<'_> {
         }
         self.write_to(neighbours, log_bytes / 2 * neighbours.len() as u64, 0)?;
         self.check_all_succeed()?;
-        // A full pipe falls silent for seconds if its speed changes, so the connections end first.
-        self.kill(LAGGARD, false);
+        // A full pipe falls silent for seconds if its speed changes, which transfers must survive.
         self.plan.link = NEAR;
         self.slow_links(&[LAGGARD]);
-        self.start(LAGGARD)?;
         self.check_quiesces()
     }
 
