@@ -13,7 +13,8 @@ impl Builder<Group> {
     /// or failed, and returns the result of each `start`, in the order of `groups`.
     ///
     /// A start waits for several flushes in a row. Here those of different groups overlap, and so
-    /// do the restores of their states.
+    /// do the restores of their states. If open files run out, any of the groups may be refused,
+    /// and other hosts may refuse other ones.
     ///
     /// ```no_run
     /// # use ringraft::{Builder, Host, Member, Node, StartError, StateMachine};

@@ -125,7 +125,8 @@ impl<T: HasHost> Builder<T> {
 impl<T: HasGroup> Builder<T> {
     /// Sets all sizes and counts for one of many groups, each with little traffic: tens of MiB of
     /// memory when its buffers are full, in place of hundreds. It takes 256 requests at a time, and
-    /// commands of up to 64 KiB. Change single limits after this call.
+    /// commands of up to 64 KiB. Segments have 4 MiB, and a snapshot follows 16 MiB of log. Change
+    /// single limits after this call.
     pub fn one_of_many(mut self) -> Self {
         self.config.group = self.config.group.with_small_limits();
         self

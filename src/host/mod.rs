@@ -54,7 +54,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// any group of the same host ([`WouldDeadlock`](crate::ProposeError::WouldDeadlock)).
 ///
 /// ```no_run
-/// # use ringraft::{Host, Member, NodeId};
+/// # use ringraft::{Builder, Host, Member, NodeId};
 /// # fn run(machine: impl Fn() -> Counter) -> Result<(), Box<dyn std::error::Error>> {
 /// let host = Host::builder(NodeId(1), "/var/lib/orders", "10.0.0.1:7100", "orders").start()?;
 /// let members = vec![
@@ -62,9 +62,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 ///     Member::voter(NodeId(2), "10.0.0.2:7100"),
 ///     Member::voter(NodeId(3), "10.0.0.3:7100"),
 /// ];
-/// let shards: Result<Vec<_>, _> = (0..16)
-///     .map(|shard| host.group(shard, members.clone()).one_of_many().start(machine()))
-///     .collect();
+/// let shard = |id| (host.group(id, members.clone()).one_of_many(), machine());
+/// let shards: Result<Vec<_>, _> = Builder::start_all((0..16).map(shard)).into_iter().collect();
 /// let shards = shards?; // A group closes with its last handle.
 /// shards[7].propose(b"buy")?.wait()?;
 /// # Ok(()) }
@@ -288,8 +287,11 @@ impl Host {
         let id = config.group.id;
         let limit = ShutdownError::limit(config.group.proposal_timeout);
         let (number, mut opening) = self.inner.reserve(id, limit)?;
-        let groups = self.inner.groups().by_id.len();
-        let _permit = self.inner.open_files.admit(config.host.id, id, groups)?;
+        let count = || {
+            let unopened = self.inner.nodes.opening().len();
+            (self.inner.groups().by_id.len(), unopened)
+        };
+        let _permit = self.inner.open_files.admit(config.host.id, id, count)?;
         let handles = build::open_group(
             &self.inner.threads,
             Some(number),

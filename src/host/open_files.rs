@@ -10,6 +10,8 @@ use crate::types::NodeId;
 const TO_OPEN: u64 = 4;
 /// The descriptors that no new group takes: for peers that reconnect, and for the admin tool.
 const KEPT_FREE: u64 = 8;
+/// The descriptors of an idle group.
+const WHEN_IDLE: u64 = 2;
 /// The descriptors that a busy group has beyond those of an idle one: its next segment, and the
 /// previous one until the journal has written it back.
 const WHEN_BUSY: u64 = 2;
@@ -32,12 +34,13 @@ pub(super) struct Permit<'a>(&'a OpenFiles);
 
 impl OpenFiles {
     /// Refuses a group for which too few descriptors are left. Close to the limit, groups open one
-    /// at a time. Warns once as soon as descriptors would run out if all `groups` were busy.
+    /// at a time. Warns once as soon as descriptors would run out if all groups were busy.
+    /// `count` returns the number of all groups, and of those that are not open yet.
     pub(super) fn admit(
         &self,
         node: NodeId,
         group: u32,
-        groups: usize,
+        count: impl Fn() -> (usize, usize),
     ) -> Result<Permit<'_>, StartError> {
         let limit = storage::descriptor_limit().unwrap_or(u64::MAX);
         let mut least = 0;
@@ -46,7 +49,8 @@ impl OpenFiles {
             state.opening > 0 && limit < least + TO_OPEN * state.opening
         });
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-        let needed = least + WHEN_BUSY * groups as u64;
+        let (groups, unopened) = count();
+        let needed = least + WHEN_BUSY * groups as u64 + WHEN_IDLE * unopened as u64;
         if limit < least {
             let problem = format!(
                 "the process may have {limit} and has nearly all, so group {group} cannot open: with {groups} busy groups this \

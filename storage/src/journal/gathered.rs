@@ -347,7 +347,7 @@ impl<F: File> Gathered<F> {
     }
 
     /// Lists the files with entries below this number.
-    pub(super) fn to_write_back(&mut self, below: u64, list: &mut Vec<Live<F>>) {
+    pub(super) fn list_write_back(&mut self, below: u64, list: &mut Vec<Live<F>>) {
         self.list(|live| live.first < below, list);
         for live in self.live.values_mut().filter(|live| live.first < below) {
             live.new_bytes = 0;

@@ -20,6 +20,7 @@ use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Ro
 use crate::journal::live_rounds::{LiveRounds, Place};
 use crate::journal::overlay::{Overlay, Patch, Patches};
 use crate::journal::{newer, writer};
+use crate::medium::descriptor::{descriptor_limit, descriptors_in_use};
 use crate::medium::{Dir, File, LOCK_NAME, LockError, parallel};
 use crate::record::is_zero;
 use crate::warnings::{OrWarn, Survived};
@@ -74,7 +75,7 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         // A link shows a log under two paths, which share its lock.
         logs.sort_by_key(|log| log.incarnation);
         let paths = Vec::from_iter(logs.chunk_by(|a, b| a.incarnation == b.incarnation));
-        parallel::try_for_each(paths.len(), paths.iter(), |it| {
+        parallel::try_for_each(replay_threads(), paths.iter(), |it| {
             it.iter().try_for_each(replay_log)
         })?;
     } else {
@@ -85,6 +86,14 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     } else {
         Ok(())
     }
+}
+
+/// The number of threads for which the process has descriptors to spare.
+fn replay_threads() -> usize {
+    const PER_THREAD: u64 = 8;
+    let limit = descriptor_limit().unwrap_or(u64::MAX);
+    let free = limit.saturating_sub(descriptors_in_use().unwrap_or(0));
+    usize::try_from(free / PER_THREAD).unwrap_or(usize::MAX)
 }
 
 /// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if

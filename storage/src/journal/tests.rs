@@ -342,7 +342,7 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
         }
         let below = core.gathered().next + 100;
         let mut listed = Vec::new();
-        core.gathered().to_write_back(below, &mut listed);
+        core.gathered().list_write_back(below, &mut listed);
         leave(&mut groups).expect("flushed");
         assert!(!core.gathered().has(SEGMENT.as_bytes()), "{way}");
         memory.fail_next_flush(SEGMENT).expect("it is there");

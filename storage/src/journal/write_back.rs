@@ -79,7 +79,7 @@ impl<F: File> WriteBack<F> {
 
     fn list(&self, listed: &mut Listed<F>, gathered: &mut Gathered<F>, below: u64) {
         listed.below = below;
-        gathered.to_write_back(below, &mut listed.files);
+        gathered.list_write_back(below, &mut listed.files);
         listed.files.reverse();
         self.end_if_flushed(listed);
     }
