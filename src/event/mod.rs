@@ -354,7 +354,7 @@ impl EventLog {
     }
 
     fn slot(&self, number: u64) -> &EventSlot {
-        let (chunk, index) = (number % KEPT / CHUNK, number % CHUNK);
+        let (chunk, index) = (number % KEPT / CHUNK, number % KEPT % CHUNK);
         let chunk = match (chunk as usize).checked_sub(1) {
             None => &self.first,
             Some(later) => &self.later.get_or_init(Box::default)[later],
