@@ -18,7 +18,7 @@
 //! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | the directory of a node that a reset has excluded |
 //! | *the operator can put things right* (`remedies.rs`) | none, but a remedy may stop the cluster beside, or found either cluster anew |
 //! | *a settled group is not stopped*: no holder of one of its seats is excluded (`meetings.rs`, like the next rows) | the operator's reset on a member's directory; a rollback; a holder whose log lacks its seat, as an empty one does; a joint change of the members |
-//! | *a settled majority serves*: without faults, holders that run at their addresses and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands |
+//! | *a settled majority serves*: without faults, holders that run at their addresses and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
 //! | *a meeting is not silent*: both nodes show a refusal | a site that is right; nodes of which neither has the other's id and address as a voter; a node that is excluded, or has applied nothing |
 //! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | the same; the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
 //! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a site that is not right; an id that another running process has |

@@ -48,10 +48,10 @@ impl Site<'_> {
             let Some(voters) = of.settled_voters().filter(|_| !is_in_doubt) else {
                 continue;
             };
-            let holders = self
-                .servers
-                .iter()
-                .filter(|it| it.running.is_some() && is_holder(of, it));
+            // `check_stop` allows an exclusion only before the group is settled.
+            let holders = self.servers.iter().filter(|it| {
+                it.running.as_ref().is_some_and(|it| !it.is_excluded) && is_holder(of, it)
+            });
             let dials_rightly = |server: &&Server| {
                 let is_wrong = |it: &crate::types::Member| {
                     voters

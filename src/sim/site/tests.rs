@@ -49,10 +49,17 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
+/// The first leader stops at a meeting, and the other founders go on and settle the group.
+#[test]
+fn a_node_that_stopped_before_its_group_was_settled_is_no_part_of_a_majority() {
+    let counts = passes(8_600_150).counts;
+    assert!(counts.of("path: excluded, founded over a member") > 0);
+}
+
 /// Two processes of two other histories have the same id, and take turns on one connection.
 #[test]
 fn a_meeting_is_shown_between_two_connections() {
-    let counts = passes(8_600_211).counts;
+    let counts = passes(8_600_135).counts;
     assert!(counts.of("path: two histories met") > 0);
     assert!(counts.of("path: second process with an id refused") > 100);
 }
