@@ -17,6 +17,9 @@ const SPARED: i64 = LONE / 2 - LONE / 8;
 /// The credit outlasts a stall of all slots for the time of 32 rounds.
 const MAX_CREDIT: i64 = 32 * MAX_ROUNDS as i64 * LONE;
 const MAX_DEBT: i64 = 32 * LONE;
+/// Enough for a short attempt. The estimate follows a much slower disk in many steps, and each
+/// step begins one.
+const RETRY_CREDIT: i64 = MAX_DEBT + MAX_ROUNDS as i64 * LONE;
 /// Rounds that are closer cost more CPU time than they save.
 const MIN_SPACING: Duration = Duration::from_micros(200);
 
@@ -61,7 +64,7 @@ impl Overlap {
             self.lone_us = took_us.clamp(self.lone_us - step, self.lone_us + step);
             // If the disk itself has become slower, overlap was not to blame.
             let is_slower = self.lone_us > self.compared_us + self.compared_us / 4;
-            self.balance += if is_slower { MAX_CREDIT } else { 1 };
+            self.balance += if is_slower { RETRY_CREDIT } else { 1 };
         } else {
             self.compared_us = self.lone_us;
             self.balance += SPARED + LONE - LONE * took_us / self.lone_us;

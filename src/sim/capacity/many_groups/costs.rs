@@ -111,7 +111,7 @@ impl Testbed<'_> {
         self.add_load(&[LEADER], SHORT, Pace::Open { interval_us });
         for (depth, expected) in [(64, 50..=100), (1, 0..=10)] {
             self.set_disks(&self.plan.all_hosts(), QueueSpeed { request_us, depth });
-            self.run_for(250 * request_us)?;
+            self.run_for(500 * request_us)?;
             let (mut samples, mut overlaps) = (0, 0);
             self.run_until(100 * request_us, |testbed| {
                 samples += 1;
