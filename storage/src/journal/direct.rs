@@ -29,6 +29,9 @@ use crate::medium::descriptor::descriptor_limit;
 use crate::medium::direct::WriteOutcome;
 use crate::warnings::{OrWarn, Survived, warn};
 
+/// On a real disk, logs whose needs are not known keep so many times the journal's size.
+const UNKNOWN_NEEDS_FACTOR: u64 = 15;
+
 /// A process with a lower limit of open files may need all of them for other things.
 const AMPLE_DESCRIPTORS: u64 = 1024;
 
@@ -38,7 +41,10 @@ impl<D: Dir> Core<D> {
     /// Whether to create the files only for short flushes. Logs the reason if not.
     pub(super) fn is_worth_creating(&self) -> bool {
         let needed = 2 * self.options.file_bytes;
-        let kept = self.kept_free_bytes.load(Ordering::Relaxed);
+        let kept = match self.kept_free_bytes.load(Ordering::Relaxed) {
+            0 if D::BACKGROUND => needed * UNKNOWN_NEEDS_FACTOR,
+            kept => kept,
+        };
         if let Some(free) = self.root.free_bytes().filter(|free| *free < needed + kept) {
             self.explain(&format_args!(
                 "the journal needs {needed} bytes, the logs {kept}, and {free} are free"
