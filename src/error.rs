@@ -37,9 +37,10 @@ pub enum ProposeError {
     /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Propose
     /// on one of the [`members`](crate::Node::members).
     Removed,
-    /// A ring, the table of requests or the budget for long commands is full, or links or disks
-    /// would not carry the command in time: the cluster has more work than it finishes. Propose
-    /// again after a pause; [`Node::until_room`](crate::Node::until_room) is one for tasks.
+    /// Backpressure: a ring, the request table or the budget for long commands is full, or links or
+    /// disks would not carry the command in time: the cluster has more work than it finishes.
+    /// Propose again after a pause; [`Node::until_room`](crate::Node::until_room) is one for tasks.
+    #[doc(alias = "backpressure")]
     Busy,
     /// The command is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) of
     /// this node, or of its leader.
@@ -121,7 +122,7 @@ pub enum ReadError {
     /// one of the [`members`](crate::Node::members), or with
     /// [`Consistency::Stale`](crate::Consistency::Stale).
     Removed,
-    /// A ring or the table of requests is full. Read again after a pause, as after
+    /// Backpressure: a ring or the request table is full. Read again after a pause, as after
     /// [`ProposeError::Busy`].
     Busy,
     /// The query is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes), the
@@ -227,8 +228,8 @@ pub enum ChangeError {
         /// The version in force.
         version: u16,
     },
-    /// No majority of the new voters answered, so the leader has undone the change. Nodes that were
-    /// to be added are learners.
+    /// No majority of the new voters answered, so the leader has rolled the change back. Nodes that
+    /// were to be added are learners.
     TakenBack,
     /// Only of [`Node::take_back_change`](crate::Node::take_back_change): this leader has begun no
     /// change of the voters, or it is committed, and will be finished.
@@ -348,7 +349,7 @@ pub enum TransferError {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// A change of the members, or another transfer, is in progress. Try again after a pause.
+    /// A membership change, or another transfer, is in progress. Try again after a pause.
     InProgress,
     /// The node is no member of the group, or a learner.
     NotVoter {
@@ -375,7 +376,7 @@ pub enum TransferError {
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
     /// [`ProposeError::WouldDeadlock`]. The transfer is in progress.
     WouldDeadlock,
-    /// The node has stopped or is stopping. A leader that shuts down lets another node lead by
+    /// The node has stopped or is stopping. A leader that shuts down transfers its leadership by
     /// itself.
     Stopped,
 }
@@ -767,7 +768,7 @@ impl std::error::Error for StateMachineError {
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum Fault {
-    /// A write or a flush failed. Make the disk work, then start the node again.
+    /// A write or a flush (`fsync`) failed. Make the disk work, then start the node again.
     Storage(StorageError),
     /// The data directory, or a segment in it, was removed or unmounted while the node was running.
     /// Restore it, then start the node again.
@@ -775,7 +776,7 @@ pub enum Fault {
     /// The state machine panicked or returned an error. The command is in the log: a restart
     /// applies it again.
     StateMachine(StateMachineError),
-    /// The state differs from that of a majority of the voters
+    /// State divergence: the state differs from that of a majority of the voters
     /// ([`StateMachine::digest`](crate::StateMachine::digest)). Start the node again; if it stops
     /// again, replace its directory.
     Diverged {

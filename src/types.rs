@@ -69,9 +69,10 @@ impl Member {
         }
     }
 
-    /// Returns this member with a priority: of the voters that are up and have the log, the one
-    /// with the highest leads. The leadership goes to it after ten election timeouts, but not
-    /// within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
+    /// Returns this member with a priority, to set a preferred leader: of the voters that are up
+    /// and have the log, the one with the highest leads. The leadership goes to it after ten
+    /// election timeouts, but not within [`Builder::fail_back`](crate::Builder::fail_back) after
+    /// another transfer.
     ///
     /// The order is 0, none, 1, 2 and so on, so it is enough to give one voter a priority.
     ///
@@ -79,6 +80,7 @@ impl Member {
     /// whenever there is no leader, as all do if none has a priority. To change priorities later,
     /// change the members ([`Node::change_members`](crate::Node::change_members)).
     #[must_use = "it returns another member, and does not change this one"]
+    #[doc(alias = "preferred_leader")]
     pub fn with_priority(self, priority: u16) -> Self {
         Self {
             priority: Some(priority),
@@ -86,7 +88,8 @@ impl Member {
         }
     }
 
-    /// A member that does not vote, reached at `addr` (`host:port`).
+    /// A learner, or non-voting member, reached at `addr` (`host:port`).
+    #[doc(alias("non_voter", "observer"))]
     pub fn learner(id: NodeId, addr: impl Into<String>) -> Self {
         Self {
             votes: false,
@@ -100,7 +103,7 @@ impl Member {
 #[non_exhaustive]
 #[doc(alias("membership", "configuration"))]
 pub struct Members {
-    /// The entry that they are from; 0 for the members that founded the group.
+    /// The index of their membership entry in the log; 0 for the initial members.
     pub index: Index,
     /// The members, sorted by id. While a change is in progress, those that it adds and those that
     /// it removes. Empty on a node that joins, until a leader has added it.

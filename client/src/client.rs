@@ -95,11 +95,13 @@ impl Client {
         self.inspect(|engine| engine.is_closed)
     }
 
-    /// Proposes a command. The reply means that it is durable on a majority, and was applied once.
+    /// Proposes a command. The reply means that it is durable on a majority, and was applied
+    /// exactly once.
     ///
     /// # Errors
     /// `Closed` at once, `Busy` and `TooLarge` at once or by the [`Pending`], and the other errors
     /// by the [`Pending`].
+    #[doc(alias = "exactly_once")]
     pub fn propose(&self, command: &[u8]) -> Result<Pending, Error> {
         self.request(|engine, promise| engine.propose(promise, command))
     }

@@ -10,8 +10,8 @@ use crate::hub::Hub;
 use crate::options::Options;
 use crate::pending::Pending;
 
-/// Reaches any group of hosts that call `Host::serve`: cheap to clone, `Send` and `Sync`. All
-/// groups share one thread, and one connection to each host.
+/// A Multi-Raft client, for any group on hosts that call `Host::serve`: cheap to clone, `Send` and
+/// `Sync`. All groups share one thread, and one connection to each host.
 ///
 /// Each group has its own session, order, leader and limits, so a stalled one delays no other.
 /// Commands of different groups are not ordered.
@@ -30,7 +30,7 @@ use crate::pending::Pending;
 ///
 /// Dropping the last clone closes each client in the background, once that has no other clone.
 #[derive(Clone)]
-#[doc(alias("multiraft", "shard"))]
+#[doc(alias("multiraft", "shard", "multi_raft"))]
 pub struct Cluster(Arc<Handle>);
 
 struct Handle {

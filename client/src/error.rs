@@ -14,8 +14,9 @@ impl<T, F: FnMut(T, Result<(u64, &[u8]), Error>)> Done<T> for F {}
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The client, its link or the node has as many requests as it takes. Wait for earlier replies,
-    /// or pause, and try again.
+    /// Backpressure: the client, its link or the node is at its limit of requests. Wait for earlier
+    /// replies, or pause, and try again.
+    #[doc(alias = "backpressure")]
     Busy,
     /// The command or the query is too long.
     TooLarge {

@@ -40,11 +40,12 @@ impl Client {
     }
 }
 
-/// A reader of the feed, from [`Client::subscribe_at`]. The node sends a batch only when it is
-/// asked for one, so a slow reader costs it nothing. After an error, the next call tries the same
-/// position again. Dropping it cancels its request.
+/// A reader of the feed (change data capture), from [`Client::subscribe_at`]. The node sends a
+/// batch only when it is asked for one, so a slow reader costs it nothing. After an error, the next
+/// call tries the same position again. Dropping it cancels its request.
 #[derive(Debug)]
 #[must_use = "it fetches nothing until it is asked for a batch"]
+#[doc(alias("cdc", "change_feed"))]
 pub struct Feed {
     client: Client,
     position: Position,

@@ -84,8 +84,9 @@ impl Options {
         }
     }
 
-    /// False: the client stays at the first node in its list that is fit. That spreads reads and
-    /// feeds over the followers, which forward commands. Default: true, it moves to the leader.
+    /// False: the client stays at the first node in its list that is fit. That spreads reads
+    /// (follower reads) and feeds over the followers, which forward commands. Default: true, it
+    /// moves to the leader.
     pub fn prefer_leader(self, prefer_leader: bool) -> Self {
         Self {
             prefer_leader,

@@ -7,7 +7,7 @@ use crate::config::check::is_same_address;
 use crate::config::group::problem_of_members;
 use crate::types::{Member, NodeId};
 
-/// A change of the members, such as a server or a tool offers to its operators.
+/// A membership change, such as a server or a tool offers to its operators.
 ///
 /// Some take several calls of [`Node::change_members`](crate::Node::change_members): a new node
 /// votes only after it was a learner and has caught up. [`next_step`](MemberChange::next_step)
@@ -27,7 +27,7 @@ pub enum MemberChange {
         /// The new one. It votes if the old one did.
         new: Member,
     },
-    /// Lets a learner vote.
+    /// Promotes a learner to a voter.
     Promote(NodeId),
     /// Turns a voter into a learner.
     Demote(NodeId),

@@ -21,7 +21,7 @@
 //! ```
 //!
 //! [`Hosts`] does the same for a whole cluster: it finds the leader, and makes all steps of a
-//! change of the members.
+//! membership change.
 //!
 //! Both sides speak JSON, so a tool in another language needs only the frames of
 //! `docs/wire_format.md`. A field that one side does not know is ignored, and one that is missing

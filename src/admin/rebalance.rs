@@ -24,9 +24,10 @@ pub struct Rebalanced {
 }
 
 impl Hosts {
-    /// Moves leaderships from the nodes with the most to members that are ready and have fewer, by
-    /// the rules of [`Host::spread_leaders`](crate::Host::spread_leaders). It compares the nodes
-    /// among all groups, and also moves a leader that a caller has chosen. Blocks meanwhile.
+    /// Balances the leaders: moves leaderships from the nodes with the most to members that are
+    /// ready and have fewer, by the rules of [`Host::spread_leaders`](crate::Host::spread_leaders).
+    /// It compares the nodes among all groups, and also moves a leader that a caller has chosen.
+    /// Blocks meanwhile.
     ///
     /// # Errors
     /// As [`survey`](Hosts::survey). A group that cannot move is no error, and holds back no other.

@@ -90,11 +90,11 @@ impl Node {
     /// `data_dir` is created if it is missing, and is used by one process at a time. A relative
     /// path is resolved at the start.
     ///
-    /// `members` found the group, 32 at most: give each of them the same list. The first start,
-    /// with an empty directory, founds the group with this list, and the directory keeps it. A
-    /// later start dials the listed addresses too, and logs a warning if the members differ, unless
-    /// they [follow the list](Builder::follow_list). An empty directory founds nothing if a listed
-    /// node belongs to a group that exists: the node then waits to be added.
+    /// `members` are the initial members, 32 at most: give each of them the same list. The first
+    /// start, with an empty directory, bootstraps the group with this list, and the directory keeps
+    /// it. A later start dials the listed addresses too, and logs a warning if the members differ,
+    /// unless they [follow the list](Builder::follow_list). An empty directory bootstraps nothing
+    /// if a listed node belongs to a group that exists: the node then waits to be added.
     ///
     /// Ids and addresses are unique, and the other members must be able to connect to each address.
     /// A host name is resolved on a separate thread, each time that its node is dialed; a node
@@ -178,10 +178,10 @@ impl Builder<Node> {
     /// it. Blocks until the whole state is copied, and returns the index of its last entry.
     /// Afterwards the node starts as usual.
     ///
-    /// The listed members found the new cluster. **Restore the same backup on each of them,** with
-    /// the same list, before it starts. A member that begins with another backup is refused by the
-    /// others, which say why. The new cluster can have another name, and other members. Nodes of
-    /// the old one are refused in the same way, and so are the positions of its subscribers. A
+    /// The listed members bootstrap the new cluster. **Restore the same backup on each of them,**
+    /// with the same list, before it starts. A member that begins with another backup is refused by
+    /// the others, which say why. The new cluster can have another name, and other members. Nodes
+    /// of the old one are refused in the same way, and so are the positions of its subscribers. A
     /// backup has no holds.
     ///
     /// # Errors

@@ -33,7 +33,7 @@ impl<T: HasHost> Builder<T> {
 
     /// The name of the cluster, of at most 64 bytes, the same on every node. Nodes of different
     /// clusters refuse each other, and a directory belongs to one cluster. Default: empty. A node
-    /// with one group then derives an id from the members that found the cluster, and the directory
+    /// with one group then derives an id from the initial members, and the directory
     /// keeps it; the log shows it as `cluster=0x…`, which is accepted here like a name. A
     /// [`Host`](crate::Host) needs a name.
     pub fn cluster(mut self, value: impl Into<String>) -> Self {
@@ -83,29 +83,31 @@ impl<T: HasHost> Builder<T> {
         self
     }
 
-    /// How the threads of the stages idle. Default: park after a grace period of 50 µs.
+    /// The wait strategy of idle stage threads: busy spin, yield or park. Default: park after a
+    /// grace period of 50 µs.
     pub fn idle(mut self, value: IdleStrategy) -> Self {
         self.config.host.idle = value;
         self
     }
 
-    /// How log entries are made durable. Default: io_uring if available.
+    /// How log entries are flushed to disk (`fsync`). Default: io_uring if available.
+    #[doc(alias("fsync", "fdatasync"))]
     pub fn flush(mut self, value: Flush) -> Self {
         self.config.host.flush = value;
         self
     }
 
-    /// The highest rate, in bytes per second, at which snapshots are written, and the
-    /// highest at which they are sent to followers and into backups. Each bounds the sum over all
-    /// groups, which take turns. Default: `None`, no fixed limit. In either case snapshots yield
-    /// to the flushes of the logs. The limit ends for a snapshot that would let the log outgrow its
-    /// space, or keep a quorum waiting.
+    /// The rate limit, in bytes per second, for writing snapshots, and separately for sending them
+    /// to followers and into backups. Each bounds the sum over all groups, which take turns.
+    /// Default: `None`, no fixed limit. In either case snapshots yield to the flushes of the logs.
+    /// The limit ends for a snapshot that would let the log outgrow its space, or keep a quorum
+    /// waiting.
     pub fn snapshot_bytes_per_second(mut self, value: impl Into<Option<u64>>) -> Self {
         self.config.host.snapshot_bytes_per_second = value.into();
         self
     }
 
-    /// The highest rate at which the scrubs of all groups together read, in bytes per second.
+    /// The rate limit for the scrubs of all groups together, in bytes per second.
     /// Default: 2 MiB. Minimum: 1.
     pub fn scrub_bytes_per_second(mut self, value: u64) -> Self {
         self.config.host.scrub_bytes_per_second = value;
@@ -140,8 +142,9 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Lets the members follow the list of the start, and a lost directory heal by itself. Set it
-    /// on every node. Default: false, only [`Node::change_members`] changes the members.
+    /// Lets the membership follow the configured member list, and a node recover from a lost
+    /// directory automatically. Set it on every node. Default: false, only [`Node::change_members`]
+    /// changes the members.
     ///
     /// - **A changed list.** When a majority of the voters has been restarted with the same new
     ///   list, and every node that it adds or moves runs with it too, the leader makes these the
@@ -160,10 +163,10 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Lets empty directories found a group only when all listed nodes are connected. So no second
-    /// group arises while the nodes with history cannot be reached, and a new group does not begin
-    /// while one of its nodes is missing. Set it on every node. Default: false, a majority founds
-    /// the group after a few election timeouts.
+    /// Lets empty directories bootstrap a group only when all listed nodes are connected. So no
+    /// second group (split brain) arises while the nodes with history cannot be reached, and a new
+    /// group does not begin while one of its nodes is missing. Set it on every node. Default:
+    /// false, a majority bootstraps the group after a few election timeouts.
     #[doc(alias = "bootstrap")]
     pub fn found_with_all(mut self, needs_all: bool) -> Self {
         self.options = self.options.found_with_all(needs_all);
@@ -188,15 +191,16 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Makes a leader flush less often, for a disk with a quota of requests. Under load it lets
-    /// three times the duration of its flushes pass between two batches, or more on a host that
-    /// many groups keep busy, but at most `interval` and that of the heartbeats. That adds up to
-    /// the interval to a command's latency, and up to a millisecond more for the last commands of a
-    /// load. `Duration::ZERO` turns pacing off.
+    /// Paces group commit: makes a leader flush less often, for a disk with an IOPS limit. Under
+    /// load it lets three times the duration of its flushes pass between two batches,
+    /// or more on a host that many groups keep busy, but at most `interval` and that of the
+    /// heartbeats. That adds up to the interval to a command's latency, and up to a millisecond
+    /// more for the last commands of a load. `Duration::ZERO` turns pacing off.
     ///
     /// Default: the microseconds in the environment variable `RINGRAFT_MAX_BATCH_INTERVAL_US`.
     /// Without it, a batch begins when the one before it is committed, or sooner: on a disk that
     /// gains by it, the flushes of several batches overlap.
+    #[doc(alias("group_commit", "linger"))]
     pub fn max_batch_interval(mut self, interval: Duration) -> Self {
         self.options = self.options.max_batch_interval(interval);
         self
@@ -218,7 +222,7 @@ impl<T: HasGroup> Builder<T> {
     /// ([`Host::delete_group`](crate::Host::delete_group)). Members of different generations refuse
     /// each other, so a replica that has missed its deletion cannot affect the new group. Give the
     /// same generation to every new member, also to one that joins. The host records it. Default:
-    /// the recorded one, or 0; an empty directory that asks for its seat takes that of its group.
+    /// the recorded one, or 0; an empty directory that asks to rejoin takes that of its group.
     /// Maximum: 4,095.
     pub fn generation(mut self, generation: u16) -> Self {
         self.options = self.options.generation(generation);
@@ -258,16 +262,20 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// A follower that has not heard from a leader for one to two of these campaigns. Default: 1 s.
-    /// Minimum: 10 ms. Maximum: 1 hour. An election that needs longer, for slow disks or far links,
-    /// gets more time by itself.
+    /// A follower starts an election after one to two of these without hearing from a leader.
+    /// Default: 1 s. Minimum: 10 ms. Maximum: 1 hour. An election that needs longer, for slow disks
+    /// or far links, gets more time by itself.
+    ///
+    /// Pre-vote and check-quorum are always on: a node raises its term only once a majority would
+    /// vote for it, and a leader that hears from no quorum steps down.
+    #[doc(alias("pre_vote", "check_quorum"))]
     pub fn election_timeout(mut self, value: Duration) -> Self {
         self.config.group.election_timeout = value;
         self
     }
 
-    /// The longest time between two messages of a leader to a follower. Default: `None`, a tenth of
-    /// the election timeout. Maximum: half of it.
+    /// The heartbeat interval: the longest time between two messages of a leader to a follower.
+    /// Default: `None`, a tenth of the election timeout. Maximum: half of it.
     pub fn heartbeat(mut self, value: impl Into<Option<Duration>>) -> Self {
         self.config.group.heartbeat = value.into();
         self
@@ -289,7 +297,7 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The least time between two transfers of the leadership to a voter with a higher priority
+    /// The least time between two leadership transfers to a voter with a higher priority
     /// ([`Member::with_priority`](crate::Member::with_priority)), and between any other transfer
     /// and such a one. Default: 60 s. Up to 365 days.
     pub fn fail_back(mut self, value: Duration) -> Self {
@@ -297,15 +305,16 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Answers [`Consistency::Lease`](crate::Consistency::Lease) reads from a lease while this node
-    /// leads, and grants leases to other leaders. Default: `None`, such reads are confirmed by a
-    /// round to a quorum.
+    /// Enables lease reads: answers [`Consistency::Lease`](crate::Consistency::Lease) from a leader
+    /// lease while this node leads, and grants leases to other leaders. Default: `None`, such reads
+    /// are confirmed by a ReadIndex round.
     ///
     /// The price: a voter that has granted a lease votes for no other node for one election
     /// timeout, so a crashed leader is not replaced sooner. A node does not vote for one election
     /// timeout after its start either. Linux only, because a lease needs a clock that continues
     /// while the machine is suspended; the clock of a virtual machine that is paused from outside
     /// must be adjusted. To turn leases off, stop the node for at least one election timeout.
+    #[doc(alias("lease_read", "leader_lease"))]
     pub fn lease(mut self, value: impl Into<Option<Lease>>) -> Self {
         self.config.group.lease = value.into();
         self
@@ -313,10 +322,10 @@ impl<T: HasGroup> Builder<T> {
 
     /// The group quiesces when it has had nothing to do for this long: its leader sends no
     /// heartbeats, and its threads do not poll it. The nodes still notice at once that another one
-    /// is gone, because each [`Host`](crate::Host) sends the others a sign of life for all of its
-    /// groups. Any request wakes the group, and is answered as fast as usual. Only a read by a
-    /// lease takes a round to a quorum then. Default: 5 s. `None`: never.
-    #[doc(alias("quiesce", "hibernate"))]
+    /// is gone, because each [`Host`](crate::Host) sends the others one heartbeat for all of its
+    /// groups. Any request wakes the group, and is answered as fast as usual. Only a lease read
+    /// takes a ReadIndex round then. Default: 5 s. `None`: never.
+    #[doc(alias("quiesce", "hibernate", "quiescence"))]
     pub fn rest_after(mut self, value: impl Into<Option<Duration>>) -> Self {
         self.config.group.rest_after = value.into();
         self
@@ -337,9 +346,10 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The size of the largest log segment files in bytes; segments are preallocated, and the first
-    /// ones are smaller. Default: 64 MiB. Minimum: 64 KiB and four times `max_entry_bytes`.
-    /// Maximum: 16 GiB. A multiple of 4096.
+    /// The size of the largest segment files of the write-ahead log in bytes; segments are
+    /// preallocated, and the first ones are smaller. Default: 64 MiB. Minimum: 64 KiB and four
+    /// times `max_entry_bytes`. Maximum: 16 GiB. A multiple of 4096.
+    #[doc(alias("wal", "write_ahead_log"))]
     pub fn segment_bytes(mut self, value: u64) -> Self {
         self.config.group.segment_bytes = value;
         self
@@ -360,8 +370,9 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Requests in flight on this node; further ones are `Busy`. A power of two. Default: 16,384.
-    /// Minimum: 64. Maximum: 16,777,216.
+    /// Requests in flight on this node; further ones are `Busy` (backpressure). A power of two.
+    /// Default: 16,384. Minimum: 64. Maximum: 16,777,216.
+    #[doc(alias = "backpressure")]
     pub fn max_pending(mut self, value: usize) -> Self {
         self.config.group.max_pending = value;
         self
@@ -387,27 +398,31 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Bytes of entries that are written and flushed together; a longer entry is a batch of its
-    /// own. Default: 256 KiB. Maximum: 256 MiB.
+    /// Bytes of entries that are written and flushed together (group commit); a longer entry is a
+    /// batch of its own. Default: 256 KiB. Maximum: 256 MiB.
+    #[doc(alias = "group_commit")]
     pub fn max_batch_bytes(mut self, value: usize) -> Self {
         self.config.group.max_batch_bytes = value;
         self
     }
 
-    /// Bytes of entries in one message to a peer; a longer entry, or a run of short commands (up to
-    /// 4 KiB), is a message of its own. Default: 256 KiB. Maximum: 256 MiB.
+    /// Bytes of entries in one AppendEntries message; a longer entry, or a run of short commands
+    /// (up to 4 KiB), is a message of its own. Default: 256 KiB. Maximum: 256 MiB.
     pub fn max_append_bytes(mut self, value: usize) -> Self {
         self.config.group.max_append_bytes = value;
         self
     }
 
-    /// Unacknowledged messages with entries per peer. Default: 256. Maximum: 65,536.
+    /// The pipelining window: unacknowledged messages with entries per peer. Default: 256.
+    /// Maximum: 65,536.
+    #[doc(alias("pipelining", "flow_control"))]
     pub fn max_inflight_messages(mut self, value: usize) -> Self {
         self.config.group.max_inflight_messages = value;
         self
     }
 
-    /// Unacknowledged bytes of entries per peer. Default: 8 MiB. Minimum: `max_append_bytes`.
+    /// Unacknowledged bytes of entries per peer (flow control). Default: 8 MiB. Minimum:
+    /// `max_append_bytes`.
     pub fn max_inflight_bytes(mut self, value: usize) -> Self {
         self.config.group.max_inflight_bytes = value;
         self
@@ -421,13 +436,15 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Takes a snapshot when this many bytes of the log were applied since the last one, if the
-    /// state machine supports snapshots. The directory then holds at most about four snapshots,
-    /// three times this, and seven segments (four of them kept for reuse), provided that each
-    /// snapshot is finished before the next is due. `None`: not by size. Default: 256 MiB.
+    /// Takes a snapshot and compacts the log when this many bytes of it were applied since the
+    /// last one, if the state machine supports snapshots. The directory then holds at most about
+    /// four snapshots, three times this, and seven segments (four of them kept for reuse), provided
+    /// that each snapshot is finished before the next is due. `None`: not by size.
+    /// Default: 256 MiB.
     ///
     /// In a group with several members, the first snapshot after a start or an install comes up to
     /// half of this earlier, so that the members do not take their snapshots together.
+    #[doc(alias = "log_compaction")]
     pub fn snapshot_every_bytes(mut self, value: impl Into<Option<u64>>) -> Self {
         self.config.group.snapshot_every_bytes = value.into();
         self
@@ -478,9 +495,9 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Entries covered by the newest snapshot that stay in the log for followers that are slightly
-    /// behind. Their bytes are limited too, to `snapshot_every_bytes` plus one segment (not if that
-    /// is `None`). Default: 65,536.
+    /// Entries covered by the newest snapshot that log compaction keeps for followers that are
+    /// slightly behind. Their bytes are limited too, to `snapshot_every_bytes` plus one segment
+    /// (not if that is `None`). Default: 65,536.
     pub fn trailing_entries(mut self, value: u64) -> Self {
         self.config.group.trailing_entries = value;
         self
@@ -493,8 +510,8 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The interval between scrubs. A scrub rereads the log and the snapshots from the disk to find
-    /// damage. `None`: never. Default: 1 hour. Maximum: 365 days.
+    /// The interval between scrubs. A scrub rereads the log and the snapshots from the disk to
+    /// detect corruption (bit rot). `None`: never. Default: 1 hour. Maximum: 365 days.
     pub fn scrub_every(mut self, value: impl Into<Option<Duration>>) -> Self {
         self.config.group.scrub_every = value.into();
         self

@@ -59,7 +59,7 @@ pub struct GroupConfig {
     /// The number of the group within the cluster, the same on every node. It is part of every
     /// frame and of the directory. [`Config::new`](crate::Config::new) sets it to 0.
     pub id: u32,
-    /// The members that found the group; see [`Node::builder`](crate::Node::builder).
+    /// The initial members; see [`Node::builder`](crate::Node::builder).
     pub members: Vec<Member>,
     /// See [`Builder::rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir).
     pub rejoin_with_empty_dir: bool,
@@ -118,7 +118,7 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
-    /// The defaults for group `id`, founded by these members.
+    /// The defaults for group `id`, with these initial members.
     pub fn new(id: u32, members: Vec<Member>) -> Self {
         Self {
             id,

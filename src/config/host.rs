@@ -40,7 +40,8 @@ pub enum Threads {
     /// ([`Builder::driven`](crate::Builder::driven)) always runs like this, on the embedder's
     /// thread.
     Shared,
-    /// A thread each for consensus, append, network, apply and reply.
+    /// A thread each for consensus, append, network, apply and reply, with optional CPU affinity.
+    #[doc(alias("affinity", "cpu_affinity", "pin"))]
     PerStage {
         /// Cores to pin the threads to, in that order, starting over when there are fewer cores
         /// than threads. Empty: not pinned.
@@ -48,11 +49,13 @@ pub enum Threads {
     },
 }
 
-/// How a thread idles when none of its stages has work.
+/// The wait strategy: how a thread idles when none of its stages has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "wait_strategy")]
 pub enum IdleStrategy {
-    /// Polls without pause: only for threads with a core of their own.
+    /// Busy-spins: only for threads with a core of their own.
+    #[doc(alias("busy_spin", "busy_poll"))]
     Spin,
     /// Polls, and yields to other threads in between.
     Yield,
@@ -67,7 +70,7 @@ pub enum IdleStrategy {
     },
 }
 
-/// How log entries are made durable.
+/// How log entries are flushed to disk (`fsync`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Flush {
@@ -78,7 +81,8 @@ pub enum Flush {
     IoUring,
     /// A thread that calls `fdatasync`.
     Thread,
-    /// **Never: a power failure may lose acknowledged entries.** For tests and measurements only.
+    /// **No `fsync`: a power failure may lose acknowledged entries.** For tests and measurements
+    /// only.
     Never,
 }
 

@@ -49,7 +49,7 @@ pub enum EventKind {
         /// The term in which it leads.
         term: Term,
     },
-    /// The node asks another one to lead: a caller wants that
+    /// The node begins a leadership transfer: a caller wants that
     /// ([`Node::transfer_leadership`](crate::Node::transfer_leadership)), the other one has a
     /// higher priority, or this one shuts down or was removed. If no other node is elected, it
     /// continues to lead.
@@ -79,7 +79,7 @@ pub enum EventKind {
         /// The leader's term.
         term: Term,
     },
-    /// Other members are committed: a change is complete, or was taken back. Also reported when
+    /// Other members are committed: a change is complete, or was rolled back. Also reported when
     /// only a learner or an address differs. After a restart, the last change may be reported
     /// again. A node that lagged reports only the last one of several.
     MembersCommitted(Members),
@@ -105,7 +105,7 @@ pub enum EventKind {
     /// A fault has stopped the group on this node. The last event.
     Fault(Fault),
     /// The subscriber is too slow, or began too late: `count` events, from `Event::number` on, are
-    /// no longer known. The [`status`](crate::Node::status) tells what holds now.
+    /// no longer known. The [`status`](crate::Node::status) has the current state.
     Missed {
         /// The number of lost events.
         count: u64,

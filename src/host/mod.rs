@@ -48,7 +48,8 @@ const NON_PEERS: usize = 64;
 /// The longest single wait on the condition variable; a later deadline is checked again after it.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 
-/// One process of a cluster, which runs any number of groups: cheap to clone, `Send` and `Sync`.
+/// One process of a cluster, which runs any number of Raft groups (Multi-Raft): cheap to clone,
+/// `Send` and `Sync`.
 ///
 /// All groups share the directory lock, the listener, one connection to each other host, and the
 /// threads. Each has its own log, state machine, leader and limits, and fails alone. Groups open
@@ -86,7 +87,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// Dropping the last `Host` handle leaves the open groups running, and the host ends with the last
 /// of them. [`shutdown`](Host::shutdown) ends all of them.
 #[derive(Clone)]
-#[doc(alias("multiraft", "shard"))]
+#[doc(alias("multiraft", "shard", "multi_raft"))]
 pub struct Host {
     inner: Arc<Inner>,
 }
@@ -353,8 +354,8 @@ impl Host {
         groups.by_id.keys().copied().collect()
     }
 
-    /// Turns on or off that this host gives leaderships to hosts that have fewer. Off at first.
-    /// Call it on every host.
+    /// Turns leader balancing on or off: this host transfers leaderships to hosts that have fewer.
+    /// Default: off. Call it on every host.
     ///
     /// Among the groups with the same voters, each voter then leads the same number, give or take
     /// one. With priorities, only the voters with the highest one take part. A node that has got

@@ -39,8 +39,8 @@ impl Host {
     /// The other members are not asked. To end a group, delete it on each of them. To give up one
     /// replica, remove this node from the members first.
     ///
-    /// The host remembers the deletion, and founds a new group with this number only with a higher
-    /// [`generation`](crate::Builder::generation).
+    /// The host remembers the deletion, and bootstraps a new group with this number only with a
+    /// higher [`generation`](crate::Builder::generation).
     ///
     /// # Errors
     /// [`DeleteError`]

@@ -37,7 +37,7 @@ impl Node {
     /// # Errors
     /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by
     /// the [`Pending`].
-    #[doc(alias = "compact")]
+    #[doc(alias("compact", "log_compaction"))]
     pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
         self.call_for_snapshot(false)
     }

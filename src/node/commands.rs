@@ -83,15 +83,17 @@ impl Node {
         self.inner.shared.leader_term()
     }
 
-    /// Proposes a command that is appended only if this node leads in exactly `term`. Use it for a
-    /// decision that rests on knowledge outside the log, such as the expiry of a silent client:
-    /// another leader may have heard of that client in between. Take the term before deciding, from
-    /// [`leader_term`](Node::leader_term). The `term` of the status or of a watch does not do: it
-    /// rises while the knowledge is still that of an earlier leadership.
+    /// Proposes a command that is fenced by `term`: it is appended only if this node leads in
+    /// exactly that term. Use it for a decision that rests on knowledge outside the log, such as
+    /// the expiry of a silent client: another leader may have heard of that client in between. Take
+    /// the term before deciding, from [`leader_term`](Node::leader_term). The `term` of the status
+    /// or of a watch does not do: it rises while the knowledge is still that of an earlier
+    /// leadership.
     ///
     /// # Errors
     /// As [`propose`](Node::propose). `NotLeader` names this very node if it leads in another term:
     /// decide anew, and do not repeat the call.
+    #[doc(alias = "fencing")]
     pub fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Pending, ProposeError> {
         let kind = ProposalKind::TermCommand(ShortTerm::new(term, self.inner.shared.term()));
         let token = self.submit(kind, Caller::default(), command)?;

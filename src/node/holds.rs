@@ -79,7 +79,7 @@ impl fmt::Debug for HoldError {
 
 impl std::error::Error for HoldError {}
 
-/// # Holds on the log
+/// # Log retention
 impl Node {
     /// Keeps this node's log, with its outputs, from a position on: at most `max_bytes` more than
     /// the node would keep anyway. The hold lasts until [`release_hold`](Node::release_hold),
@@ -93,6 +93,7 @@ impl Node {
     ///
     /// # Errors
     /// [`HoldError`].
+    #[doc(alias = "retention")]
     pub fn hold_log(&self, name: &str, from: Position, max_bytes: u64) -> Result<(), HoldError> {
         set(self.shared(), name, from.index(), max_bytes)
     }

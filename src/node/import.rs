@@ -48,8 +48,8 @@ impl BackupOrigin {
 /// Writes the state of a machine that no node runs as a backup, so that a new group begins with
 /// existing data. Every member of that group has the state, also one that is added later.
 ///
-/// Write the file once, and copy it to all founders: nodes that begin with other bytes refuse each
-/// other. Each passes it to [`Builder::restore`](crate::Builder::restore) or
+/// Write the file once, and copy it to all initial members: nodes that begin with other bytes
+/// refuse each other. Each passes it to [`Builder::restore`](crate::Builder::restore) or
 /// [`Builder::backup`](crate::Builder::backup), and starts with an *empty* state machine.
 ///
 /// Pass the machine inside [`Sessions`](crate::Sessions) if the nodes run it so. Its settings and

@@ -57,14 +57,15 @@ use crate::wire::level::Level;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// Every write that any node acknowledged before the read began. The leader confirms its
-    /// leadership with one round to a quorum, shared by all reads that wait; other nodes ask the
-    /// leader, and answer from their own state.
+    /// A ReadIndex read: sees every write that any node acknowledged before the read began. The
+    /// leader confirms its leadership with one round to a quorum, shared by all reads that wait;
+    /// other nodes ask the leader, and answer from their own state (follower reads).
+    #[doc(alias("read_index", "follower_read"))]
     Linearizable,
-    /// Like [`Linearizable`](Consistency::Linearizable), but without the round while this node
-    /// leads and holds a lease ([`Builder::lease`](crate::Builder::lease)). The guarantee then
-    /// assumes that no clock drifts more than configured there. Without a lease, the read takes the
-    /// round.
+    /// A lease read: like [`Linearizable`](Consistency::Linearizable), but without the round while
+    /// this node leads and holds a lease ([`Builder::lease`](crate::Builder::lease)). The guarantee
+    /// then assumes that no clock drifts more than configured there. Without a lease, the read
+    /// takes the round.
     Lease,
     /// Every write that any node acknowledged more than `max_age` before the read began, except
     /// those in the last `max_lag` entries before that time. The read takes no round if this node
@@ -246,7 +247,7 @@ impl Node {
     }
 }
 
-/// # Members and leadership
+/// # Membership changes and leadership transfer
 impl Node {
     /// The members of the group, as this node knows them: by its log, whether they are committed or
     /// not.
@@ -255,10 +256,11 @@ impl Node {
         members_of(&self.inner.shared.report.members.get())
     }
 
-    /// Replaces the members of the group by `members`, on the leader: adds, removes, promotes and
-    /// demotes all that differ. `expected` is the [`index`](crate::Members::index) of the members
-    /// that the caller has read, so that no change of another caller is undone. The answer arrives
-    /// when the new members are committed and applied here.
+    /// Changes the membership to `members`, on the leader: adds, removes, promotes and demotes all
+    /// that differ. Voters change by joint consensus. `expected` is the
+    /// [`index`](crate::Members::index) of the members that the caller has read, so that no change
+    /// of another caller is undone. The answer arrives when the new members are committed and
+    /// applied here.
     ///
     /// A node that is added starts with an empty list ([`Node::builder`]). It has to be a learner
     /// first, and may vote once it has caught up. Requests go on meanwhile. A leader that removes
@@ -266,8 +268,8 @@ impl Node {
     /// with that one or an empty one. A member that has lost its directory is no member any more:
     /// remove it, start it with an empty one in order to join, and add it again.
     ///
-    /// If the new voters do not answer, the change is taken back. If the leader is lost before, the
-    /// group may need them to elect the next one.
+    /// If the new voters do not answer, the change is rolled back. If the leader is lost before,
+    /// the group may need them to elect the next one.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -281,6 +283,7 @@ impl Node {
     /// # Errors
     /// `Invalid`, `Busy` and `Stopped` at once, the other errors by the [`Pending`].
     #[doc(alias("membership", "reconfigure", "add_learner", "add_voter"))]
+    #[doc(alias = "joint_consensus")]
     pub fn change_members(
         &self,
         members: &[Member],
@@ -296,9 +299,10 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Replaces this node's list, as a restart with another one would. The members follow when
-    /// a majority of the voters has it ([`Builder::follow_list`](crate::Builder::follow_list)). The
-    /// answer arrives when the node has taken the list. Give the next start the same one.
+    /// Replaces this node's member list, as a restart with another one would. The members follow
+    /// when a majority of the voters has it
+    /// ([`Builder::follow_list`](crate::Builder::follow_list)). The answer arrives when the node
+    /// has taken the list. Give the next start the same one.
     ///
     /// # Errors
     /// `Invalid`, `Busy` and `Stopped`, at once or by the [`Pending`]. `Invalid` also if the node
@@ -318,9 +322,9 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Takes back the change of the voters that this leader has begun, without waiting to see
-    /// whether the new ones answer. The answer arrives when the members from before are committed
-    /// and applied here; the call of [`change_members`](Node::change_members) ends with
+    /// Abandons (rolls back) the change of the voters that this leader has begun, without waiting
+    /// to see whether the new ones answer. The answer arrives when the members from before are
+    /// committed and applied here; the call of [`change_members`](Node::change_members) ends with
     /// `TakenBack`. Nodes that were to be added are learners then.
     ///
     /// # Errors
@@ -332,9 +336,10 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Makes this node the only member of its group, after **most voters are permanently lost**.
-    /// Without a majority nothing else helps: no leader can be elected, so no member can be added
-    /// or removed. The answer arrives when this node leads and its log is applied.
+    /// Recovers from quorum loss: makes this node the only member of its group, after **most voters
+    /// are permanently lost**. Without a majority nothing else helps: no leader can be elected, so
+    /// no member can be added or removed. The answer arrives when this node leads and its log is
+    /// applied.
     ///
     /// **What may be lost:** commands that the others acknowledged and this node does not have.
     /// **What may happen:** commands in its log that were never acknowledged are committed now. So
@@ -343,11 +348,11 @@ impl Node {
     ///
     /// The other members are refused from then on, should they return: they can neither vote nor
     /// lead in this group. They stop when they reach this node. Until then a majority of them goes
-    /// on as a group of its own, so make sure that they are stopped. To grow again, start nodes
-    /// with empty directories and empty lists, and add them with
+    /// on as a group of its own (split brain), so make sure that they are stopped. To grow again,
+    /// start nodes with empty directories and empty lists, and add them with
     /// [`change_members`](Node::change_members).
     ///
-    /// A node with no entries of the group founds a new one. Until a client writes, that group
+    /// A node with no entries of the group bootstraps a new one. Until a client writes, that group
     /// excludes itself when it meets a former member with commands.
     ///
     /// `ringraft repair --unsafe-reset-members` does the same to the directory of a node that is
@@ -355,14 +360,14 @@ impl Node {
     ///
     /// # Errors
     /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
-    #[doc(alias = "force_new_cluster")]
+    #[doc(alias("force_new_cluster", "quorum_loss"))]
     pub fn unsafe_reset_members(&self) -> Result<Pending<ResetError>, ResetError> {
         let token = self.submit(ProposalKind::Reset, Caller::default(), &[])?;
         Ok(self.pending(token))
     }
 
-    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the
-    /// voter that can serve soonest. The answer names the new leader.
+    /// Transfers the leadership, without an election timeout in between: to node `to`, or with
+    /// `None` to the voter that can serve soonest. The answer names the new leader.
     ///
     /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an
     /// election timeout, or longer on slow disks and under a backlog. If no other node is elected
@@ -377,6 +382,7 @@ impl Node {
     ///
     /// # Errors
     /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    #[doc(alias("leadership_transfer", "step_down"))]
     pub fn transfer_leadership(
         &self,
         to: Option<NodeId>,
@@ -410,16 +416,17 @@ impl Node {
     /// # Errors
     /// `Busy` and `Stopped`, at once or by the [`Pending`]. `TimedOut` by the [`Pending`] if the
     /// index is not applied within the timeout.
+    #[doc(alias = "read_your_writes")]
     pub fn until_applied(&self, index: Index) -> Result<Pending<ReadError>, ReadError> {
         let level = ReadLevel::Applied { index };
         let token = self.request_read(A_READ, &[], level)?;
         Ok(self.pending(token))
     }
 
-    /// Completes when this node has applied everything that any node had acknowledged before the
-    /// call: it has caught up, and reads with [`Consistency::Stale`] see at least that. Costs a
-    /// round like a linearizable read, and asks the state machine nothing. The reply is like that
-    /// of [`until_applied`](Node::until_applied).
+    /// A read barrier: completes when this node has applied everything that any node had
+    /// acknowledged before the call: it has caught up, and reads with [`Consistency::Stale`] see at
+    /// least that. Costs a ReadIndex round like a linearizable read, and asks the state machine
+    /// nothing. The reply is like that of [`until_applied`](Node::until_applied).
     ///
     /// # Errors
     /// As a read with [`Consistency::Linearizable`].
@@ -454,8 +461,8 @@ impl Node {
             .map_err(ReadError::from)
     }
 
-    /// Completes when there is room for another request, after one was refused with `Busy`. So a
-    /// task can wait without trying again and again; those that wait continue in turn. Never
+    /// Waits out backpressure: completes when there is room for a request, after one got `Busy`. So
+    /// a task can wait without trying again and again; those that wait continue in turn. Never
     /// completes within the same millisecond: a node that is `Busy` needs a pause. Other callers
     /// may take the room first, so call it in a loop. Also completes when the node stops.
     ///
@@ -608,8 +615,8 @@ impl Node {
         self.inner.shared.status()
     }
 
-    /// Whether this node can serve: it is a member, has a leader, has caught up, and no work has
-    /// waited for its disk, its state machine or a commit for ten election timeouts.
+    /// A health check. This node can serve if it is a member, has a leader, has caught up, and no
+    /// work has waited for its disk, its state machine or a commit for ten election timeouts.
     ///
     /// Takes no lock, sends nothing and does not wake a quiescent group, so it can be asked for
     /// each request. The answer is about a heartbeat old. A hung disk shows only once it has a
@@ -622,8 +629,8 @@ impl Node {
         self.inner.shared.fitness()
     }
 
-    /// Reports that a thread of your program hangs on which the other nodes depend while this one
-    /// leads, or that it runs again. Call it from a watchdog; it takes no lock.
+    /// Reports that a thread of your program is stalled, or runs again. Call it from a watchdog,
+    /// for a thread on which the other nodes depend while this one leads. Takes no lock.
     ///
     /// Meanwhile the node counts as one with a [stalled state machine](Unfit::StateMachine): it
     /// hands its leadership over after an election timeout, and no transfer gives it back. It still
@@ -634,9 +641,9 @@ impl Node {
         shared.wake_all();
     }
 
-    /// Returns the age and the index of the last round of reads that a majority has confirmed. That
-    /// long ago, nothing beyond the index was committed, and no later leader was elected. So a node
-    /// that has [`applied`](Node::applied) the index is behind by that age at most.
+    /// Returns the age and the index of the last ReadIndex round that a majority has confirmed.
+    /// That long ago, nothing beyond the index was committed, and no later leader was elected. So a
+    /// node that has [`applied`](Node::applied) the index is behind by that age at most.
     ///
     /// Takes no lock. The age grows also while the node's threads hang.
     pub fn commit_bound(&self) -> Option<(Duration, Index)> {
@@ -696,8 +703,8 @@ impl Node {
     }
 
     /// Subscribes to what happens to the group on this node: leadership, members, peers, a fault.
-    /// Use it to react to each event in order, or to record them; [`watch`](Node::watch) tells what
-    /// holds now, and skips what lies in between.
+    /// Use it to react to each event in order, or to record them; [`watch`](Node::watch) has the
+    /// current state, and skips what lies in between.
     ///
     /// Each group has events of its own, so that one whose leader changes all the time pushes none
     /// of another out. [`Events::merge`] lets one thread or task follow the groups of a
@@ -752,8 +759,8 @@ impl Node {
 
 /// # Shutdown
 impl Node {
-    /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets
-    /// another node lead if this one does ([`transfer_leadership`](Node::transfer_leadership)),
+    /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests,
+    /// transfers the leadership if it leads ([`transfer_leadership`](Node::transfer_leadership)),
     /// finishes the requests in flight, flushes the log, and waits for the node's threads. What is
     /// not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends
     /// with an error. A snapshot that is being written or restored is abandoned. A

@@ -46,8 +46,8 @@ impl Node {
     /// many groups.
     ///
     /// With [`Sessions`](crate::Sessions) a client retries each command until it has its reply, and
-    /// the command counts once. The server has threads of its own, and takes one of the node's
-    /// completion queues.
+    /// the command is applied exactly once. The server has threads of its own, and takes one of the
+    /// node's completion queues.
     ///
     /// Commands reach the state machine unchecked. So `apply` has to answer an invalid one in its
     /// reply: an error would stop every node.
@@ -92,7 +92,7 @@ pub(crate) struct Served {
 /// keeps the node running, as a handle does.
 ///
 /// The port and its connections are closed when the node or the host has stopped, or when this is
-/// dropped. The clients go on at another node.
+/// dropped. The clients fail over to another node.
 #[must_use = "dropping it closes the port"]
 pub struct Server {
     addr: SocketAddr,

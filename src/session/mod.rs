@@ -111,7 +111,8 @@ pub use shared::SharedSession;
 use snapshot::Captured;
 use table::{Admission, AnswerSlot, Table};
 
-/// Wraps a state machine so that it gets each command of a session once. See the [module](self).
+/// Wraps a state machine so that it gets each command of a session exactly once: retries are
+/// deduplicated, and so idempotent. See the [module](self).
 ///
 /// Send all commands and queries through a session of this module, or `ringraft-client`.
 /// They put a [`Request`] before each, and take the verdict off each answer ([`Answer::decode`]).
@@ -135,6 +136,7 @@ use table::{Admission, AnswerSlot, Table};
 /// whole log again if there is none. The machine then has to recognise the entries that it has, and
 /// write their replies again.
 #[derive(Debug)]
+#[doc(alias("exactly_once", "idempotent", "deduplication"))]
 pub struct Sessions<S> {
     machine: S,
     table: Table,
@@ -554,9 +556,9 @@ pub struct SessionStatus {
     pub sessions: u64,
     /// Bytes of stored answers longer than 22 bytes.
     pub long_bytes: u64,
-    /// Sessions opened since the group was founded.
+    /// Sessions opened since the group's bootstrap.
     pub opened: u64,
-    /// Sessions evicted since the group was founded, because the table was full or they had
+    /// Sessions evicted since the group's bootstrap, because the table was full or they had
     /// expired.
     pub evicted: u64,
     /// Retries answered with the stored first answer, since this node started.

@@ -16,7 +16,7 @@ use crate::types::Index;
 
 const VERSION: u16 = 1;
 
-/// A state that the state machine keeps on disk, for example in a database: see
+/// An on-disk state machine, which keeps its own state, for example in a database: see
 /// [`StateMachine::durable`](crate::StateMachine::durable).
 ///
 /// The node asks for a checkpoint where it would take a snapshot of a state in memory, and then
@@ -43,6 +43,7 @@ const VERSION: u16 = 1;
 /// replies.
 ///
 /// `examples/sqlite`, `examples/store.rs` and `examples/bookings.rs` implement it.
+#[doc(alias = "on_disk_state_machine")]
 pub trait DurableState {
     /// Stores the checkpoint in place of the last one, atomically with the state after the last
     /// applied entry. Also called right before each [`snapshot`](crate::StateMachine::snapshot),

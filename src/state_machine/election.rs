@@ -35,6 +35,7 @@ type Callback = Box<dyn FnMut(Term) + Send>;
 /// # node.shutdown()?;
 /// # Ok(()) }
 /// ```
+#[doc(alias("leader_election", "fencing_token"))]
 pub struct Election {
     on_start: Callback,
     on_stop: Callback,

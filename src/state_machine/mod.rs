@@ -45,11 +45,11 @@ use crate::types::{Index, StateDigest, Term};
 /// | the command: it is unreadable, or the state does not allow it | changes nothing, writes an error of its own into the reply, and goes on with the next command | the caller gets the reply. Nothing stops |
 /// | the state machine: its disk fails, or its state contradicts itself | returns an error, or panics | the node stops with [`Fault::StateMachine`](crate::Fault::StateMachine) |
 ///
-/// The second is for what no reply can express. The command stays in the log: each node that
-/// applies it stops, also after a restart, until the code is corrected or an operator skips the
-/// command on all nodes (`ringraft repair --unsafe-skip-command`, see `docs/operating.md`). Which
-/// command fails, and what its reply says, has to be the same on every node, like all that `apply`
-/// does.
+/// The second is for what no reply can express. The command stays in the log as a poison command:
+/// each node that applies it stops, also after a restart, until the code is corrected or an
+/// operator skips the command on all nodes (`ringraft repair --unsafe-skip-command`, see
+/// `docs/operating.md`). Which command fails, and what its reply says, has to be the same on every
+/// node, like all that `apply` does.
 #[doc(alias = "fsm")]
 pub trait StateMachine: Send + 'static {
     /// Applies committed commands, in log order, each at most once after a start; those that a
@@ -85,9 +85,9 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Captures the state after the last applied command. Nothing is applied meanwhile, so this
-    /// should be quick. The returned [`CapturedState`] is written on another thread, while further
-    /// commands are applied.
+    /// Captures the state after the last applied command, for log compaction and lagging followers.
+    /// Nothing is applied meanwhile, so this should be quick. The returned [`CapturedState`] is
+    /// written on another thread, while further commands are applied.
     ///
     /// The bytes written should depend on the state only (not on the order of a hash map). Then all
     /// nodes write the same bytes at the same index, and a follower can continue a transfer from
@@ -103,7 +103,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Replaces the whole state by a [`snapshot`](StateMachine::snapshot) of this node or another
     /// one. Called at the start, and when this node lags so far behind that the other nodes have
-    /// compacted the entries it needs.
+    /// compacted the entries it needs (InstallSnapshot).
     ///
     /// All checksums were verified before. May run on another thread than `apply`, but never
     /// concurrently with another method. If the node is shut down meanwhile, reading fails: return
@@ -167,10 +167,11 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// A hash of the state after the last applied entry. The nodes compare theirs at the same
-    /// index: once or twice a second while commands arrive, and whenever the group has become idle.
-    /// A node whose digest differs from that of a majority of the voters stops with
-    /// [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes warn.
+    /// A hash of the state after the last applied entry, to detect state divergence. The nodes
+    /// compare theirs at the same index: once or twice a second while commands arrive, and whenever
+    /// the group has become idle. A node whose digest differs from that of a majority of the voters
+    /// stops with [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes
+    /// warn.
     ///
     /// The digest has to depend on the state only, whether that came from the log or from a
     /// snapshot, and on no seed or address. Nothing is applied during the call, so keep it up to
@@ -190,7 +191,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// | what happens | which settings are in force |
     /// |---|---|
-    /// | a group is founded | those of its first leader: every node gets them in [`apply`](StateMachine::apply), all with index 1 |
+    /// | a group is bootstrapped | those of its first leader: every node gets them in [`apply`](StateMachine::apply), all with index 1 |
     /// | a node joins, or becomes the leader; a backup is restored | the same as before, whatever the node is configured with |
     /// | a node is started with a command in this list that it had not the last time | the node proposes that command, until it is applied |
     ///
@@ -205,9 +206,10 @@ pub trait StateMachine: Send + 'static {
     /// The first bytes of each kind of command that the application proposes by itself, such as the
     /// address of a server at its start.
     ///
-    /// A group with only such commands, and without a snapshot, counts as unused: it yields to a
-    /// group with data that has one of its seats, and never stops one (`docs/life-cycle-rules.md`).
-    /// Called when the group opens. Default: none, so every command is a client's.
+    /// A group with only such commands, and without a snapshot, counts as unused. In a split brain
+    /// it yields to a group with data that has one of its seats, and never stops one
+    /// (`docs/life-cycle-rules.md`). Called when the group opens. Default: none, so every command
+    /// is a client's.
     fn housekeeping(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }
@@ -261,8 +263,9 @@ pub trait StateMachine: Send + 'static {
         ))
     }
 
-    /// The newest version of the commands that this code can apply. It applies all earlier ones
-    /// too. Raise it by one for a release with new commands, or with another effect of a command.
+    /// The newest version of the commands that this code can apply, for rolling upgrades. It
+    /// applies all earlier ones too. Raise it by one for a release with new commands, or with
+    /// another effect of a command.
     ///
     /// Each node announces it. When all members, learners too, are connected to the leader and have
     /// announced more than is in force, the leader appends the lowest of their versions. At that
@@ -273,6 +276,7 @@ pub trait StateMachine: Send + 'static {
     /// Until then new code has to act exactly like old code: the same effects, replies, outputs and
     /// snapshots. So `apply` refuses a command above the version *in force*, although it knows the
     /// command. Called when the group opens. Default: 0.
+    #[doc(alias = "rolling_upgrade")]
     fn newest_version(&self) -> u16 {
         0
     }

@@ -77,9 +77,10 @@ pub struct Status {
     pub last: Index,
     /// The last entry that is durable on its own disk.
     pub durable: Index,
-    /// The last entry that it knows to be committed.
+    /// The commit index: the last entry that it knows to be committed.
+    #[doc(alias = "commit_index")]
     pub committed: Index,
-    /// The last entry that its state machine has applied.
+    /// The applied index: the last entry that its state machine has applied.
     pub applied: Index,
     /// The last entry after which a majority of the voters had the same state as this node
     /// ([`StateMachine::digest`](crate::StateMachine::digest)); 0 before the first comparison since
@@ -87,9 +88,10 @@ pub struct Status {
     pub verified: Index,
     /// How often a peer had another state than this node after the same entry, or other outputs.
     pub state_mismatches: u64,
-    /// The durations of the flushes of the log, in microseconds.
+    /// The latency of the flushes of the log (`fsync`), in microseconds.
     pub flush_times: Histogram,
-    /// The number of entries that each flush made durable; 0 for one of only term and vote.
+    /// The number of entries that each flush made durable (group commit); 0 for one of only term
+    /// and vote.
     pub flush_sizes: Histogram,
     /// How many of the flushes were one direct write of the host's journal through io_uring. The
     /// others took `fdatasync`.
@@ -113,8 +115,8 @@ pub struct Status {
     pub flush_backend: &'static str,
     /// The rings between its stages.
     pub rings: Vec<RingStatus>,
-    /// Identifies the group's history. It is drawn when a new group has its first leader, and
-    /// changes when the members are reset
+    /// Identifies the group's history. It is drawn when a new group has its first leader
+    /// (bootstrap), and changes when the members are reset
     /// ([`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members)). 0 until the node has
     /// joined.
     pub founding: u64,
@@ -137,10 +139,10 @@ pub struct Status {
     pub version_held_back_by: Option<NodeId>,
     /// The members of the group.
     pub members: Members,
-    /// The founders that have not run yet. They vote only after a leader has named their
+    /// The initial members that have not run yet. They vote only after a leader has named their
     /// directories in the log.
     pub open_seats: Vec<NodeId>,
-    /// The change of the members that is in progress, if there is one.
+    /// The membership change that is in progress, if there is one.
     pub change: Option<ChangeStatus>,
     /// The peers as the leader sees them; empty on other nodes. A node that was removed stays until
     /// it knows that.
@@ -150,8 +152,9 @@ pub struct Status {
     pub hops: Vec<HopStatus>,
     /// The node's snapshots, and transfers of snapshots.
     pub snapshot: SnapshotStatus,
-    /// Whether the node lost acknowledged entries and is fetching them from its peers. Until it has
-    /// them it does not campaign, and does not compare candidates with its shortened log.
+    /// Whether the node is recovering from data loss: it lost acknowledged entries and is fetching
+    /// them from its peers. Until it has them it does not campaign, and does not compare candidates
+    /// with its shortened log.
     pub healing: bool,
     /// Whether a leader has removed the node from the group. It takes no commands and no reads but
     /// stale ones, and can be shut down. The [`members`](Status::members) are those that it knew
@@ -186,7 +189,7 @@ pub struct Status {
     pub error: Option<Fault>,
 }
 
-/// A change of the members that is in progress: how far it is, and which nodes it waits for.
+/// A membership change that is in progress: how far it is, and which nodes it waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeStatus {
@@ -198,7 +201,7 @@ pub struct ChangeStatus {
     pub awaited: Vec<NodeId>,
 }
 
-/// The phase of a change of the members.
+/// The phase of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangePhase {
@@ -252,7 +255,7 @@ impl ChangeStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedRequests {
-    /// There was no room: `Busy`.
+    /// Requests refused by backpressure: `Busy`.
     pub busy: u64,
     /// Requests that had no effect, for another reason: for example there was no leader.
     pub refused: u64,
@@ -335,7 +338,7 @@ pub struct SnapshotStatus {
     pub damage: Option<String>,
 }
 
-/// Damage that a node has found on its disk, at its start and by scrubs
+/// Corruption that a node has found on its disk, at its start and by scrubs
 /// ([`Builder::scrub_every`](crate::Builder::scrub_every)), and the repairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -398,7 +401,8 @@ impl Repairs {
     }
 }
 
-/// Why a node is excluded: its data directory does not fit its group.
+/// Why a node is excluded (fenced off): its data directory does not fit its group, as after a split
+/// brain or a lost volume.
 ///
 /// The node takes no part in elections, acknowledges nothing, answers no request and gives no
 /// backup, because a vote or an answer from this directory could contradict those of the group. The
@@ -406,6 +410,7 @@ impl Repairs {
 /// `ringraft repair --resume` does. Its text says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "split_brain")]
 pub struct Exclusion {
     /// The peer that refused it first; `None` if the file `excluded` is damaged.
     pub by: Option<NodeId>,
@@ -425,10 +430,11 @@ pub struct Exclusion {
 pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     OtherDirectory,
-    /// The node's group is not settled, and shares a seat with another one (`docs/life-cycle.md`).
+    /// Split brain: the node's group is not settled, and shares a seat with another one
+    /// (`docs/life-cycle.md`).
     FoundedOver,
-    /// An entry that is committed here differs from the one that the peer has committed as the
-    /// leader; or one has the same index and term as another entry of the leader.
+    /// Log divergence: an entry that is committed here differs from the one that the peer has
+    /// committed as the leader; or one has the same index and term as another entry of the leader.
     Diverged {
         /// The entry.
         index: Index,
@@ -523,7 +529,8 @@ impl SnapshotStatus {
 pub struct PeerStatus {
     /// The peer's id.
     pub id: NodeId,
-    /// The last entry known to be durable on it.
+    /// The match index: the last entry known to be durable on it.
+    #[doc(alias = "match_index")]
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,

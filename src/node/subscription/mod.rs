@@ -80,6 +80,7 @@ impl Node {
 /// start has overwritten them, and then [`Stopped`](SubscribeError::Stopped).
 ///
 /// Reading may block while the disk fetches entries that have left the page cache.
+#[doc(alias("cdc", "change_feed"))]
 pub struct Subscription {
     reader: FeedReader,
     hold_name: Option<Box<str>>,
