@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use redis::{RedisResult, Value};
 
@@ -388,6 +389,42 @@ fn disk_use_is_bounded() {
     assert_same_state(&cluster);
 }
 
+/// Prints the status and the threads of all servers if the test fails. The logs do not tell why a
+/// follower has no snapshot: they show one offer in ten seconds, and no progress of a transfer.
+struct FailureReport<'a>(&'a Cluster);
+
+impl Drop for FailureReport<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            // Two samples tell a slow transfer from a stuck one.
+            self.print();
+            std::thread::sleep(Duration::from_secs(2));
+            self.print();
+        }
+    }
+}
+
+impl FailureReport<'_> {
+    fn print(&self) {
+        for id in self.0.running() {
+            // The threads come first, since a request wakes some of them.
+            println!("--- server {id}: thread, wait channel, ns running, ns runnable, time slices");
+            let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.pid(id)));
+            for thread in threads.into_iter().flatten().flatten() {
+                let read = |name: &str| std::fs::read_to_string(thread.path().join(name));
+                let fields = ["comm", "wchan", "schedstat"].map(|it| read(it).unwrap_or_default());
+                println!("{}", fields.join(" ").replace('\n', ""));
+            }
+            let info: RedisResult<String> = self
+                .0
+                .connect(id)
+                .and_then(|mut connection| redis::cmd("INFO").query(&mut connection));
+            let info = info.unwrap_or_else(|error| error.to_string());
+            println!("--- server {id}: INFO\n{}", info.replace('\r', ""));
+        }
+    }
+}
+
 #[test]
 fn a_follower_releases_the_memory_of_replaced_states() {
     if !cfg!(target_os = "linux") {
@@ -395,6 +432,7 @@ fn a_follower_releases_the_memory_of_replaced_states() {
     }
     let cluster =
         Cluster::start_with_args(2, &["--trailing-entries=0", "--learners=2", "--no-sync"]);
+    let _report = FailureReport(&cluster);
     let memory_kib = |id| -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id)));
         let status = status.expect("it runs");
@@ -405,7 +443,7 @@ fn a_follower_releases_the_memory_of_replaced_states() {
     cluster.until_caught_up();
     for restored in 1..=2 {
         cluster.pause(2);
-        fill(&cluster, 1, 1, 200); // More than its connection holds.
+        fill(&cluster, 1, 1, 200); // More than `max_inflight_bytes`.
         let missed = cluster.info(1).expect("it answers").number("last");
         fill(&cluster, 1, 1, 75); // Completes the segment.
         until(
