@@ -73,7 +73,7 @@ fn check_replacement(groups: &BTreeMap<u32, Survey>, old: u32, new: u32) -> Resu
     )))
 }
 
-fn warn_of_silent(survey: &Survey) {
+pub(super) fn warn_of_silent(survey: &Survey) {
     for (addr, why) in &survey.silent {
         all::tell(format_args!(
             "ringraft: {addr} does not answer, so groups that no other node has are left out: {why}"

@@ -204,6 +204,19 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
     says(&fleet, "--zone a=1,2", 1, "node 3 is in no zone");
     says(
         &fleet,
+        "--zone a=1 --zone b=2 --zone c=3,9",
+        1,
+        "node 9 of zone c is unknown: the known hosts are 1, 2, 3.",
+    );
+    // A drain that is repeated after it has emptied the host.
+    says(
+        &fleet,
+        "--zone a=1 --zone b=2 --zone c=3,9 --drain 9",
+        0,
+        "node 9 of --drain is unknown: the known hosts are 1, 2, 3.",
+    );
+    says(
+        &fleet,
         "--zone a=1,2 --zone b=2,3",
         2,
         "node 2 is in two zones",
@@ -217,8 +230,10 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
     says(&fleet, &format!("--add {wrong}"), 1, "not node 5");
     let taken = format!("--add 2={}", fleet.addr(4));
     says(&fleet, &taken, 1, "not node 2");
-    // A host of an earlier release reports the same.
     fleet.kill(4);
+    let peers = format!("--peers {},{}", fleet.addr(1), fleet.addr(4));
+    says(&fleet, &peers, 0, "does not answer, so groups");
+    // A host of an earlier release reports the same.
     fleet.start_bare(4);
     says(
         &fleet,

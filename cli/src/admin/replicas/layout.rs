@@ -9,7 +9,7 @@ use ringraft::admin::{AdminError, GroupReport, Hosts, MemberReport, Survey};
 use super::ReplicaArgs;
 use super::planner::{Group, Host};
 use crate::admin::retry;
-use crate::admin::selection::settled_leader;
+use crate::admin::selection::{settled_leader, warn_of_silent};
 
 /// The priority that marks the learner of a move. It is part of the members, so a later run tells
 /// such a learner from the operator's own, whichever process has been killed. The new voter gets
@@ -26,6 +26,8 @@ pub(super) struct Layout {
     pub(super) hosts: Vec<Host>,
     pub(super) groups: Vec<Group>,
     pub(super) draining: BTreeSet<u32>,
+    /// The hosts that answer, are members of a group, or are in `--add`.
+    pub(super) known: BTreeSet<u32>,
     /// The addresses of the hosts that answer and accept replicas. Only these open or delete one.
     pub(super) addrs: BTreeMap<u32, String>,
     /// Why a group cannot move.
@@ -63,6 +65,7 @@ impl Layout {
                 break;
             }
         }
+        warn_of_silent(&survey);
         let mut surveys = survey.by_group();
         settle(&mut hosts.fork(), &mut surveys, timeout);
         Self::new(&survey, surveys, wishes)
@@ -75,6 +78,11 @@ impl Layout {
     ) -> Result<Self, AdminError> {
         let staying = staying_hosts(&surveys, wishes);
         let draining = BTreeSet::from_iter(wishes.drain.iter().copied());
+        let mut known = BTreeSet::from_iter(survey.hosts.keys().chain(staying.keys()).copied());
+        for (group, part) in &surveys {
+            known.extend(members(part, *group).iter().map(|member| member.id));
+        }
+        check_zones(wishes, &known)?;
         let mut addrs = BTreeMap::new();
         for node in survey.hosts.keys().filter(|node| is_ready(survey, **node)) {
             let addr = staying.get(node).map(String::as_str).or(survey.addr(*node));
@@ -91,11 +99,11 @@ impl Layout {
                     "node {id} is in no zone: name every host that stays in a --zone. Nothing was moved"
                 )));
             }
-            let known = zones.iter().position(|known| *known == zone);
-            zones.extend(known.is_none().then_some(zone));
+            let index = zones.iter().position(|other| *other == zone);
+            zones.extend(index.is_none().then_some(zone));
             hosts.push(Host {
                 id,
-                zone: known.unwrap_or(zones.len() - 1),
+                zone: index.unwrap_or(zones.len() - 1),
                 is_draining,
                 is_down: !survey.hosts.contains_key(&id),
             });
@@ -120,11 +128,34 @@ impl Layout {
             hosts,
             groups: groups.collect(),
             draining,
+            known,
             addrs,
             pinned,
             surveys,
         })
     }
+}
+
+/// Refuses a zone with an unknown host. One of `--drain` may be unknown, because the command is
+/// repeated after that host has lost its last replica.
+fn check_zones(wishes: &ReplicaArgs, known: &BTreeSet<u32>) -> Result<(), AdminError> {
+    let is_unknown = |node: &&u32| !known.contains(*node) && !wishes.drain.contains(*node);
+    for zone in &wishes.zones {
+        if let Some(node) = zone.hosts.iter().find(is_unknown) {
+            return Err(AdminError::Refused(format!(
+                "node {node} of zone {} is unknown: the known hosts are {}. Correct the id, or name a new host in --add. \
+                 Nothing was moved",
+                zone.name,
+                list(known)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The ids, separated by commas.
+pub(super) fn list(nodes: &BTreeSet<u32>) -> String {
+    Vec::from_iter(nodes.iter().map(u32::to_string)).join(", ")
 }
 
 pub(super) fn is_incoming(member: &MemberReport) -> bool {

@@ -241,10 +241,13 @@ impl Plan {
                      before it is used again",
                     host.id
                 ));
-            } else if host.is_down {
+            } else if !layout.known.contains(&host.id) {
+                // A repeated drain has to succeed, and nothing tells it from a mistyped one.
                 remarks.push(format!(
-                    "node {} is in none of the groups found, and was not reached; if it runs, name it in --peers, so that all its replicas are found",
-                    host.id
+                    "node {} of --drain is unknown: the known hosts are {}. It is drained already, or the id is wrong; if it runs, \
+                     name it in --peers, so that all its replicas are found",
+                    host.id,
+                    layout::list(&layout.known)
                 ));
             }
         }
