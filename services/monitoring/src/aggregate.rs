@@ -142,10 +142,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_alert_needs_a_metric_that_is_left_out() {
+    fn no_alert_or_panel_needs_a_metric_that_is_left_out() {
         let alerts = include_str!("../alerts.yml");
+        // The list of groups may be empty: then the dashboard offers only all groups.
+        let dashboard = include_str!("../grafana.json").lines();
+        let panels = String::from_iter(dashboard.filter(|line| line.contains("\"expr\"")));
+        assert!(panels.contains("ringraft_is_leader"));
         for family in FAMILIES.iter().filter(|it| matches!(it.merge, Merge::Omit)) {
             assert!(!alerts.contains(family.name), "{}", family.name);
+            assert!(!panels.contains(family.name), "{}", family.name);
         }
     }
 }

@@ -214,7 +214,7 @@ pub(crate) const FAMILIES: &[Family] = &[
     family("ringraft_snapshots_restored", Counter, "Snapshots received and restored",
         Total, |status, out| out.value(status.snapshot.restored)),
     family("ringraft_snapshot_taken_timestamp_seconds", Gauge, "When the last snapshot was taken, 0 for never",
-        Omit, |status, out| out.value(status.snapshot.taken_unix_us.unwrap_or(0) / 1_000_000)),
+        Fold(earliest), |status, out| out.value(status.snapshot.taken_unix_us.unwrap_or(0) / 1_000_000)),
     family("ringraft_snapshot_failing", Gauge, "1 while taking, transferring, restoring or pruning a snapshot fails",
         Trouble(|status| status.snapshot.error.is_some()),
         |status, out| out.value(status.snapshot.error.is_some())),
@@ -226,6 +226,11 @@ pub(crate) const FAMILIES: &[Family] = &[
 
 fn holds_format_back(status: &Status) -> bool {
     status.role == Role::Leader && status.common_format_level < status.format_level
+}
+
+/// The earlier of two times, of which 0 means never.
+fn earliest(a: u64, b: u64) -> u64 {
+    if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
 }
 
 /// The batches that took over 65 ms, the last limit of a bucket below that of the alert.

@@ -137,3 +137,22 @@ fn a_total_does_not_fall_when_a_group_leaves_or_is_opened_again() {
     assert_has(&host.after(|it| it[0].state_mismatches = 6), &total(16));
     assert_has(&host.after(|it| it[1].state_mismatches = 2), &total(18));
 }
+
+#[test]
+fn the_time_of_the_last_snapshot_is_the_earliest_of_the_groups_that_have_taken_one() {
+    let host = Scraped::new(4);
+    let time = |seconds: u64| {
+        format!("ringraft_snapshot_taken_timestamp_seconds{{node=1,group=all}} {seconds}")
+    };
+    let series = host.after(|groups| {
+        groups
+            .iter_mut()
+            .for_each(|it| it.snapshot.taken_unix_us = None);
+    });
+    assert_has(&series, &time(0));
+    let series = host.after(|groups| {
+        groups[1].snapshot.taken_unix_us = Some(9_000_000);
+        groups[2].snapshot.taken_unix_us = Some(7_000_000);
+    });
+    assert_has(&series, &time(7));
+}

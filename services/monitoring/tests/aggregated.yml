@@ -47,3 +47,17 @@ tests:
           - { labels: '{alertname="RingraftStatesDiffer", group="all"}', value: 1 }
           - { labels: '{alertname="RingraftOverloaded", group="all", cluster_id="a"}', value: 1 }
       - { eval_time: 90m, expr: ALERTS, exp_samples: [] }
+
+  - name: a slow group counts once in the total of its host, which stays below the limit
+    interval: 1m
+    input_series:
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="all", le="0.001"}', values: 0+992x20 }
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="all", le="1.001"}', values: 0+1000x20 }
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="all", le="+Inf"}', values: 0+1000x20 }
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="7", le="0.001"}', values: 0+0x20 }
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="7", le="1.001"}', values: 0+8x20 }
+      - { series: 'ringraft_apply_seconds_bucket{job="j", instance="1", node="1", group="7", le="+Inf"}', values: 0+8x20 }
+    promql_expr_test:
+      - eval_time: 19m
+        expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="RingraftSlowStateMachine", group="7"}', value: 1 }]

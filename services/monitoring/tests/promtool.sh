@@ -1,18 +1,28 @@
 #!/usr/bin/env bash
-# Lets Prometheus parse the queries of the dashboard and the alert rules, and test the alerts. The
-# argument is the path of `promtool`.
+# Lets Prometheus parse and test the queries of the dashboard and the alert rules. The argument is
+# the path of `promtool`.
 set -euo pipefail
 promtool=${1:-promtool} tests=$(dirname "$0")
 
-rules=$(mktemp)
-trap 'rm "$rules"' EXIT
+# Prints a rule for each query of the dashboard, with the title of its panel as a label. The
+# arguments are the name of the rules, and the value of the variable `group`.
+panels() {
+  grep -oE '"(title|expr)": *"([^"\\]|\\.)*"' "$tests/../grafana.json" |
+    sed "s/[$]__rate_interval/5m/g; s/[$]group/$2/g" |
+    awk -v name="$1" '
+      /^"title"/ { title = $0; next }
+      { print "  {record: " name ", labels: {" title ", query: \"" NR "\"}, " $0 "}," }'
+}
+
+dir=$(mktemp -d)
+trap 'rm -r "$dir"' EXIT
+cp "$tests/dashboard.yml" "$dir"
 {
   echo 'groups: [{name: dashboard, rules: ['
-  # shellcheck disable=SC2016 # These are Grafana's variables.
-  grep -oE '"expr": *"([^"\\]|\\.)*"' "$tests/../grafana.json" | sed 's/$__rate_interval/5m/g; s/$group/0/g' |
-    awk '{ print "  {record: query_" NR ", " $0 "}," }'
+  panels all_groups '.*'
+  panels group_7 7
   echo '  ]}]'
-} >"$rules"
+} >"$dir/panels.yml"
 
-"$promtool" check rules "$rules" "$tests/../alerts.yml"
-"$promtool" test rules "$tests/alerts.yml" "$tests/every_alert.yml" "$tests/aggregated.yml"
+"$promtool" check rules "$dir/panels.yml" "$tests/../alerts.yml"
+"$promtool" test rules "$dir/dashboard.yml" "$tests/alerts.yml" "$tests/every_alert.yml" "$tests/aggregated.yml"

@@ -14,6 +14,7 @@ type Metrics = Vec<(String, String)>;
 fn metrics() -> Metrics {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Collector::new(Vec::new)));
+    registry.register_collector(Box::new(Collector::aggregated(Vec::new)));
     registry.register_collector(Box::new(ServerMetrics::new(Vec::new)));
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry).expect("a string takes everything");
