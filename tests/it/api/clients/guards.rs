@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use ringraft::{Guard, ServeOptions, TlsFiles};
-use ringraft_client::{Consistency, Error, Options};
+use ringraft_client::{Client, Cluster, Consistency, Error, Options};
 use test_support::authority::Authority;
 
+use super::groups::Shards;
 use super::{Service, count, echo, outcome, total};
 
 fn file(dir: &Path, text: String) -> PathBuf {
@@ -36,11 +37,11 @@ fn tls(dir: &Path, name: &str, issuer: &Authority, trusted: &Authority, cluster:
 }
 
 fn assert_refused(service: &Service, guard: Guard, says: &str) {
-    let result = outcome(
-        service
-            .client_with(Options::new().guard(guard))
-            .propose(b"+"),
-    );
+    assert_client_refused(&service.client_with(Options::new().guard(guard)), says);
+}
+
+fn assert_client_refused(client: &Client, says: &str) {
+    let result = outcome(client.propose(b"+"));
     assert!(
         matches!(&result, Err(Error::Refused(why)) if why.contains(says)),
         "{says}: {result:?}"
@@ -118,4 +119,50 @@ fn with_tls_both_sides_check_the_certificate_of_the_other() {
     );
     assert!(pending.into_iter().map(count).eq(1..=150));
     assert_eq!(total(&client), 150);
+}
+
+#[test]
+fn the_groups_of_a_cluster_share_one_connection_with_tls() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (dir, ours, other) = (dir.path(), Authority::new(), Authority::new());
+    let options = ServeOptions::new().guard(tls(dir, "node-1.shop", &ours, &ours, "shop"));
+    let shards = Shards::start([1], &options);
+    let _nodes = [1, 2].map(|id| shards.open(id, &[0]));
+    let cluster_with = |guard: Guard| {
+        Cluster::new(&shards.addresses, &Options::new().guard(guard)).expect("a client")
+    };
+
+    // The frames of both groups alternate, and overfill the buffers of TLS in both directions.
+    let cluster = cluster_with(tls(dir, "ada", &ours, &ours, "shop"));
+    let clients = [1, 2].map(|id| cluster.group(id));
+    let pending = clients
+        .each_ref()
+        .map(|client| Vec::from_iter((0..20).map(|_| client.propose(&[7; 60_000]))));
+    let reads = clients
+        .each_ref()
+        .map(|client| client.read(b"1000000", Consistency::Linearizable));
+    for of_group in pending {
+        assert!(of_group.into_iter().map(count).eq(1..=20));
+    }
+    for read in reads {
+        assert_eq!(outcome(read).expect("a reply").bytes.len(), 1_000_000);
+    }
+    assert_eq!(shards.servers[0].connections(), 1);
+
+    for (guard, says) in [
+        (
+            tls(dir, "ada", &other, &ours, "shop"),
+            "does not know the authority",
+        ),
+        (tls(dir, "ada", &ours, &other, "shop"), "from an authority"),
+        (
+            tls(dir, "ada", &ours, &ours, "bank"),
+            "does not name node-1",
+        ),
+        (key(dir, "c"), "protected by TLS"),
+    ] {
+        let refused = cluster_with(guard);
+        assert_client_refused(&refused.group(1), says);
+    }
+    assert_eq!(clients.each_ref().map(total), [20, 20]);
 }
