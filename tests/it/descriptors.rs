@@ -124,6 +124,13 @@ fn too_many_groups() {
             .one_of_many()
     };
     let open = |group| builder(group).start(Nothing);
+    // Closed connections free low numbers, which say nothing about the higher ones.
+    let mut taken = Vec::from_iter((0..200).map_while(|_| File::open("/").ok()));
+    taken.drain(..3);
+    let refused = open(0).expect_err("only three descriptors are free");
+    assert!(refused.to_string().contains("nearly all"), "{refused}");
+    drop(taken);
+
     let at_once = Builder::start_all((0..50).map(|group| (builder(group), Nothing)));
     let mut nodes = Vec::from_iter(at_once.into_iter().map(|it| it.expect("it fits")));
     let (group, refused) = (50..100)

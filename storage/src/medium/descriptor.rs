@@ -62,13 +62,25 @@ pub fn descriptor_limit() -> Option<u64> {
 }
 
 /// A lower bound of the descriptors that this process has open, at a cost that does not grow with
-/// them: a new descriptor gets the lowest free number. `None` if it is unknown.
+/// them. It is exact unless closed files have left many gaps. `None` if it is unknown.
 #[doc(hidden)]
 pub fn descriptors_in_use() -> Option<u64> {
-    match fs::File::open("/") {
-        Ok(probe) => u64::try_from(probe.as_raw_fd()).ok(),
-        Err(error) => descriptor_limit().filter(|_| is_own_limit(&error)),
+    const MAX_GAPS: RawFd = 64;
+    let probe = match fs::File::open("/") {
+        Ok(probe) => probe,
+        Err(error) => return descriptor_limit().filter(|_| is_own_limit(&error)),
+    };
+    // A new descriptor gets the lowest free number, from a given one on. So all numbers between
+    // two such descriptors are in use.
+    let (mut next, mut free) = (probe.as_raw_fd() + 1, 1);
+    while free < MAX_GAPS {
+        match rustix::io::fcntl_dupfd_cloexec(&probe, next) {
+            Ok(copy) => (next, free) = (copy.as_raw_fd() + 1, free + 1),
+            Err(Errno::MFILE) => return Some(descriptor_limit()?.saturating_sub(free as u64)),
+            Err(_) => break, // `next` is the limit.
+        }
     }
+    u64::try_from(next - free).ok()
 }
 
 /// Whether the process (`EMFILE`) or the system (`ENFILE`) has no descriptor left. That may pass.
