@@ -6,10 +6,13 @@
 //!
 //! | it wants to | while another thread has the state |
 //! |---|---|
-//! | submit a round | the holder does that |
+//! | submit a round | the holder does that, or wakes the journal's thread |
 //! | report the end of a direct write | the holder does that |
 //! | add the flush of a log | the holder wakes the log, whose next poll tries again |
 //! | know whether a flush may overlap, or a journal exists | it reads a watermark |
+//!
+//! A thread that has waited for the state begins no direct write when it releases it. It may flush
+//! a file next, and the kernel posts the end of a write only once its submitter runs again.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,6 +48,8 @@ pub(super) struct GatheredLock<'a, D: Dir> {
     held: Option<MutexGuard<'a, Gathered<D::File>>>,
     /// It belongs to [`Core::make_due_passes`], which goes on by itself.
     is_pass: bool,
+    /// This thread may begin a direct write for others.
+    may_write: bool,
 }
 
 impl<F> SharedState<F> {
@@ -89,28 +94,34 @@ impl<D: Dir> Core<D> {
 
     /// Takes the state, unless another thread has it.
     pub(super) fn try_gathered(&self) -> Option<GatheredLock<'_, D>> {
-        Some(self.hold(self.state.gathered.try_take()?, false))
+        Some(self.hold(self.state.gathered.try_take()?, true))
     }
 
     fn hold<'a>(
         &'a self,
         mut held: MutexGuard<'a, Gathered<D::File>>,
-        is_pass: bool,
+        may_write: bool,
     ) -> GatheredLock<'a, D> {
         self.write_back.report(&mut held);
         GatheredLock {
             core: self,
             held: Some(held),
-            is_pass,
+            is_pass: false,
+            may_write,
         }
     }
 
     /// Begins a round with what the logs have asked for, at once or when those in flight let it.
     pub(super) fn submit(&self) {
+        self.submit_as(true);
+    }
+
+    /// Without `may_write`, leaves a direct write to the journal's thread.
+    pub(super) fn submit_as(&self, may_write: bool) {
         if self.state.needs_submit.load(Ordering::Relaxed) {
             self.state.is_submitted.store(true, Ordering::Relaxed);
             self.state.gathered.request();
-            self.make_due_passes();
+            self.make_due_passes(may_write);
         }
     }
 
@@ -127,7 +138,7 @@ impl<D: Dir> Core<D> {
         let sent = self.state.handed.send(handed);
         sent.expect("the state has the receiver");
         self.state.gathered.request();
-        self.make_due_passes();
+        self.make_due_passes(true);
     }
 
     /// Has a log woken when the state was released.
@@ -144,10 +155,11 @@ impl<D: Dir> Core<D> {
     }
 
     /// Does the work that was requested, until there is none or another thread has the state.
-    fn make_due_passes(&self) {
+    fn make_due_passes(&self, may_write: bool) {
         let (mut reported, mut deferred) = (None, Vec::<Arc<Ticket>>::new());
         while let Some(held) = self.state.gathered.take_due() {
-            let mut gathered = self.hold(held, true);
+            let mut gathered = self.hold(held, may_write);
+            gathered.is_pass = true;
             gathered.flights.spare.extend(reported.take());
             while let Ok(handed) = gathered.handed.try_recv() {
                 match handed {
@@ -188,8 +200,15 @@ impl<D: Dir> Core<D> {
                 wakes |= gathered.writing() == Writing::Direct && !gathered.round.has_only_writes();
             }
         }
-        if begins {
+        if begins && gathered.may_write {
             self.begin_due(gathered, wakes);
+        } else if begins {
+            // Otherwise the end of the running write begins the round, or the next submission.
+            wakes |= gathered.is_due && gathered.writing() == Writing::Nothing;
+            drop(gathered);
+            if wakes {
+                self.wake_thread();
+            }
         }
         None
     }
@@ -214,7 +233,7 @@ impl<D: Dir> Drop for GatheredLock<'_, D> {
         self.core.state.publish(self);
         self.held = None;
         if !self.is_pass && !std::thread::panicking() {
-            self.core.make_due_passes();
+            self.core.make_due_passes(self.may_write);
         }
     }
 }

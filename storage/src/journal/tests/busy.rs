@@ -75,11 +75,51 @@ impl Host {
 }
 
 #[test]
-fn the_holder_begins_a_round_that_was_submitted_meanwhile() {
+fn a_holder_that_may_block_next_leaves_a_submitted_round_to_the_thread() {
     let mut host = Host::journaled();
     assert!(host.begin());
     let core = host.core();
     let held = core.gathered();
+    host.journal.submit();
+    drop(held);
+    assert_eq!(host.journal.direct_writes(), 0);
+    assert!(core.is_writing_directly(), "a caller has to go on reaping");
+    core.run_until_asleep();
+    assert_eq!(host.journal.direct_writes(), 1);
+}
+
+#[test]
+fn a_round_that_such_a_holder_has_left_begins_when_the_running_write_ends() {
+    let mut host = Host::journaled();
+    assert!(host.begin());
+    host.journal.submit();
+    assert!(host.begin());
+    let core = host.core();
+    let held = core.gathered();
+    host.journal.submit();
+    drop(held);
+    assert_eq!(host.journal.direct_writes(), 1);
+    host.journal.end_direct_write(0);
+    assert_eq!(host.poll(), FlushState::Done);
+    assert_eq!(host.journal.direct_writes().count_ones(), 1);
+}
+
+#[test]
+fn a_thread_that_waits_without_reaping_begins_no_direct_write() {
+    let mut host = Host::journaled();
+    assert!(host.begin());
+    host.core().wait(|| true, false);
+    assert_eq!(host.journal.direct_writes(), 0);
+    host.core().run_until_asleep();
+    assert_eq!(host.journal.direct_writes(), 1);
+}
+
+#[test]
+fn a_holder_that_appends_begins_a_round_that_was_submitted_meanwhile() {
+    let mut host = Host::journaled();
+    assert!(host.begin());
+    let core = host.core();
+    let held = core.try_gathered().expect("it is free");
     host.journal.submit();
     assert!(core.is_writing_directly(), "a caller has to go on reaping");
     assert_eq!(held.writing(), Writing::Nothing);
