@@ -186,3 +186,29 @@ fn a_log_that_waits_begins_its_deferred_flush() {
         assert_eq!(core.flushing.load(Ordering::Relaxed), 0);
     }
 }
+
+#[test]
+fn a_deferred_flush_leaves_the_flag_to_the_next_one() {
+    let mut host = Host::new();
+    let core = host.core();
+    while !core.gathered().is_in_use() {
+        host.group.commit(1, 8).expect("durable");
+        core.run_until_asleep();
+    }
+    let meta = |host: &Host| {
+        let file = host.memory.open("group-1/meta").expect("it exists");
+        let mut bytes = vec![0; file.length().expect("it is open") as usize];
+        file.read_at(0, &mut bytes).expect("read");
+        bytes
+    };
+    let held = core.gathered();
+    assert!(host.begin());
+    drop(held);
+    let before = meta(&host);
+    while host.poll() != FlushState::Done {}
+    assert!(meta(&host) == before, "a poll has written the meta file");
+    host.group.commit(1, 8).expect("durable");
+    assert!(meta(&host) != before, "the next flush sets the flag");
+    host.group.commit(1, 8).expect("durable");
+    assert_eq!(host.group.log.direct_flushes(), 1);
+}
