@@ -68,7 +68,18 @@ impl Env {
         flush: FlushBackend,
         journal: JournalOptions,
     ) -> io::Result<Env> {
-        let flusher = Arc::new(FlushService::start(flush)?);
+        Env::start_on(directory, flush, journal, None)
+    }
+
+    /// For tests: as `start_with`, and `release` replaces that of the running kernel.
+    #[doc(hidden)]
+    pub fn start_on(
+        directory: impl Into<PathBuf>,
+        flush: FlushBackend,
+        journal: JournalOptions,
+        release: Option<&str>,
+    ) -> io::Result<Env> {
+        let flusher = Arc::new(FlushService::start_on(flush, release)?);
         let disks = DiskEnv::with_flusher(flusher.clone());
         let journal = Journal::start(disks.disk(directory), journal)?;
         Ok(Env {

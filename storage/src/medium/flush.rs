@@ -26,6 +26,15 @@ pub(crate) enum FlushService {
 
 impl FlushService {
     pub(crate) fn start(backend: FlushBackend) -> io::Result<FlushService> {
+        Self::start_on(backend, None)
+    }
+
+    /// `release` replaces that of the running kernel.
+    #[cfg_attr(
+        not(all(target_os = "linux", feature = "io-uring")),
+        expect(unused_variables, reason = "only io_uring depends on the kernel")
+    )]
+    pub(crate) fn start_on(backend: FlushBackend, release: Option<&str>) -> io::Result<Self> {
         let backend = match (backend, std::env::var("RINGRAFT_FLUSH").as_deref()) {
             (FlushBackend::Auto, Ok("uring")) => FlushBackend::Uring,
             (FlushBackend::Auto, Ok("thread")) => FlushBackend::Thread,
@@ -33,7 +42,7 @@ impl FlushService {
         };
         if backend != FlushBackend::Thread {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
-            match Uring::start() {
+            match Uring::start(release) {
                 Ok(uring) => return Ok(FlushService::Uring(Arc::new(uring))),
                 // The kernel has no io_uring, or a seccomp filter or sysctl forbids it. Use the
                 // thread.
@@ -66,7 +75,8 @@ impl FlushService {
         }
     }
 
-    /// `None` without io_uring: a thread that waits for a direct write saves nothing.
+    /// `None` without io_uring: a thread that waits for a direct write saves nothing. Also
+    /// `None` if the kernel needs a submitter, and no thread can be started.
     pub(crate) fn direct_writer(
         &self,
         on_written: OnWritten,
@@ -74,6 +84,7 @@ impl FlushService {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             FlushService::Uring(uring) => {
+                uring.allow_writes().ok()?;
                 Some(Box::new(UringWriter::new(uring.clone(), on_written)))
             }
             FlushService::Thread(_) => {
@@ -131,6 +142,16 @@ impl FlushService {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             FlushService::Uring(_) => "io_uring",
             FlushService::Thread(_) => "thread",
+        }
+    }
+}
+
+impl Drop for FlushService {
+    fn drop(&mut self) {
+        match self {
+            #[cfg(all(target_os = "linux", feature = "io-uring"))]
+            FlushService::Uring(uring) => uring.end_writes(),
+            FlushService::Thread(_) => {}
         }
     }
 }

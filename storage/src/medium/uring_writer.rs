@@ -99,7 +99,10 @@ mod tests {
     fn write_at(offset: u64) -> Option<(WriteOutcome, DiskFile)> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = Disk::new(dir.path()).create("f", 16384).expect("created");
-        let Some(uring) = Uring::start().ok().filter(|_| file.takes_direct_writes()) else {
+        let Some(uring) = Uring::start(Some("7.3.0"))
+            .ok()
+            .filter(|_| file.takes_direct_writes())
+        else {
             skip("the temporary directory has no direct writes through io_uring");
             return None;
         };

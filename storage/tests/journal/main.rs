@@ -31,6 +31,9 @@ const JOURNAL: JournalOptions = JournalOptions {
     from_logs: 4,
 };
 
+/// Kernels on which the caller submits a direct write, and on which a thread does that.
+const RELEASES: [&str; 2] = ["7.3.0", "6.1.0"];
+
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
@@ -105,12 +108,17 @@ fn flush(env: &Env, logs: &mut [Log<SharedDisk>]) {
 #[test]
 #[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn a_short_flush_allocates_nothing_flushes_the_cache_of_the_disk_and_survives_a_power_cut() {
+    RELEASES.into_iter().for_each(check_short_flushes);
+}
+
+fn check_short_flushes(release: &str) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let new = || Volume::new(&dir.path().join("image"), EXT4, WRITE_BACK);
     let Some(mounted) = has_io_uring().then(new).flatten() else {
         return;
     };
-    let env = Env::start_with(mounted.path(), FlushBackend::Uring, JOURNAL).expect("a flusher");
+    let env = Env::start_on(mounted.path(), FlushBackend::Uring, JOURNAL, Some(release));
+    let env = env.expect("a flusher");
     let mut logs = [open(&env, mounted.path(), 1).0];
     let (mut direct, mut allocating) = (0, 0);
     // Both files of the journal are used again.

@@ -14,23 +14,23 @@ const BLOCK: usize = 4096;
 #[test]
 #[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn on_ext4() {
-    survives_holes(EXT4);
+    (RELEASES.into_iter()).for_each(|release| survives_holes(EXT4, release));
 }
 
 #[test]
 #[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn on_xfs() {
-    survives_holes(XFS);
+    (RELEASES.into_iter()).for_each(|release| survives_holes(XFS, release));
 }
 
-fn survives_holes(kind: Kind) {
+fn survives_holes(kind: Kind, release: &str) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let [image, cut] = ["image", "cut"].map(|name| dir.path().join(name));
     let new = || Volume::new(&image, kind, WRITE_BACK);
     let Some(volume) = has_io_uring().then(new).flatten() else {
         return;
     };
-    let (durable, rounds) = cut_with_rounds_in_flight(&volume, &cut);
+    let (durable, rounds) = cut_with_rounds_in_flight(&volume, &cut, release);
     drop(volume);
     // The bytes that the newest three rounds keep.
     for kept in [[BLOCK, 0, BLOCK], [BLOCK, BLOCK, 512], [512, BLOCK, 0]] {
@@ -54,8 +54,9 @@ fn survives_holes(kind: Kind) {
 }
 
 /// Returns the durable index, and the offsets of the overlapping rounds in the image.
-fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path) -> (u64, Vec<u64>) {
-    let env = Env::start_with(volume.path(), FlushBackend::Uring, JOURNAL).expect("a flusher");
+fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u64, Vec<u64>) {
+    let env = Env::start_on(volume.path(), FlushBackend::Uring, JOURNAL, Some(release));
+    let env = env.expect("a flusher");
     let (gate, mut options) = (Arc::new(Mutex::new(())), Options::default());
     let of_callback = gate.clone();
     options.on_complete = Some(Arc::new(move || drop(of_callback.lock())));

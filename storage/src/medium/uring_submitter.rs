@@ -1,0 +1,132 @@
+//! The submitter: a thread that submits direct writes where a freeze could deadlock their caller.
+//!
+//! A write holds the freeze protection of its file system. From commit b000145e9907 (Linux 6.1, and
+//! backports) to 796aa0547557 (7.3), only the thread that has submitted a direct write releases it,
+//! in task work. That does not run during an uninterruptible sleep:
+//!
+//! 1. A thread submits a direct write.
+//! 2. `fsfreeze`, or a snapshot of the volume, begins and waits for the write.
+//! 3. The thread writes any file there, and sleeps uninterruptibly behind the freeze, for good.
+//!
+//! The submitter writes no file itself, and sleeps interruptibly. Before commit 1d60d74e8526,
+//! `io_uring_enter` can be step 3 too. So a worker of the kernel issues a write that overlaps
+//! another one (`uring.rs`).
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError};
+use std::thread::{self, JoinHandle, Thread};
+
+use crate::lock::Mutex;
+
+/// The first version of Linux with the fix, and the first with it in older stable series.
+const FIXED_FROM: [u32; 3] = [7, 3, 0];
+const BACKPORTS: [[u32; 3]; 7] = [
+    [5, 10, 273],
+    [5, 15, 224],
+    [6, 1, 193],
+    [6, 6, 160],
+    [6, 12, 112],
+    [6, 18, 53],
+    [7, 2, 7],
+];
+
+/// Whether a kernel, named as by `uname -r`, is known to have the fix. A version from before the
+/// bug proves nothing, because distributions backport io_uring.
+pub(super) fn survives_freeze(release: &str) -> bool {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
+    let [Some(Ok(major)), Some(Ok(minor)), Some(Ok(patch))] = [(); 3].map(|()| numbers.next())
+    else {
+        return false;
+    };
+    let version = [major, minor, patch];
+    let is_candidate = release.contains("-rc") || release.contains(".rc");
+    let has_fix = |first: [u32; 3]| first < version || first == version && !is_candidate;
+    let is_of_series = |first: &[u32; 3]| first[..2] == version[..2];
+    has_fix(FIXED_FROM) || BACKPORTS.into_iter().filter(is_of_series).any(has_fix)
+}
+
+/// The thread runs from [`Submitter::start`] to [`Submitter::stop`].
+#[derive(Default)]
+pub(super) struct Submitter {
+    handle: Mutex<Option<JoinHandle<()>>>,
+    to_wake: OnceLock<Thread>,
+    is_stopping: Arc<AtomicBool>,
+    /// The number of direct writes that have a slot.
+    pub(super) writes_in_ring: AtomicUsize,
+}
+
+impl Submitter {
+    /// Starts the thread, unless it runs. It calls `submit` after each wake-up.
+    pub(super) fn start(&self, submit: impl Fn() + Send + 'static) -> io::Result<()> {
+        let mut handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner);
+        if handle.is_none() {
+            let is_stopping = self.is_stopping.clone();
+            let builder = thread::Builder::new().name("ringraft-submit".into());
+            let started = builder.spawn(move || {
+                while !is_stopping.load(Ordering::Acquire) {
+                    submit();
+                    thread::park();
+                }
+            })?;
+            self.to_wake.get_or_init(|| started.thread().clone());
+            *handle = Some(started);
+        }
+        Ok(())
+    }
+
+    pub(super) fn wake(&self) {
+        self.to_wake.get().expect("it was started").unpark();
+    }
+
+    /// Ends the thread. The kernel cancels its requests.
+    pub(super) fn stop(&self) {
+        let mut handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(handle) = handle.take() else { return };
+        self.is_stopping.store(true, Ordering::Release);
+        self.wake();
+        // After a failure of the ring it runs callbacks, and one may drop the last user.
+        if handle.thread().id() != thread::current().id() {
+            let _ = handle.join(); // A panic was reported where it happened.
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_release_with_the_fix_survives_a_freeze() {
+        for release in [
+            "7.3.0",
+            "7.3.0-12-generic",
+            "7.3.1-arch1-1",
+            "7.4.0-rc1",
+            "7.10.2",
+            "8.0.0",
+            "7.2.7",
+            "6.12.122+deb12-cloud-amd64",
+            "6.6.160-1-lts",
+        ] {
+            assert!(survives_freeze(release), "{release}");
+        }
+        for release in [
+            "7.3.0-rc2",
+            "7.3.0-0.rc1.14.fc46.x86_64",
+            "7.2.6",
+            "7.2.7-rc1",
+            "6.8.0-200-generic",
+            "6.7.200",
+            "6.6.159",
+            "6.1.0-47-cloud-amd64",
+            "5.14.0-570.12.1.el9_6.x86_64",
+            "5.4.0",
+            "7.3",
+            "99999999999.0.0",
+            "",
+        ] {
+            assert!(!survives_freeze(release), "{release}");
+        }
+    }
+}
