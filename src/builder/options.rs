@@ -33,9 +33,9 @@ impl<T: HasHost> Builder<T> {
 
     /// The name of the cluster, of at most 64 bytes, the same on every node. Nodes of different
     /// clusters refuse each other, and a directory belongs to one cluster. Default: empty. A node
-    /// with one group then derives an id from the initial members, and the directory
-    /// keeps it; the log shows it as `cluster=0x…`, which is accepted here like a name. A
-    /// [`Host`](crate::Host) needs a name.
+    /// with one group then derives an id from the initial members, and the directory keeps it; the
+    /// log shows it as `cluster=0x…`, which is accepted here like a name. A [`Host`](crate::Host)
+    /// needs a name.
     pub fn cluster(mut self, value: impl Into<String>) -> Self {
         self.config.host.cluster = value.into();
         self
@@ -192,10 +192,10 @@ impl<T: HasGroup> Builder<T> {
     }
 
     /// Paces group commit: makes a leader flush less often, for a disk with an IOPS limit. Under
-    /// load it lets three times the duration of its flushes pass between two batches,
-    /// or more on a host that many groups keep busy, but at most `interval` and that of the
-    /// heartbeats. That adds up to the interval to a command's latency, and up to a millisecond
-    /// more for the last commands of a load. `Duration::ZERO` turns pacing off.
+    /// load it lets three times the duration of its flushes pass between two batches, or more on a
+    /// host that many groups keep busy, but at most `interval` and that of the heartbeats. That
+    /// adds up to the interval to a command's latency, and up to a millisecond more for the last
+    /// commands of a load. `Duration::ZERO` turns pacing off.
     ///
     /// Default: the microseconds in the environment variable `RINGRAFT_MAX_BATCH_INTERVAL_US`.
     /// Without it, a batch begins when the one before it is committed, or sooner: on a disk that
