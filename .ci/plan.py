@@ -24,7 +24,7 @@ class Step:
     part_of: str | None = None
 
 
-BUILD = ("build",)
+BUILD = ("tools", "build")
 # These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes.
 LOCKING = (
     *("build", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
@@ -34,7 +34,8 @@ TESTS = (*LOCKING, "tests")
 
 STEPS = [
     Step("tools", "Debian's packages and the crates of others", ()),
-    Step("build", "the build of the README's tests", lane="debug"),
+    # It needs none of Debian's packages, and keeps the cores busy while they are installed.
+    Step("build", "the build of the README's tests", (), "debug"),
     Step("format", "the formatting of Rust", ()),
     Step("scripts", "the linters of other languages, and the width of comments"),
     Step("workflow", "the hosted workflow"),

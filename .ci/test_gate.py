@@ -55,7 +55,9 @@ class Runner(unittest.TestCase):
         self.assertTrue(self.output.endswith("1 skipped on this machine\nskipped: no promtool\n== the gate has passed\n"))
 
     def test_a_step_runs_after_its_builds(self):
-        self.assertEqual(self.gate("chaos"), ["tools", "build", "build-chaos", "chaos"])
+        ran = self.gate("chaos")
+        self.assertCountEqual(ran[:2], ["tools", "build"])
+        self.assertEqual(ran[2:], ["build-chaos", "chaos"])
         self.assertNotIn("the gate has passed", self.output)
 
     def test_a_run_resumes_at_the_failed_step_and_builds_again(self):
@@ -65,7 +67,9 @@ class Runner(unittest.TestCase):
         self.gate("format")
         self.gate("--resume", code=1)
         fault.unlink()
-        self.assertEqual(self.gate("--resume"), ["tools", "build", "build-chaos", "chaos", "released-clients"])
+        ran = self.gate("--resume")
+        self.assertCountEqual(ran[:2], ["tools", "build"])
+        self.assertEqual(ran[2:], ["build-chaos", "chaos", "released-clients"])
         self.assertEqual(self.gate("--resume"), [])
 
     def test_a_failure_in_an_idle_lane_fails_the_run(self):
