@@ -106,6 +106,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),
         Part("tests-workstation", WORKSTATION, PROGRAM_PASSED),
+        Part("tests-submitter", f".ci/optimised {TESTS} --no-run\nsetarch --uname-2.6 .ci/optimised {TESTS}", PROGRAM_PASSED),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
         Part("soak", soak, r"^([1-9]\d* rounds .*): passed$", 900),
         *faults,
