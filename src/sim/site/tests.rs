@@ -3,7 +3,8 @@
 use storage::medium::memory::Fault;
 
 use crate::sim::invariants::CheckResult;
-use crate::sim::site::{OWN, Plan, Site};
+use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
+use crate::sim::site::{ELECTION_US, OWN, Plan, Site};
 use crate::sim::{Options, Report, Violation, run, run_traced};
 use crate::status::Role;
 
@@ -83,6 +84,46 @@ fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_
     site.settle(false, true)?;
     let remedy = "remedy: node beside taken out of the site's group";
     assert!(site.counts.of(remedy) > 0);
+    Ok(())
+}
+
+/// The listed nodes are up again before the consensus stage has finished the reset.
+#[test]
+fn the_members_follow_the_list_after_a_reset_that_consensus_is_slow_to_finish() -> CheckResult {
+    let mut site = site_of_three(|plan| plan.follows);
+    site.calm_down()?;
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.settle(true, true)?;
+    site.stop(1)?;
+    site.stop(2)?;
+    site.wanted = vec![0, 3, 4];
+    site.restart_all(&[3, 4, 0], &site.wanted_list())?;
+    site.run_for(10 * ELECTION_US)?;
+
+    (site.histories.iter_mut()).for_each(|history| history.was_reset = true);
+    let running = site.servers[0].running.as_ref().expect("it runs");
+    let node = running.process.node.clone();
+    let _pending = node.unsafe_reset_members().expect("it has room");
+    site.poll(0, Task::Consensus).expect("no fault");
+    for _ in 0..100 {
+        for (at, task) in [0, 3, 4]
+            .into_iter()
+            .flat_map(|at| TASKS.map(|it| (at, it)))
+        {
+            if (at, task) != (0, Task::Consensus) {
+                site.poll(at, task).expect("no fault");
+            }
+        }
+        site.advance_to(site.now_us + ELECTION_US / 100)?;
+    }
+    let running = site.servers[0].running.as_ref().expect("it runs");
+    assert!(running.process.stages.consensus.is_resetting());
+
+    for running in site.servers.iter_mut().filter_map(|it| it.running.as_mut()) {
+        running.runnable = ALL_TASKS;
+    }
+    site.run_for(50 * ELECTION_US)?;
+    assert_eq!(node.members().list, site.wanted_list());
     Ok(())
 }
 

@@ -393,6 +393,12 @@ impl LifeCycle {
         self.leaving.as_ref().map(|leaving| leaving.departure)
     }
 
+    /// Whether the ring `in_small` waits for the end of a departure. What it has now is of the new
+    /// group, and a peer that is up is not reported again.
+    pub(crate) fn holds_small_ring(&self) -> bool {
+        self.leaving.as_ref().is_some_and(|it| it.is_small_drained)
+    }
+
     /// Whether the next action ends a departure.
     pub(crate) fn can_leave(&self) -> bool {
         let leaving = self.leaving.as_ref();
