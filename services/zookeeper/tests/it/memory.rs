@@ -1,6 +1,7 @@
 //! Tests of clients with large replies: they get them as they read, and cannot exhaust the server's
 //! memory.
 
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use test_support::zookeeper::{
@@ -142,6 +143,8 @@ fn a_client_that_pings_keeps_its_session_behind_slow_queries() {
     assert_eq!(other.call(14, nodes).expect("a reply").0, 0);
     let mut pinging = servers.connect(0, Session::default(), 4000);
     assert_eq!(pinging.create("/pings", 1).expect("a reply"), 0);
+    let mut silent = servers.connect(0, Session::default(), 6000);
+    assert_eq!(silent.create("/silent", 1).expect("a reply"), 0);
     let too_many_children = [part(8), path("/").bool(false).0].concat().repeat(300);
     for _ in 0..400 {
         pinging
@@ -152,13 +155,19 @@ fn a_client_that_pings_keeps_its_session_behind_slow_queries() {
     pinging
         .request(CREATE, client::create("/last", 0))
         .expect("sent");
-    let mut silent = servers.connect(0, Session::default(), 6000);
-    assert_eq!(silent.create("/silent", 1).expect("a reply"), 0);
-    servers.until("the silent session ends", || {
-        pinging.request(PING, Packet::default()).expect("sent");
-        (!other.exists("/silent").expect("a reply")).then_some(())
+    // A call of another client can wait behind one query for longer than the timeout.
+    std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
+                pinging.request(PING, Packet::default()).expect("sent");
+            }
+        });
+        servers.until("the silent session ends", || {
+            (!other.exists("/silent").expect("a reply")).then_some(())
+        });
+        assert!(other.exists("/pings").expect("a reply"));
     });
-    assert!(other.exists("/pings").expect("a reply"));
 }
 
 #[test]
