@@ -72,9 +72,9 @@ fn a_fixed_set_of_seeds_passes() {
         "feed: end of a session",
         "feed: position of another history refused",
     ];
-    // Seeds 14, 20, 5672 and 1281 are short and reach all paths. After a change that gives them
-    // other runs, the search goes on.
-    for seed in [14, 20, 5672, 1281].into_iter().chain(0..60) {
+    // These four seeds reach all paths. After a change that gives them other runs, the search
+    // goes on.
+    for seed in [14, 23, 37, 5672].into_iter().chain(0..60) {
         if missing.is_empty() {
             break;
         }

@@ -168,8 +168,7 @@ impl<'a> World<'a> {
     pub(crate) fn pick(&mut self) -> Option<(Replica, u16)> {
         let count = self.hosts.len();
         let first = self.order.below(count as u64) as usize;
-        for turn in 0..count {
-            let host = (first + turn) % count;
+        for host in (first..count).chain(0..first) {
             let schedulable = self.hosts[host].schedulable();
             let receives = u32::from(self.may_receive(host));
             let nodes = self.nodes.on_host(host);
