@@ -26,7 +26,7 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Number of groups. The hard limit of open files has to be over twice as high.
+    /// Number of groups. The hard limit of open files has to be four times as high, plus 300.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=16_383))]
     groups: u32,
 }

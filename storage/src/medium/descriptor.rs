@@ -5,7 +5,8 @@
 //! - A [`Reserve`] holds descriptors that the log may need at any moment: for the next segment, the
 //!   flush of a directory, a snapshot, the list of peers. When the process has none left
 //!   (`EMFILE`), the log opens a file in place of a reserved one. When it closes the file, the
-//!   descriptor returns to the reserve, and is never free for other code.
+//!   descriptor returns to the reserve, and is never free for other code. The jobs of the pools can
+//!   take all of it for the time of a flush, so a log waits for those.
 //!
 //! A reserve does not help if the whole system has run out of open files (`ENFILE`). Such an error
 //! may pass.
@@ -16,8 +17,10 @@ use std::ops::Deref;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
+use crate::medium::pool::running_jobs;
 
 use rustix::io::Errno;
 
@@ -43,6 +46,10 @@ const OF_JOURNAL: usize = 5;
 
 /// Descriptors in reserve, for all logs together: one for each of those that a log uses at times.
 pub(crate) const RESERVED: usize = AT_TIMES;
+
+/// How long a log waits for a descriptor that a job of a pool may hold, and how often it tries.
+const MAX_WAIT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// The descriptors that a process needs for so many logs of one [`Env`](crate::Env), whatever their
 /// length. It takes them when the logs are opened.
@@ -145,13 +152,18 @@ impl Reserve {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one and
-    /// tries again.
+    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one or
+    /// waits for one, and tries again.
     pub(crate) fn open<T>(&self, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let mut since = None;
+        // The caller may be a job itself.
+        let mut may_wait =
+            || running_jobs() > 1 && since.get_or_insert_with(Instant::now).elapsed() < MAX_WAIT;
         loop {
             match open() {
                 // Another thread may take the freed descriptor. Then free the next one.
                 Err(error) if is_own_limit(&error) && self.free_one() => {}
+                Err(error) if is_own_limit(&error) && may_wait() => std::thread::sleep(RETRY_PAUSE),
                 done => return done,
             }
         }
@@ -248,5 +260,32 @@ impl Drop for ReservedFile {
         if let (Some(file), Some(reserve)) = (self.file.take(), &self.reserve) {
             reserve.reclaim(file);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::medium::pool::Pool;
+
+    #[test]
+    fn without_a_reserve_a_log_waits_for_the_jobs_that_hold_its_descriptors() {
+        let (begin, begun) = mpsc::channel();
+        let pool = Pool::new("test".into(), move |end: mpsc::Receiver<()>| {
+            begin.send(()).expect("the test waits");
+            let _ = end.recv();
+        });
+        let ends = [(); 2].map(|()| {
+            let (end, ended) = mpsc::channel();
+            pool.add(ended);
+            begun.recv().expect("the job begins");
+            end
+        });
+        let mut outcomes = [Err(Errno::MFILE), Err(Errno::MFILE), Ok(())].into_iter();
+        let opened = Reserve::default().open(|| Ok(outcomes.next().expect("three attempts")?));
+        drop(ends);
+        opened.expect("it has waited");
     }
 }
