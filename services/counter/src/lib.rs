@@ -275,6 +275,9 @@ impl ServeArgs {
     }
 
     fn check_cores(&self) -> Result<(), String> {
+        if self.cores.len() > 5 {
+            return Err("--cores takes at most five cores, one for each stage".into());
+        }
         if self.cores.is_empty() || matches!(self.threads, ThreadsArg::PerStage) {
             return Ok(());
         }

@@ -264,6 +264,9 @@ fn only_a_thread_for_each_stage_takes_cores() {
     cluster.start_with_more(1, &["--threads=shared", "--cores=0"]);
     assert_eq!(cluster.until_exit(1).code(), Some(2));
     assert!(cluster.log(1).contains("--cores needs --threads per-stage"));
+    cluster.start_with_more(1, &["--cores=0,0,0,0,0,0"]);
+    assert_eq!(cluster.until_exit(1).code(), Some(2));
+    assert!(cluster.log(1).contains("at most five cores"));
 }
 
 #[test]
