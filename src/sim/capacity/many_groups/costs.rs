@@ -5,6 +5,7 @@ use storage::medium::memory::Loss;
 
 use crate::sim::capacity::actions::Fault;
 use crate::sim::capacity::clients::{Pace, Request};
+use crate::sim::capacity::many_groups::plan::SharedPlan;
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::shortage::SHORT;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
@@ -18,10 +19,14 @@ const BACKS_OFF: &str = "rounds overlap only where that gains";
 
 /// A step of all groups may take as long as so many requests: fewer than there are groups.
 const MAX_REQUESTS: u64 = 24;
+/// The same for a command beside new segments. If the files of the journal are short, it may also
+/// wait for the write-back of one, which takes equally long with 32 and with 64 groups.
+const MAX_COMMAND_REQUESTS: u64 = 12;
+const MAX_WRITE_BACK_REQUESTS: u64 = 18;
 
 impl Testbed<'_> {
     /// An even load lets all logs need their next segments at about the same time.
-    pub(super) fn segments(&mut self) -> CheckResult {
+    pub(super) fn segments(&mut self, shared: SharedPlan) -> CheckResult {
         self.spread_leaders_by_chance()?;
         let request_us = self.use_cloud_volumes();
         let bytes = self.plan.command_bytes;
@@ -40,7 +45,9 @@ impl Testbed<'_> {
             .fold(0, u64::max)
             / request_us;
         let facts = format!("the slowest command has taken as long as {requests} flushes");
-        self.require(OVERLAPS, requests <= MAX_REQUESTS, facts)
+        let write_backs = u64::from(shared.has_short_journal());
+        let most = MAX_COMMAND_REQUESTS + write_backs * MAX_WRITE_BACK_REQUESTS;
+        self.require(OVERLAPS, requests <= most, facts)
     }
 
     /// A host with many leaders loses its power, and returns.

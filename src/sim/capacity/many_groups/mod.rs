@@ -41,7 +41,7 @@ impl Testbed<'_> {
             SharedScenario::Wakeup => self.wakeup(),
             SharedScenario::CpuOverload => self.cpu_overload(),
             SharedScenario::Hold | SharedScenario::HoldBesideDatabases => self.hold(shared),
-            SharedScenario::Segments => self.segments(),
+            SharedScenario::Segments => self.segments(shared),
             SharedScenario::HostFailure => self.host_failure(),
             SharedScenario::QuietNeighbours => self.quiet_neighbours(),
             SharedScenario::Overlap => self.overlap(),

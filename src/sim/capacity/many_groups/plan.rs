@@ -100,6 +100,10 @@ impl SharedPlan {
         }
     }
 
+    pub(super) fn has_short_journal(self) -> bool {
+        self.journal_bytes < JournalOptions::default().file_bytes
+    }
+
     pub(super) fn journal(self) -> JournalOptions {
         JournalOptions {
             file_bytes: self.journal_bytes,
