@@ -8,6 +8,7 @@
 //! | `node_thread.rs` | the turns of the product's worker, and their CPU time |
 //! | `server.rs` | the start of a server, and the order in which its threads run |
 //! | `database.rs` | a state on disk |
+//! | `stall.rs` | the leadership transfers that a stalled disk calls for |
 //! | `shortage.rs`, `volume.rs`, `costs.rs` | the scenarios of one promise each |
 
 mod costs;
@@ -18,6 +19,7 @@ mod pool;
 mod queue;
 mod server;
 mod shortage;
+mod stall;
 #[cfg(test)]
 mod tests;
 pub(super) mod threads;

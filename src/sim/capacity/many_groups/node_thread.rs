@@ -10,6 +10,7 @@ use crate::flow::network::multiplexer::OpenGroups;
 use crate::runtime::group::stages::Stages;
 use crate::sim::capacity::bulk_time::Waits;
 use crate::sim::capacity::clients::Clients;
+use crate::sim::capacity::many_groups::stall::Observation;
 use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::server::Nodes;
 use crate::sim::connections::SimConnections;
@@ -17,6 +18,7 @@ use crate::sim::driver::DrivenHost;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
+use crate::status::Role;
 
 /// So many received frames take as much CPU time as the turn of a group.
 const FRAMES_PER_TURN: u64 = 16;
@@ -36,6 +38,17 @@ impl NodeThread<'_> {
     fn spend(&self, cpu_us: u64) {
         let waited_us = self.threads.queue.take_waited_us();
         self.clock.set(self.clock.true_us() + cpu_us + waited_us);
+    }
+
+    fn watch_for_stall(&mut self, group: usize) {
+        let shared = &self.nodes.all[group].process.shared;
+        let node = Observation {
+            term: shared.term(),
+            leads: shared.role() == Role::Leader,
+            last: shared.watermarks.last.get(),
+            durable: shared.watermarks.durable.get(),
+        };
+        self.threads.stalls[group].observe(self.clock.true_us(), node);
     }
 
     fn poll_task(&mut self, group: usize, task: Task) -> Result<usize, Fault> {
@@ -69,6 +82,7 @@ impl DrivenHost for NodeThread<'_> {
                 }
             }
         }
+        self.watch_for_stall(group);
         let turns = u64::from(tasks.contains(&Task::Consensus));
         self.threads.turns[group] += turns;
         self.spend(turns * self.threads.turn_us);

@@ -1,5 +1,6 @@
 //! A shortage of CPU time or of disk requests makes commands slow or `Busy`. It causes no election,
-//! and the host recovers by itself.
+//! and the host recovers by itself. A leader that it stalls may hand over to faster hosts
+//! (`stall.rs`).
 
 use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};
@@ -110,8 +111,31 @@ impl Testbed<'_> {
         Ok(())
     }
 
+    /// The leadership transfers that a stall has called for. Only a server whose disk is slower
+    /// than all others has a reason for one.
+    fn stall_transfers(&self) -> u64 {
+        let (first, others) = (&self.servers[LEADER], &self.servers[LEADER + 1..]);
+        let is_slowest = others
+            .iter()
+            .all(|it| it.disk.flush_us < first.disk.flush_us);
+        let threads = first.running.as_ref().and_then(|it| it.threads.as_ref());
+        let stalls = threads
+            .filter(|_| is_slowest)
+            .into_iter()
+            .flat_map(|it| &it.stalls);
+        stalls.map(|it| it.transfers).sum()
+    }
+
+    /// The new terms, apart from those of [`Testbed::stall_transfers`].
+    fn elections(&self) -> u64 {
+        self.terms() - self.founding_terms - self.stall_transfers()
+    }
+
     pub(super) fn check_leaders_stay(&mut self) -> CheckResult {
-        let (count, groups) = (self.terms() - self.founding_terms, self.plan.groups);
+        let (count, groups) = (self.elections(), self.plan.groups);
+        if let transfers @ 1.. = self.stall_transfers() {
+            trace!(self, "{transfers} stalled leaders have handed over");
+        }
         self.require(
             KEEPS_LEADERS,
             count == 0,
@@ -121,9 +145,7 @@ impl Testbed<'_> {
 
     /// Runs until a condition holds, for [`BACKLOG_US`] at most.
     fn run_without_election(&mut self, is_done: impl Fn(&Self) -> bool) -> CheckResult {
-        self.run_until(BACKLOG_US, |it| {
-            is_done(it) || it.founding_terms < it.terms()
-        })?;
+        self.run_until(BACKLOG_US, |it| is_done(it) || it.elections() > 0)?;
         self.check_leaders_stay()
     }
 

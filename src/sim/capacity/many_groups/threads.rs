@@ -17,6 +17,7 @@ use crate::flow::wakers::Wakers;
 use crate::sim::capacity::many_groups::plan::SharedPlan;
 use crate::sim::capacity::many_groups::pool::SimPool;
 use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, Work};
+use crate::sim::capacity::many_groups::stall::StallWatch;
 use crate::sim::driver::SimDriver;
 use crate::sim::node::clock::NodeClock;
 use crate::util::clock::micros;
@@ -36,6 +37,8 @@ pub(in crate::sim::capacity) struct HostThreads {
     pub(super) turn_us: u64,
     /// By group, the number of its turns.
     pub(super) turns: Vec<u64>,
+    /// By group.
+    pub(super) stalls: Vec<StallWatch>,
     /// The groups whose append stage waits for the thread `disk`.
     pub(super) lent: Vec<usize>,
     /// The pool of that thread. A job is a group whose write waits for flushes.
@@ -77,6 +80,7 @@ impl HostThreads {
             node_due_us: 0,
             turn_us: 0,
             turns: vec![0; plan.groups],
+            stalls: vec![StallWatch::default(); plan.groups],
             disk: SimPool::new(MAX_THREADS),
             lent: Vec::new(),
             is_lent: vec![false; plan.groups],
