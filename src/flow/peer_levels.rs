@@ -35,6 +35,7 @@ pub(crate) struct Announced {
     level: Option<Level>,
     address: u32,
     command_version: u16,
+    connection: u32,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +54,7 @@ impl PeerLevels {
     /// `address`: `Place::address`.
     pub(crate) fn set(&self, peer: u64, level: Level, address: u32, command_version: u16) {
         let mut levels = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let connection = connection_of(&levels, peer).wrapping_add(1);
         levels.retain(|known| known.peer != peer);
         levels.reserve_exact(1); // There are few.
         levels.push(Announced {
@@ -60,6 +62,7 @@ impl PeerLevels {
             level: Some(level),
             address,
             command_version,
+            connection,
         });
     }
 
@@ -93,6 +96,11 @@ impl PeerLevels {
         let levels = self.read();
         let found = levels.iter().find(|known| known.peer == peer);
         found.map_or(0, |known| known.command_version)
+    }
+
+    /// A number that changes with each connection of the peer.
+    pub(crate) fn connection_of(&self, peer: u64) -> u32 {
+        connection_of(&self.read(), peer)
     }
 
     /// Whether the peer has an open seat, or is a learner of which neither the log nor this
@@ -143,6 +151,11 @@ impl PeerLevels {
 fn announced(levels: &[Announced], peer: u64) -> Option<Level> {
     let found = levels.iter().find(|known| known.peer == peer);
     found?.level
+}
+
+fn connection_of(levels: &[Announced], peer: u64) -> u32 {
+    let found = levels.iter().find(|known| known.peer == peer);
+    found.map_or(0, |known| known.connection)
 }
 
 /// The level assumed for a member that has not connected: a group has seats only if it was founded

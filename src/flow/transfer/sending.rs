@@ -30,6 +30,8 @@ const MIN_WINDOW_BYTES: u64 = 4 << 10;
 /// The snapshots in flight to followers.
 pub(super) struct Sending<D: Dir> {
     uploads: Vec<Upload<D>>,
+    /// At most one for each follower.
+    abandoned: Vec<Abandoned>,
     /// Followers whose snapshot is being taken, because the newest one only marks a checkpoint.
     waiting: Vec<u64>,
     /// The leadership term that requested them; they end with it.
@@ -66,10 +68,21 @@ struct Upload<D: Dir> {
     renewed_us: u64,
 }
 
+/// An upload that has ended with questions in flight. Their answers name only the snapshot, so the
+/// next upload of it has to expect them.
+struct Abandoned {
+    to: u64,
+    id: SnapshotId,
+    /// The questions are lost with this connection.
+    connection: u32,
+    questions: u32,
+}
+
 impl<D: Dir> Default for Sending<D> {
     fn default() -> Self {
         Self {
             uploads: Vec::new(),
+            abandoned: Vec::new(),
             waiting: Vec::new(),
             term: 0,
             turn_us: 0,
@@ -81,8 +94,7 @@ impl<D: Dir> Sending<D> {
     /// The leader of `term` asks for a snapshot for the follower `to`.
     pub(super) fn begin(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64, term: u64) {
         if term != self.term {
-            self.uploads.clear();
-            self.waiting.clear();
+            self.abandon_all(tools);
             self.term = term;
         }
         if let Some(upload) = self.uploads.iter_mut().find(|upload| upload.to == to) {
@@ -116,7 +128,7 @@ impl<D: Dir> Sending<D> {
                     source,
                     began_at: None,
                     awaits_fetch: true,
-                    questions: 0,
+                    questions: self.take_questions(tools, to, id),
                     outdated: 0,
                     share: tools.shared.budgets.windows.join(to),
                     window: tools.window,
@@ -141,6 +153,32 @@ impl<D: Dir> Sending<D> {
                 tools.report(TransferEvent::Failed { to });
             }
         }
+    }
+
+    fn abandon(&mut self, tools: &Tools<D>, at: usize) {
+        let (upload, levels) = (self.uploads.swap_remove(at), &tools.shared.levels);
+        self.abandoned.retain(|old| levels.remembers(old.to));
+        self.abandoned.push(Abandoned {
+            to: upload.to,
+            id: upload.id,
+            connection: levels.connection_of(upload.to),
+            questions: upload.questions.saturating_add(upload.outdated),
+        });
+    }
+
+    fn abandon_all(&mut self, tools: &Tools<D>) {
+        while !self.uploads.is_empty() {
+            self.abandon(tools, 0);
+        }
+        self.waiting.clear();
+    }
+
+    /// The questions about this snapshot that the follower may still answer from its last upload.
+    fn take_questions(&mut self, tools: &Tools<D>, to: u64, id: SnapshotId) -> u32 {
+        let at = self.abandoned.iter().position(|old| old.to == to);
+        at.map(|at| self.abandoned.swap_remove(at))
+            .filter(|old| old.id == id && old.connection == tools.shared.levels.connection_of(to))
+            .map_or(0, |old| old.questions)
     }
 
     /// The follower `from` has answered.
@@ -210,8 +248,7 @@ impl<D: Dir> Sending<D> {
         }
         self.turn_us = now_us;
         if tools.shared.role() != Role::Leader || tools.shared.term() != self.term {
-            self.uploads.clear();
-            self.waiting.clear();
+            self.abandon_all(tools);
             return 1;
         }
         let mut work = 0;
@@ -230,7 +267,7 @@ impl<D: Dir> Sending<D> {
                 }
                 Err(Failed) => {
                     let to = upload.to;
-                    self.uploads.swap_remove(at);
+                    self.abandon(tools, at);
                     tools.report(TransferEvent::Failed { to });
                     work += 1;
                 }
