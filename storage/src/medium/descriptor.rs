@@ -5,7 +5,7 @@
 //! - A [`Reserve`] holds descriptors that the log may need at any moment: for the next segment, the
 //!   flush of a directory, a snapshot, the list of peers. When the process has none left
 //!   (`EMFILE`), the log opens a file in place of a reserved one. When it closes the file, the
-//!   descriptor returns to the reserve, and is never free for other code. The jobs of the pools can
+//!   descriptor returns to the reserve, and is never free for other code. Parallel [`job`]s can
 //!   take all of it for the time of a flush, so a log waits for those.
 //!
 //! A reserve does not help if the whole system has run out of open files (`ENFILE`). Such an error
@@ -20,7 +20,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
-use crate::medium::pool::running_jobs;
+use crate::medium::job;
 
 use rustix::io::Errno;
 
@@ -47,9 +47,12 @@ const OF_JOURNAL: usize = 5;
 /// Descriptors in reserve, for all logs together: one for each of those that a log uses at times.
 pub(crate) const RESERVED: usize = AT_TIMES;
 
-/// How long a log waits for a descriptor that a job of a pool may hold, and how often it tries.
+/// How long a log waits for a descriptor that a [`job`] may hold, and how often it tries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// It gives up after so many retries in a row while no job runs. A single one could fall between
+/// the end of one job and the start of the next.
+const IDLE_RETRIES: usize = 10;
 
 /// The descriptors that a process needs for so many logs of one [`Env`](crate::Env), whatever their
 /// length. It takes them when the logs are opened.
@@ -152,18 +155,34 @@ impl Reserve {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one or
-    /// waits for one, and tries again.
+    /// Like [`Reserve::try_open`], but also waits for a descriptor that a [`job`] may hold.
     pub(crate) fn open<T>(&self, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let mut since = None;
-        // The caller may be a job itself.
-        let mut may_wait =
-            || running_jobs() > 1 && since.get_or_insert_with(Instant::now).elapsed() < MAX_WAIT;
+        let lacks_one = |outcome: &io::Result<T>| outcome.as_ref().is_err_and(is_own_limit);
+        let mut outcome = self.try_open(&mut open);
+        if !lacks_one(&outcome) {
+            return outcome;
+        }
+        job::suspend(|| {
+            let (since, mut idle_retries) = (Instant::now(), 0);
+            while lacks_one(&outcome) && idle_retries < IDLE_RETRIES && since.elapsed() < MAX_WAIT {
+                std::thread::sleep(RETRY_PAUSE);
+                idle_retries += 1;
+                if job::is_any_running() {
+                    idle_retries = 0;
+                }
+                outcome = self.try_open(&mut open);
+            }
+            outcome
+        })
+    }
+
+    /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one,
+    /// and tries again.
+    fn try_open<T>(&self, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match open() {
                 // Another thread may take the freed descriptor. Then free the next one.
                 Err(error) if is_own_limit(&error) && self.free_one() => {}
-                Err(error) if is_own_limit(&error) && may_wait() => std::thread::sleep(RETRY_PAUSE),
                 done => return done,
             }
         }
@@ -265,10 +284,17 @@ impl Drop for ReservedFile {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::sync::{Barrier, mpsc};
 
     use super::*;
+    use crate::medium::parallel;
     use crate::medium::pool::Pool;
+
+    /// Opens a file that gets a descriptor only after more attempts than are made without jobs.
+    fn open_late() -> io::Result<()> {
+        let mut errors = std::iter::repeat_n(Errno::MFILE, 2 * IDLE_RETRIES);
+        Reserve::default().open(|| errors.next().map_or(Ok(()), |error| Err(error.into())))
+    }
 
     #[test]
     fn without_a_reserve_a_log_waits_for_the_jobs_that_hold_its_descriptors() {
@@ -277,15 +303,23 @@ mod tests {
             begin.send(()).expect("the test waits");
             let _ = end.recv();
         });
-        let ends = [(); 2].map(|()| {
-            let (end, ended) = mpsc::channel();
-            pool.add(ended);
-            begun.recv().expect("the job begins");
-            end
+        let (end, ended) = mpsc::channel();
+        pool.add(ended);
+        begun.recv().expect("the job begins");
+        let opened = open_late();
+        drop(end);
+        opened.expect("it has waited");
+    }
+
+    #[test]
+    fn the_threads_of_a_parallel_step_wait_for_each_others_descriptors() {
+        let both = Barrier::new(2);
+        let opened = parallel::try_for_each(2, 0..2, |item| {
+            both.wait();
+            let opened = if item == 0 { open_late() } else { Ok(()) };
+            both.wait();
+            opened
         });
-        let mut outcomes = [Err(Errno::MFILE), Err(Errno::MFILE), Ok(())].into_iter();
-        let opened = Reserve::default().open(|| Ok(outcomes.next().expect("three attempts")?));
-        drop(ends);
         opened.expect("it has waited");
     }
 }

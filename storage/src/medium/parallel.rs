@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use std::thread;
 
 use crate::lock::Mutex;
-use crate::medium::Dir;
+use crate::medium::{Dir, job};
 
 /// The most threads that wait for the disk in one such step, or in one pool (`pool.rs`). It is the
 /// queue depth of a SATA disk.
@@ -29,7 +29,7 @@ pub fn try_for_each<T, E: Send>(
     let lock = || left.lock().unwrap_or_else(PoisonError::into_inner);
     let next = || lock().as_mut().ok()?.next();
     let work = || {
-        if let Err(error) = std::iter::from_fn(next).try_for_each(&run)
+        if let Err(error) = job::run(|| std::iter::from_fn(next).try_for_each(&run))
             && let left @ Ok(_) = &mut *lock()
         {
             *left = Err(error);

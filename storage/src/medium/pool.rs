@@ -5,25 +5,18 @@
 //! the first thread, and all inherit the priority and the cores of that one.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
 use crate::lock::Mutex;
+use crate::medium::job;
 use crate::medium::parallel::MAX_THREADS;
 
 /// A thread ends after this time without a job. By then its requests have left io_uring, which
 /// would cancel them.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-static RUNNING_JOBS: AtomicUsize = AtomicUsize::new(0);
-
-/// The jobs that run on the threads of all pools of this process.
-pub(crate) fn running_jobs() -> usize {
-    RUNNING_JOBS.load(Ordering::Relaxed)
-}
 
 /// Begins jobs in order. Dropping it waits for all of them.
 pub struct Pool<T>(Arc<Shared<T>>);
@@ -122,9 +115,7 @@ impl<T: Send + 'static> Shared<T> {
                 } else {
                     drop(state);
                 }
-                RUNNING_JOBS.fetch_add(1, Ordering::Relaxed);
-                (self.run)(job);
-                RUNNING_JOBS.fetch_sub(1, Ordering::Relaxed);
+                job::run(|| (self.run)(job));
                 state = self.state();
                 state.busy_count -= 1;
                 has_timed_out = false;
