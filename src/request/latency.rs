@@ -189,6 +189,20 @@ impl Hops {
         self.index.store(0, Ordering::Release);
     }
 
+    /// Frees the histograms whose measurements are outdated. Returns when the others will be, or
+    /// `u64::MAX` if none are left.
+    pub(crate) fn release_memory(&self, now_us: u64) -> u64 {
+        let Ok(mut times) = self.times.try_lock() else {
+            return now_us + WINDOW_US;
+        };
+        times.turn(now_us);
+        times.release_memory();
+        if times.now.is_none() && times.before.is_none() {
+            return u64::MAX;
+        }
+        times.since_us + 2 * WINDOW_US
+    }
+
     /// The measurements of the last seconds.
     pub(crate) fn status(&self) -> Vec<HopStatus> {
         self.status_at(self.clock.now_us())
@@ -326,6 +340,18 @@ mod tests {
             ("total", 1, 40),
         ];
         assert_eq!(p50_us(&hops, 151), expected);
+    }
+
+    #[test]
+    fn the_histograms_are_freed_once_they_are_outdated() {
+        let hops = Hops::new(Clock::system());
+        assert_eq!(hops.release_memory(0), u64::MAX);
+        hops.begin(1, 1, 1000, 1000);
+        hops.end(1050);
+        let due_us = hops.release_memory(2000);
+        assert_eq!(due_us, 2 * WINDOW_US);
+        assert_eq!(p50_us(&hops, 3000).last(), Some(&("total", 1, 50)));
+        assert_eq!(hops.release_memory(due_us), u64::MAX);
     }
 
     #[test]

@@ -38,6 +38,7 @@ impl HasNetwork for SharedAgent {
 
 impl Agent for SharedAgent {
     const DELAYS_COMMITS: bool = true;
+    const FREES_SAMPLES: bool = true;
     const RUNS_USER_CODE: bool = true;
     type Common = Connections;
 
@@ -125,6 +126,7 @@ impl HasNetwork for CoreAgent {
 
 impl Agent for CoreAgent {
     const DELAYS_COMMITS: bool = true;
+    const FREES_SAMPLES: bool = true;
     const KNOWS_ITS_WORK: bool = true;
     type Common = Connections;
 
@@ -169,6 +171,7 @@ impl Agent for CoreAgent {
 
 impl Agent for Consensus {
     const DELAYS_COMMITS: bool = true;
+    const FREES_SAMPLES: bool = true;
     const KNOWS_ITS_WORK: bool = true;
     type Common = ConsensusPulse;
 

@@ -37,6 +37,8 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const KNOWS_ITS_WORK: bool = false;
     /// Whether each commit waits for its turns.
     const DELAYS_COMMITS: bool = false;
+    /// Whether its thread frees the latency samples of a quiescent group. One thread does.
+    const FREES_SAMPLES: bool = false;
     /// Whether it has work that may take long ([`Agent::long_turn`]).
     const HAS_LONG_TURNS: bool = false;
     /// Whether its long turns are waits for the disk (`disk_waits.rs`). [`Agent::turn`] makes such
@@ -283,7 +285,8 @@ impl<A: Agent> Groups<A> {
             if entry.timer_us == due_us {
                 entry.timer_us = u64::MAX;
                 // The deadline may have moved, as that of an election does with each heartbeat.
-                match entry.part.agent.deadline_us() {
+                let samples_us = entry.release_samples(now_us);
+                match entry.part.agent.deadline_us().min(samples_us) {
                     later if later > now_us && entry.drain_until_us.is_none() => {
                         self.set_timer(number, later);
                     }
@@ -434,7 +437,7 @@ impl<A: Agent> Groups<A> {
         if entry.part.shared.is_quiescent() {
             agent.release_memory();
         }
-        let due_us = entry.deadline_us(now_us);
+        let due_us = entry.deadline_us(now_us).min(entry.release_samples(now_us));
         self.set_timer(number, due_us);
     }
 
@@ -489,6 +492,16 @@ impl<A: Agent> Entry<A> {
         match self.drain_until_us {
             Some(_) => due_us.min(now_us + DRAIN_POLL_US),
             None => due_us,
+        }
+    }
+
+    /// Frees the outdated latency samples of a quiescent group. Returns when to do that again.
+    fn release_samples(&self, now_us: u64) -> u64 {
+        let shared = &self.part.shared;
+        if A::FREES_SAMPLES && shared.is_quiescent() {
+            shared.hops.release_memory(now_us)
+        } else {
+            u64::MAX
         }
     }
 

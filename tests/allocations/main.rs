@@ -250,11 +250,10 @@ fn an_idle_group_is_small() {
         proposed.expect("the group has a leader");
     }
     wait_for_quiescence(&nodes);
-    // The leader's samples of a slow command take more, until a status finds them outdated.
+    // The leaders free their latency samples after 20 s. A call of `status` would do that too.
     let deadline = Instant::now() + Duration::from_secs(60);
     while per_member(&nodes) > MOST_IDLE[1] && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(100));
-        wait_for_quiescence(&nodes);
     }
     let used = per_member(&nodes);
     println!("bytes of an idle member: {unused} without a command so far, {used} after one");
