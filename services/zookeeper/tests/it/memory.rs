@@ -2,7 +2,7 @@
 //! memory.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use test_support::zookeeper::{
     self as client, ADD_WATCH, CREATE, Client, EXISTS, GET, PING, Packet, SET, Session,
@@ -96,6 +96,20 @@ fn a_reply_beyond_the_limit_is_an_error_and_sets_no_watch() {
     assert!(servers.ask(0, "wchs").expect("an answer").ends_with(":1\n"));
 }
 
+/// Repeats `step` while `body` runs. It has its own thread, because a call of `body` can wait for
+/// longer than a session's timeout.
+fn repeating(mut step: impl FnMut() + Send, body: impl FnOnce()) {
+    std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout) {
+                step();
+            }
+        });
+        body();
+    });
+}
+
 /// A silent client that begins later is the clock: the others have outlived their timeout when its
 /// session ends.
 #[test]
@@ -110,16 +124,17 @@ fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
             }
             client
         });
-    let mut last = Instant::now();
-    servers.until("the silent session ends", || {
-        if last.elapsed() > Duration::from_millis(200) {
-            last = Instant::now();
-            pinging.request(PING, Packet::default()).expect("sent");
-            reading.receive().expect("a reply");
-        }
-        (!other.exists("/silent").expect("a reply")).then_some(())
+    let ping = || _ = pinging.request(PING, Packet::default()).expect("sent");
+    let read = || _ = reading.receive().expect("a reply");
+    repeating(ping, || {
+        repeating(read, || {
+            servers.until("the silent session ends", || {
+                (!other.exists("/silent").expect("a reply")).then_some(())
+            });
+            assert!(other.exists("/pings").expect("a reply"));
+            assert!(other.exists("/reads").expect("a reply"));
+        });
     });
-    assert!(other.exists("/pings").expect("a reply") && other.exists("/reads").expect("a reply"));
     servers.until_logged("its session has expired");
     // Most replies do not exist yet, so they have the new data.
     assert_eq!(set(&mut other, 1), Some(0));
@@ -155,14 +170,8 @@ fn a_client_that_pings_keeps_its_session_behind_slow_queries() {
     pinging
         .request(CREATE, client::create("/last", 0))
         .expect("sent");
-    // A call of another client can wait behind one query for longer than the timeout.
-    std::thread::scope(|scope| {
-        let (_running, ended) = mpsc::channel::<()>();
-        scope.spawn(move || {
-            while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
-                pinging.request(PING, Packet::default()).expect("sent");
-            }
-        });
+    let ping = || _ = pinging.request(PING, Packet::default()).expect("sent");
+    repeating(ping, || {
         servers.until("the silent session ends", || {
             (!other.exists("/silent").expect("a reply")).then_some(())
         });
