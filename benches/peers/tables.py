@@ -110,15 +110,22 @@ def write(root: Path, setup: str, blocks: dict[str, str]) -> None:
         page.write_text(text, encoding="utf-8")
 
 
-def show(name: str, command: str, output: str, root: Path) -> dict[str, str]:
+def output_of(result: Path) -> str:
+    """The first line of a kept result is its command."""
+    return result.read_text(encoding="utf-8").partition("\n")[2]
+
+
+def show(name: str, command: str, output: str, root: Path, kept: Path) -> dict[str, str]:
     """Returns the blocks that are made of a part's output, and draws the plot."""
     lines = " \\\n  ".join(textwrap.wrap(command, 130, break_long_words=False, break_on_hyphens=False))
     blocks = {name: f"```sh\n{lines}\n```\n\n{PARTS[name].render(output)}"}
     if name == "writes":
         facts = json.loads(output)["machine"]
         blocks[name] += "\n- The disk flushed 4 KiB in {flush_p50_us} µs before the run, and in {flush_p50_us_after} µs after it.".format(**facts)
+    if name == "plot" or (name == "rates" and (kept / "plot.out").exists()):
+        low, high = (json.loads(output_of(kept / f"{part}.out")) for part in ("rates", "plot"))
+        (root / PLOT).write_text(chart.draw(low | {"rows": low["rows"] + high["rows"]}), encoding="utf-8")
     if name == "plot":
-        (root / PLOT).write_text(chart.draw(json.loads(output)), encoding="utf-8")
         image = "![p50 and p99 against the offered rate, beside Aeron Cluster and the floor]"
         blocks[name] = f"{image}({Path(PLOT).name})\n\n{blocks[name]}"
     return blocks
@@ -131,7 +138,7 @@ def write_headline(root: Path, setup: str, kept: Path) -> None:
     if lost := [name for name, result in results.items() if not result.exists()]:
         print(f"== the README's table is unchanged, because {kept} has no result of {', '.join(lost)}", flush=True)
         return
-    outputs = {name: result.read_text(encoding="utf-8").partition("\n")[2] for name, result in results.items()}
+    outputs = {name: output_of(result) for name, result in results.items()}
     write(root, setup, {"headline": render.headline(HEADLINES, outputs) or EMPTY})
 
 
@@ -190,7 +197,7 @@ def main() -> None:
                 # The result keeps its command, which may have changed by the time of a `--redraw`.
                 result.write_text(f"{command}\n{measure(command, binaries)}", encoding="utf-8")
             command, _, output = result.read_text(encoding="utf-8").partition("\n")
-            write(root, setup, show(name, command, output, root))
+            write(root, setup, show(name, command, output, root, kept))
             if any(line.part == name for line in HEADLINES):
                 write_headline(root, setup, kept)
             print(f"== {name}: written after {time.monotonic() - begin:.0f} s", flush=True)

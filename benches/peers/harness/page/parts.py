@@ -16,12 +16,14 @@ class Part(NamedTuple):
 
 
 RUN = "benches/peers/run"
-ROUNDS = "--rounds 3 --seconds 10"
-AERON = f"{ROUNDS} --warm-up 5"
+ROUNDS = "--rounds 3 --seconds 5"
+AERON = f"{ROUNDS} --warm-up 3"
+BRIEF = f"{ROUNDS} --warm-up 2"
 QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
-LAYOUTS = "--ringraft separate-apply,shared,per-stage,driven"
-# On two cores no system holds the last rate, so each curve ends at its saturation.
-PLOT_CASES = ",".join(f"rate-{rate}" for rate in (10_000, 30_000, 100_000, 300_000, 1_000_000, 2_000_000, 4_000_000))
+LAYOUTS = "--ringraft shared,per-stage,driven"
+# The plot joins these rates to those of the part `rates`. On two cores no system holds the last
+# one, so each curve ends at its saturation.
+HIGH_RATES = ",".join(f"rate-{rate}" for rate in (500_000, 1_000_000, 2_000_000, 4_000_000))
 START = "benches/peers/zookeeper --only start --start-nodes 500000 --rounds 3"
 ZOOKEEPER = render.servers("ringraft-zookeeper", "ZooKeeper")
 
@@ -32,17 +34,17 @@ PARTS = {
         f"{QUICK_WARM_UP} --cases rate-300,rate-3000",
     ),
     "cloud": Part(
-        f"{RUN} --only aeron,floor --model-disks 500 {AERON} --cases rate-10000",
+        f"{RUN} --only aeron,floor --model-disks 500 --ringraft submit-thread {AERON} --cases rate-10000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
     "low-latency": Part(
-        f"{RUN} --only aeron,floor --ringraft no-pause,shared+no-pause,per-stage+no-pause,driven+no-pause {AERON} --cases rate-10000",
+        f"{RUN} --only aeron,floor --ringraft submit-thread,no-pause,shared+no-pause,per-stage+no-pause,driven+no-pause {AERON} --cases rate-10000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
     "fast-disk": Part(
-        f"{RUN} --only aeron,floor --fast-disk {LAYOUTS} --rounds 3 --seconds 5 --warm-up 2 --cases rate-1000,rate-10000,rate-100000",
+        f"{RUN} --only aeron,floor --fast-disk {LAYOUTS} {BRIEF} --cases rate-1000,rate-10000,rate-100000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
@@ -58,12 +60,12 @@ PARTS = {
     ),
     # These follow the moderate rates, because a disk may be slow after much data.
     "plot": Part(
-        f"{RUN} --only aeron,floor --rounds 3 --seconds 5 --warm-up 2 --cases {PLOT_CASES}",
+        f"{RUN} --only aeron,floor {AERON} --cases {HIGH_RATES}",
         render.systems,
-        f"{QUICK_WARM_UP} --cases rate-3000,rate-4000000",
+        f"{QUICK_WARM_UP} --cases rate-4000000",
     ),
     "layouts": Part(
-        f"{RUN} --only floor {LAYOUTS} --rounds 3 --seconds 5 --warm-up 2 --cases replicated-16-1,replicated-16-16384",
+        f"{RUN} --only floor {LAYOUTS},submit-thread {BRIEF} --cases replicated-16-1,replicated-16-16384",
         render.systems,
         f"{QUICK_WARM_UP} --cases replicated-16-1",
     ),

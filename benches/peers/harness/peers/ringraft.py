@@ -21,7 +21,7 @@ DIRECT_SECONDS = 30
 # word of each table.
 LAYOUTS = {**{name: ["--threads", name] for name in ("separate-apply", "shared", "per-stage")}, "driven": ["--driven"]}
 IDLE_STRATEGIES = {name: ["--idle", name] for name in ("yield", "spin")}
-SETTING_WORDS = [LAYOUTS, IDLE_STRATEGIES, {"single-calls": ["--single-calls"]}, {"no-pause": []}]
+SETTING_WORDS = [LAYOUTS, IDLE_STRATEGIES, {"single-calls": ["--single-calls"]}, {"no-pause": []}, {"submit-thread": []}]
 
 
 class Example(base.Peer):
@@ -81,6 +81,9 @@ class Cluster(Example):
         env, until_direct, limit = {}, "", case.warm_up + seconds + SPARE_SECONDS
         if "no-pause" in self.setting:
             env["RINGRAFT_BATCH_PAUSE"] = "off"
+        if "submit-thread" in self.setting:
+            # The kernel then names a version without the fix for freezes.
+            argv = ["setarch", "--uname-2.6", *argv]
         if self.tmpfs:
             env.update(self.tmpfs.environment)
             if self.tmpfs.flush_us:
