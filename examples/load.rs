@@ -5,11 +5,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use benches::process::{cpu_seconds, own_kib};
-use benches::{ApplyLag, Clients, Cluster, Load, RemoteLoad, Shape, floor, temp_dir};
+use benches::{ApplyLag, Clients, Cluster, Count, Load, RemoteLoad, Shape, floor, temp_dir};
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, ValueEnum};
@@ -54,7 +54,8 @@ struct Args {
     /// then the most in flight; further commands are sent late.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     rate: Option<u64>,
-    /// Number of groups. Several have the limits of `Builder::one_of_many`.
+    /// Number of groups. Several have the limits of `Builder::one_of_many`. Each needs four open
+    /// files for each node (`ulimit -n`).
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024),
         conflicts_with_all = ["follower", "sessions", "snapshot_every_bytes"])]
     groups: u32,
@@ -255,13 +256,14 @@ struct FlushFloor {
     of_all: Duration,
 }
 
-fn main() {
+fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(problem) = args.problem() {
         refuse(problem);
     }
     if !args.connect.is_empty() {
-        return run_client(&args);
+        run_client(&args);
+        return ExitCode::SUCCESS;
     }
     let dir = temp_dir(args.data.as_deref())
         .unwrap_or_else(|error| refuse(format!("{error}. Name another one with --data")));
@@ -281,9 +283,16 @@ fn main() {
             .expect("the disk's own flush can be measured"),
     };
     let lag = ApplyLag::default();
-    let mut cluster = match args.apply_lag {
-        Some(_) => shape.start_with(dir.path(), || lag.machine()),
-        None => shape.start(dir.path()),
+    let started = match args.apply_lag {
+        Some(_) => shape.try_start(dir.path(), || lag.machine()),
+        None => shape.try_start(dir.path(), Count::default),
+    };
+    let mut cluster = match started {
+        Ok(cluster) => cluster,
+        Err(error) => {
+            eprintln!("load: {error}");
+            return ExitCode::FAILURE;
+        }
     };
     if args.client {
         serve_clients(&args, &cluster);
@@ -295,6 +304,7 @@ fn main() {
         });
     }
     cluster.shutdown().expect("the nodes stop in order");
+    ExitCode::SUCCESS
 }
 
 /// Measures once, or once for each line of the input.

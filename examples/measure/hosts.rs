@@ -26,7 +26,7 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Number of groups. The hard limit of open files has to be four times as high, plus 300.
+    /// Number of groups. The hard limit of open files should be four times as high, plus 300.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=16_383))]
     groups: u32,
 }
@@ -43,7 +43,8 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     let mut figures = Figures::new("hosts");
     figures.condition("groups", args.groups);
     figures.condition("rounds", args.common.rounds);
-    for _ in 0..args.common.rounds {
+    for number in 1..=args.common.rounds {
+        eprintln!("round {number} of {}", args.common.rounds);
         let dir = temp_dir(args.common.data.as_deref())?;
         round(args.groups, dir.path(), &mut figures).map_err(|error| error.to_string())?;
     }

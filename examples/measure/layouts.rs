@@ -6,7 +6,7 @@ use std::num::NonZero;
 use std::path::Path;
 use std::time::Duration;
 
-use benches::{Clients, IntervalStats, Load, Shape, temp_dir};
+use benches::{Clients, Count, IntervalStats, Load, Shape, temp_dir};
 use clap::ValueEnum;
 use ringraft::{IdleStrategy, Threads};
 
@@ -167,7 +167,7 @@ fn wanted_figures(rate: u64) -> [Figure; 7] {
 
 fn measure(args: &Args, setting: Setting) -> Result<Measured, String> {
     let dir = temp_dir(args.common.data.as_deref())?;
-    let mut cluster = setting.shape(args).start(dir.path());
+    let mut cluster = setting.shape(args).try_start(dir.path(), Count::default)?;
     let [one, many] = [1, MANY_IN_FLIGHT].map(|writers| Clients::writers(writers, PAYLOAD_BYTES));
     let mut load = cluster.load(one);
     if !is_in_memory(dir.path()) {

@@ -56,8 +56,9 @@ impl OpenFiles {
         let needed = least + WHEN_BUSY * groups as u64 + WHEN_IDLE * unopened as u64;
         if limit < least {
             let problem = format!(
-                "the process may have {limit} and has nearly all, so group {group} cannot open: with {groups} busy groups this \
-                 host needs {needed}; raise the limit (ulimit -n, LimitNOFILE=) to that and 4 for each further group"
+                "the process may have {limit} and has nearly all, so group {group} cannot open: when all its groups \
+                 ({groups} so far) are busy, this host needs {needed}; raise the limit (ulimit -n, LimitNOFILE=) to \
+                 that and 4 for each further group"
             );
             let option = "open files";
             return Err(StartError::Config { option, problem });
