@@ -96,7 +96,7 @@ def _frame(title: str, x: Axis, y: Axis, rates: list[int], ticks: list[int]) -> 
         _text(middle, TOP - STRIP - 8, title, f'{centred} font-size="15" font-weight="bold"'),
         f'<path d="{grid}" stroke="{GREY}" stroke-opacity="0.3"/>',
         *(_text(x.start - 6, y.at(tick) + 4, _time(tick), 'text-anchor="end"') for tick in ticks),
-        *(_text(x.at(rate), BOTTOM + 18, _rate(rate), centred) for rate in rates),
+        *(_text(x.at(rate), BOTTOM + 18, _rate(rate), f'{centred} font-size="11"') for rate in rates),
         _text(middle, BOTTOM + 40, "offered commands per second", centred),
     ]
 

@@ -122,7 +122,7 @@ SINGLE_SERVER = [
     replace(case, key=f"{case.key}-one-server", title=f"{case.title}, one server", servers=1) for case in SERVER[:2]
 ]
 LOGS = [
-    Case(f"log-{batch}", f"Log, one thread, each batch durable: {batch} entries of 16 B", "entries/s", 16, batch=batch)
+    Case(f"log-{batch}", f"Log, one thread, a flush for each batch: batches of {batch} × 16 B", "entries/s", 16, batch=batch)
     for batch in (1, 64)
 ]
 CASES = REPLICATED + MEDIUM + SIZES + REMOTE + YOUNG + APPLY_LAG + LONG + GROUPS + SERVER + SINGLE_SERVER + LOGS
