@@ -51,10 +51,10 @@ class Steal(unittest.TestCase):
     def test_a_loss_stays_a_loss(self) -> None:
         self.assertEqual(self.verdicts(AT_RATE, figures(1000), figures(500, stolen_share=0.12)), ["2 x", "2 x **worse**"])
 
-    def test_a_higher_rate_is_a_win_only_beyond_the_stolen_share(self) -> None:
-        theirs = figures(ops_per_s=1000, stolen_share=0.2)
-        self.assertEqual(self.verdicts(PEAK, figures(ops_per_s=1200), theirs), [render.STEAL] * 2)
-        self.assertEqual(self.verdicts(PEAK, figures(ops_per_s=3000), theirs), ["3 x", "3 x better"])
+    def test_a_higher_rate_is_no_win_beside_much_more_steal(self) -> None:
+        ours = figures(ops_per_s=3000)
+        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.12)), [render.STEAL] * 2)
+        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.01)), ["3 x", "3 x better"])
 
     def test_the_plot_names_the_steal(self) -> None:
         for share in (0, 0.12):
@@ -67,6 +67,12 @@ class Rows(unittest.TestCase):
         output = json.dumps(results(AT_RATE, {OURS: figures(600), AERON: figures(1200), FLOOR: figures(300)}))
         self.assertEqual([cell(render.systems(output), row, "p50 / floor") for row in ("ringraft", "Aeron")], ["2 x", "4 x"])
         self.assertEqual(verdict_in_readme(AT_RATE, output), "2 x better")
+
+    def test_only_unusual_conditions_stand_below_a_table(self) -> None:
+        usual = "three nodes and the load in one process, flush on (io_uring), default options, 3 s warm-up"
+        self.assertEqual(render.deviations({"ringraft": usual}), "")
+        notes = {"ringraft": f"{usual.replace('io_uring', 'thread')}; a MODEL of tmpfs", "ringraft: `shared`": f"{usual}; a MODEL of tmpfs"}
+        self.assertEqual(render.deviations(notes), "- The disks: a MODEL of tmpfs.\n- ringraft: flush on (thread).")
 
     def test_only_systems_with_groups_get_many_at_a_rate(self) -> None:
         keys = {peer.key for peer in PEERS if peer.supports(base.groups_at_rate(12_345))}

@@ -110,7 +110,7 @@ PARTS = {
 HEADLINES = [
     Headline("16,384 in flight, in batches", "writes", "replicated-16-16384", "ops_per_s"),
     Headline("16,384 in flight, from a client over loopback", "writes", "client-16-16384", "ops_per_s"),
-    Headline("2,048 commands of 1 KiB in flight", "sizes", "replicated-1024-2048", "ops_per_s"),
+    Headline("8,192 commands of 256 B in flight", "sizes", "replicated-256-8192", "ops_per_s"),
     Headline("1,024 in flight", "libraries", "replicated-16-1024", "ops_per_s", "jraft"),
     Headline("1 in flight", "writes", "replicated-16-1", "p50_us"),
     Headline("10,000/s", "rates", "rate-10000", "p50_us"),

@@ -12,10 +12,21 @@ Row = dict[str, Any]
 
 # A machine that is stopped for this share of the time delays more than the slowest percent.
 STOLEN_SHARE_IN_P99 = 0.02
-# A win in latency is not claimed if the other system lost so much more of the CPU time.
+# A win is not claimed if the other system lost so much more of the CPU time.
 STOLEN_SHARE_GAP = 0.05
 NOISE = "within the noise"
 STEAL = "inconclusive: CPU steal"
+# The page states these once, under "Conditions". Whatever differs from them stays below its table.
+USUAL_CONDITIONS = {
+    "ringraft": [r"three nodes and the load in one process", r"flush on \(io_uring\)", r"(otherwise )?default options", r"\d+ s warm-up[a-z ]*"],
+    "Aeron Cluster": [
+        r"1\.49\.3; three members and the load in one JVM, UDP on loopback",
+        r"file sync level 1, no checksums; client on shared memory",
+        r"the best of 8 settings",
+        r"\d+ s warm-up in a warm JVM",
+    ],
+    "the floor": [r"NOT a system: three durable writes and four short messages for each batch, in C", r"direct writes through io_uring(?!,)"],
+}
 
 
 class Spread(NamedTuple):
@@ -106,13 +117,8 @@ def _may_be_steal(own: Row, other: Row, figure: str) -> bool:
     """Whether ringraft has won a figure, and the other system's greater steal could explain that."""
     ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
     own_share, other_share = (row["stolen_share"]["median"] for row in (own, other))
-    if other_share - own_share < STOLEN_SHARE_GAP:
-        return False
-    if figure != "ops_per_s":
-        return ours.most < theirs.least
-    # A rate falls in proportion to the stolen time, so a wide lead stands. A latency has no such
-    # bound, because each stop also leaves a queue.
-    return theirs.most < ours.least <= theirs.most * (1 - own_share) / (1 - other_share)
+    has_won = theirs.most < ours.least if figure == "ops_per_s" else ours.most < theirs.least
+    return has_won and other_share - own_share >= STOLEN_SHARE_GAP
 
 
 def _ratio(own: Row, other: Row) -> str:
@@ -128,8 +134,24 @@ def _megabytes(row: Row) -> str:
     return number(3 * row["payload"] * row["ops_per_s"]["median"] / 1e6) if row["payload"] > 16 else ""
 
 
+def deviations(notes: dict[str, str]) -> str:
+    """Lists the conditions of each system without the usual ones, and each model of a disk once."""
+    lines, models = [], []
+    for name, note in notes.items():
+        if name.endswith(", tuned for p99") and notes.get(name.partition(",")[0]) == note:
+            continue
+        rest = note
+        for usual in USUAL_CONDITIONS.get(re.split("[:,]", name)[0], []):
+            rest = re.sub(usual, "", rest, count=1)
+        clauses = [clause for text in rest.split(";") if (clause := text.strip(", "))]
+        models += [clause for clause in clauses if clause.startswith("a MODEL")]
+        if own := [clause for clause in clauses if clause not in models]:
+            lines.append(f"- {name}: {'; '.join(own)}.")
+    return "\n".join([*(f"- The disks: {model}." for model in dict.fromkeys(models)), *lines])
+
+
 def systems(output: str) -> str:
-    """Shows `run --json`, with the conditions of each system below the table."""
+    """Shows `run --json`, with the unusual conditions of each system below the table."""
     results, rows = json.loads(output), []
     ours = {row["title"]: row for row in results["rows"] if row["ours"]}
     notes = {name: "not measured, because it was not installed" for name in results["absent"]}
@@ -152,8 +174,7 @@ def systems(output: str) -> str:
         notes["Rounds that were repeated because of stolen time"] = str(repeated)
     last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
     head = ["load", "system", "per second", "MB/s of three nodes", "p50, ms", "p50 / floor", "p99, ms", "CPU for each, µs", "stolen", last]
-    repeats = {(f"{name}, tuned for p99", note) for name, note in notes.items()}
-    return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items() if (name, note) not in repeats)
+    return f"{table(head, rows, 2)}\n\n{deviations(notes)}".rstrip()
 
 
 def _verdict(own: Row, other: Row, figure: str) -> str:
