@@ -114,7 +114,7 @@ def _load(row: Row) -> str:
 
 
 def _may_be_steal(own: Row, other: Row, figure: str) -> bool:
-    """Whether ringraft has won a figure, and the other system's greater steal could explain that."""
+    """Whether ringraft has won a figure, and the other side had much more steal."""
     ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
     own_share, other_share = (row["stolen_share"]["median"] for row in (own, other))
     has_won = theirs.most < ours.least if figure == "ops_per_s" else ours.most < theirs.least
