@@ -53,6 +53,19 @@ fn readers_beside_writers_read_once_for_each_write() {
 }
 
 #[test]
+fn load_says_why_its_cluster_cannot_start() {
+    let output = std::process::Command::new("sh")
+        .args(["-c", r#"ulimit -n 24 && exec "$0" --nodes 5 --seconds 1"#])
+        .arg(test_support::programs::example("load"))
+        .output()
+        .expect("a shell");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{errors}");
+    assert!(errors.starts_with("load: node "), "{errors}");
+    assert!(errors.contains("Too many open files"), "{errors}");
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn only_an_open_loop_sleeps_without_timer_slack() {
     let thread = std::fs::read_link("/proc/thread-self").expect("the folder of this thread");
