@@ -192,6 +192,8 @@ def main() -> None:
     for name in args.parts or due:
         begin, result = time.monotonic(), kept / f"{name}.out"
         try:
+            if name == "plot" and not (kept / "rates.out").exists():
+                raise LookupError(f"it joins its rates to those of the part rates, of which {kept} has no result: measure that first")
             if not args.redraw:
                 command = command_of(name, args.quick)
                 # The result keeps its command, which may have changed by the time of a `--redraw`.
