@@ -46,17 +46,20 @@ fn first_port() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..=i64::from(u16::MAX - (SERVERS - 1)))
 }
 
-/// Runs the cluster until SIGINT, SIGTERM or SIGHUP.
-pub fn run(args: &ClusterArgs) -> Result<(), Failure> {
+/// Runs the cluster until SIGINT, SIGTERM or SIGHUP. `data` is a `--data` before the subcommand.
+pub fn run(args: &ClusterArgs, data: Option<&Path>) -> Result<(), Failure> {
+    let outlives_terminal = is_hangup_ignored();
     let stop = process::handle_signals()?;
-    process::stop_on_hangup(&stop)?;
+    if !outlives_terminal {
+        process::stop_on_hangup(&stop)?;
+    }
     check_ports(args)?;
     let temporary;
-    let dir = match &args.data {
+    let dir = match args.data.as_deref().or(data) {
         Some(dir) => {
             fs::create_dir_all(dir)
                 .map_err(|error| format!("creating {}: {error}", dir.display()))?;
-            dir.as_path()
+            dir
         }
         None => {
             let created = tempfile::Builder::new().prefix("counter-").tempdir();
@@ -87,8 +90,20 @@ pub fn run(args: &ClusterArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether `nohup` has started this process. Only Linux shows it, and only before a handler is set.
+fn is_hangup_ignored() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP has the lowest bit.
+    let last_digit = mask.and_then(|mask| mask.chars().last()?.to_digit(16));
+    last_digit.is_some_and(|digit| digit & 1 == 1)
+}
+
 /// Sets `stop` at the end of standard input. This is the servers' side of the invariant.
 pub fn stop_at_end_of_input(stop: Arc<AtomicBool>) -> io::Result<()> {
+    // A paused server would not read it.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))?;
     let watch = move || {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         stop.store(true, Ordering::Relaxed);

@@ -504,7 +504,7 @@ pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCod
     cli.log.run(program, level, |log| {
         let done = match &mut cli.command {
             None => demo::run(cli.demo.seconds, cli.demo.data.as_deref()),
-            Some(Action::Cluster(args)) => cluster::run(args),
+            Some(Action::Cluster(args)) => cluster::run(args, cli.demo.data.as_deref()),
             Some(Action::Serve(args)) => serve(args, log),
         };
         done.map_err(|error| error.to_string())

@@ -38,8 +38,12 @@ impl LocalCluster {
     }
 
     fn start(&mut self, options: &[&str]) {
+        self.start_by(&mut Command::new(COUNTER), options);
+    }
+
+    /// `command` has the words before the subcommand.
+    fn start_by(&mut self, command: &mut Command, options: &[&str]) {
         let output = File::create(self.processes.path("output")).expect("a file");
-        let mut command = Command::new(COUNTER);
         command
             .args(["cluster", "--port", &self.port.to_string()])
             .args(["--raft-port", &self.raft_port.to_string()])
@@ -47,7 +51,7 @@ impl LocalCluster {
             .env("TMPDIR", self.processes.path(""))
             .stdout(output.try_clone().expect("a descriptor"))
             .stderr(output);
-        self.processes.spawn(0, &mut command);
+        self.processes.spawn(0, command);
     }
 
     fn output(&self) -> String {
@@ -124,7 +128,13 @@ fn the_servers_stop_after_a_kill_or_a_hangup_and_their_data_can_be_kept() {
     let mut cluster = LocalCluster::prepare();
     let data = cluster.processes.path("kept").display().to_string();
     for (count, signal) in [(1, Signal::HUP), (2, Signal::KILL)] {
-        cluster.start(&["--data", &data]);
+        // The option counts on both sides of the subcommand. The tests may run under `nohup`.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=HUP", COUNTER]);
+        match count {
+            1 => cluster.start_by(&mut command, &["--data", &data]),
+            _ => cluster.start_by(command.args(["--data", &data]), &[]),
+        }
         cluster.until_printed("kill -9 ");
         assert_eq!(cluster.ask::<i64>(0, &["incr", "visits"]), count);
         cluster.processes.signal(0, signal);
@@ -136,6 +146,51 @@ fn the_servers_stop_after_a_kill_or_a_hangup_and_their_data_can_be_kept() {
                 log.expect("a log").matches("node shut down").count() == count as usize
             });
         }
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn under_nohup_the_cluster_survives_a_hangup() {
+    let mut cluster = LocalCluster::prepare();
+    cluster.start_by(Command::new("nohup").arg(COUNTER), &[]);
+    let leader = parse_pid(&cluster.until_printed("kill -9 "));
+    cluster.processes.signal(0, Signal::HUP);
+    kill_process(leader, Signal::KILL).expect("the leader runs");
+    until("the killed server restarts", || {
+        cluster.output().contains(" restarts\n")
+    });
+    cluster.processes.signal(0, Signal::INT);
+    assert!(cluster.processes.until_exit(0).success());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_paused_server_stops_after_a_kill_of_the_cluster() {
+    use std::os::unix::process::CommandExt;
+
+    let mut cluster = LocalCluster::prepare();
+    cluster.start(&[]);
+    cluster.until_printed("kill -9 ");
+    let dir = cluster.until_printed("data and logs are in ");
+    let server = cluster.server_pids()[0];
+    let pid = server.as_raw_nonzero().get();
+    // The kernel continues an orphaned process group. With this member it does not become one, as
+    // below the first process of a container.
+    let mut member = Command::new("sleep");
+    let member = member.arg("600").process_group(pid);
+    cluster.processes.spawn(1, member);
+    kill_process(server, Signal::STOP).expect("the server runs");
+    until("the server is paused", || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+        status.expect("its status").contains("(stopped)")
+    });
+    cluster.processes.kill(0);
+    for id in 1..=3 {
+        until(format!("node {id} has shut down"), || {
+            let log = std::fs::read_to_string(format!("{dir}/node-{id}.log"));
+            log.expect("a log").contains("node shut down")
+        });
     }
 }
 
