@@ -59,7 +59,7 @@ fn host_text(host: &HostInspection, out: &mut Output) -> Result<(), CliError> {
 
 fn opened_by(pid: Option<u32>, out: &mut Output) -> Result<(), CliError> {
     match pid {
-        Some(pid) => out.line(format_args!(
+        Some(pid) => out.wrapped(&format!(
             "  last opened by process {pid}; if it is still running, the files changed while they were read"
         )),
         None => Ok(()),
@@ -93,7 +93,7 @@ fn text(
                 "  state machine of kind {kind}, version {version}{service}"
             ))?;
             match founding {
-                Some(members) => out.line(format_args!("  founded by {members}"))?,
+                Some(members) => out.wrapped(&format!("  founded by {members}"))?,
                 None => out.line("  joined a group that existed")?,
             }
         }
@@ -105,7 +105,7 @@ fn text(
     {
         let index = members.index;
         let by_reset = if members.forced { ", by a reset" } else { "" };
-        out.line(format_args!(
+        out.wrapped(&format!(
             "  members since index {index}{by_reset}: {members}"
         ))?;
     }
@@ -119,7 +119,7 @@ fn text(
         None => out.line("  term and vote: cannot be read")?,
     }
     if let Some(peers) = inspection.peers.value() {
-        out.line(format_args!("  known peers: {peers}"))?;
+        out.wrapped(&format!("  known peers: {peers}"))?;
     }
     opened_by(
         inspection
@@ -134,17 +134,15 @@ fn text(
         ))?;
     }
     for segment in &inspection.segments {
-        out.line(format_args!(
-            "  {}",
-            line(segment, decision(inspection, &segment.file))
-        ))?;
+        let decision = decision(inspection, &segment.file);
+        out.row(&columns(segment), &remark(segment, decision))?;
     }
     verify::conclusion(inspection, out)
 }
 
-/// Describes a segment on one line.
-fn line(segment: &SegmentReport, decision: Option<&Decision>) -> String {
-    let mut line = format!("{:<26} {:<10}", segment.file, state(segment.state));
+/// The name, the records and the size of a segment.
+fn columns(segment: &SegmentReport) -> String {
+    let mut line = format!("  {:<26} {:<10}", segment.file, state(segment.state));
     if segment.state == SegmentState::InUse {
         let records = if segment.base > segment.last {
             "none".to_owned()
@@ -163,15 +161,18 @@ fn line(segment: &SegmentReport, decision: Option<&Decision>) -> String {
             " {records:<20} {terms:<14} {used:>10} of {:<10}",
             out::bytes(segment.file_bytes)
         );
-        line += &match segment.marker {
-            Some(marker) if marker.seal => {
-                format!(" sealed; flushed to {}", marker.flushed_index)
-            }
-            Some(marker) => format!(" the end; flushed to {}", marker.flushed_index),
-            None => String::new(),
-        };
     } else {
         line += &format!(" {:>58}", out::bytes(segment.file_bytes));
+    }
+    line
+}
+
+/// How a segment ends, its damage, and what the next start does with it.
+fn remark(segment: &SegmentReport, decision: Option<&Decision>) -> String {
+    let mut line = String::new();
+    if let (SegmentState::InUse, Some(marker)) = (segment.state, segment.marker) {
+        let kind = if marker.seal { "sealed" } else { "the end" };
+        line += &format!(" {kind}; flushed to {}", marker.flushed_index);
     }
     if let Some(damage) = &segment.damage {
         line += &format!(" BAD at offset {}", damage.offset);

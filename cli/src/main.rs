@@ -65,6 +65,10 @@ const RESTORE_HELP: &str = "\
 Restore the same backup on some or all members, with the same list, and start these first. Empty members get \
 their state; if only a minority was restored, all have to start. A member with another backup is refused.";
 
+// Clap does not wrap a usage line.
+const RESTORE_USAGE: &str = "ringraft restore [OPTIONS] --id <ID> --members <LIST> <FILE> <DIR>";
+const REPAIR_USAGE: &str = "ringraft repair [OPTIONS] <--resume|--unsafe-...> <DIR>";
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Shows running nodes, and changes their members and leaders
@@ -78,7 +82,7 @@ enum Command {
     #[command(after_help = BACKUP_HELP)]
     Backup(backup::BackupArgs),
     /// Creates the data directory of a node whose cluster begins with a backup
-    #[command(after_help = RESTORE_HELP)]
+    #[command(after_help = RESTORE_HELP, override_usage = RESTORE_USAGE)]
     Restore(backup::RestoreArgs),
     /// Inspects the log; never writes
     #[command(subcommand)]
@@ -88,7 +92,7 @@ enum Command {
     Snapshot(SnapshotCommand),
     /// Makes a damaged directory or a stopped group usable, at the price of LOSING data; the node
     /// must be stopped
-    #[command(after_help = REPAIR_HELP, next_line_help = true)]
+    #[command(after_help = REPAIR_HELP, override_usage = REPAIR_USAGE, next_line_help = true)]
     Repair(RepairArgs),
 }
 
@@ -291,7 +295,7 @@ mod tests {
 
     fn assert_fits(command: &mut clap::Command) {
         let help = command.clone().term_width(80).render_help().to_string();
-        for line in help.lines().filter(|line| !line.starts_with("Usage:")) {
+        for line in help.lines() {
             assert!(line.chars().count() <= 80, "{line}");
         }
         command.get_subcommands_mut().for_each(assert_fits);

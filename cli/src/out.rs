@@ -65,13 +65,28 @@ impl Output {
         writeln!(self.writer(), "{line}").map_err(failed)
     }
 
-    /// Prints a line that a terminal shows as several, broken between words.
+    /// Prints a line that a terminal shows as several, broken between words. The further ones are
+    /// indented more than the first.
     pub(crate) fn wrapped(&mut self, text: &str) -> Result<(), CliError> {
-        let lines = wrap(
-            text,
-            self.width.map_or(usize::MAX, |it| it.saturating_sub(2)),
-        );
-        self.line(lines.join("\n  "))
+        let words = text.trim_start_matches(' ');
+        let indent = &text[..text.len() - words.len()];
+        let room = |width: usize| width.saturating_sub(indent.len() + 2);
+        let lines = wrap(words, self.width.map_or(usize::MAX, room));
+        let lines = lines.join(&format!("\n{indent}  "));
+        self.line(format_args!("{indent}{lines}"))
+    }
+
+    /// Prints a row of a table, and a remark after it. On a narrow terminal the remark goes below.
+    pub(crate) fn row(&mut self, columns: &str, remark: &str) -> Result<(), CliError> {
+        let line = format!("{columns}{remark}");
+        if self.width.is_none_or(|width| line.chars().count() <= width) {
+            return self.line(line);
+        }
+        self.line(columns.trim_end())?;
+        match remark.trim_start_matches([' ', ';']) {
+            "" => Ok(()),
+            remark => self.wrapped(&format!("    {remark}")),
+        }
     }
 
     pub(crate) fn json(&mut self, value: &Value) -> Result<(), CliError> {
@@ -208,6 +223,19 @@ mod tests {
         assert_eq!(records(1, 0), "no records");
         assert_eq!(records(8, 7), "a snapshot up to 7, and no records after it");
         assert_eq!(records(8, 9), "records 8..=9");
+    }
+
+    #[test]
+    fn only_a_narrow_terminal_breaks_a_row() {
+        let print = |width| {
+            let sink = Sink::Memory(Vec::new());
+            let mut out = Output { sink, width };
+            out.row("  a  b  ", "; sealed at index 7").expect("memory");
+            out.text().to_owned()
+        };
+        assert_eq!(print(None), "  a  b  ; sealed at index 7\n");
+        assert_eq!(print(Some(27)), print(None));
+        assert_eq!(print(Some(20)), "  a  b\n    sealed at\n      index 7\n");
     }
 
     #[test]
