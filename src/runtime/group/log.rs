@@ -67,7 +67,7 @@ fn report_recovery(config: &Config, recovered: &Recovered) {
             group,
             "rejoin_with_empty_dir (--rejoin) has no effect on an excluded directory: move that aside first"
         );
-    } else if config.group.rejoin_with_empty_dir {
+    } else if config.group.rejoin_with_empty_dir && recovered.last_index > 0 {
         tracing::warn!(
             node,
             group,

@@ -99,6 +99,24 @@ fn without_the_operators_consent_it_is_refused_and_logs_the_remedy() {
 }
 
 #[test]
+fn the_consent_counts_for_a_directory_that_an_earlier_start_has_left_empty() {
+    let mut cluster = Cluster::start(3);
+    assert_eq!(cluster.incr(3, "a"), 1);
+    cluster.until_caught_up();
+    cluster.ids().for_each(|id| cluster.kill(id));
+    cluster.remove_data(3);
+    cluster.start_node(3);
+    cluster.until_answers(3);
+    cluster.kill(3);
+    cluster.set_args(3, &["--rejoin"]);
+    cluster.ids().for_each(|id| cluster.start_node(id));
+    until_healed(&cluster, 3);
+    assert_eq!(cluster.get(3, "a"), 1);
+    let log = cluster.log(3);
+    assert!(!log.contains("has no effect"), "{log}");
+}
+
+#[test]
 fn the_old_directory_is_refused_after_a_rejoin() {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.incr(2, "a"), 1);
