@@ -67,7 +67,7 @@ their state; if only a minority was restored, all have to start. A member with a
 
 // Clap does not wrap a usage line.
 const RESTORE_USAGE: &str = "ringraft restore [OPTIONS] --id <ID> --members <LIST> <FILE> <DIR>";
-const REPAIR_USAGE: &str = "ringraft repair [OPTIONS] <--resume|--unsafe-...> <DIR>";
+const REPAIR_USAGE: &str = "ringraft repair [OPTIONS] <REPAIR> <DIR>";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -90,8 +90,8 @@ enum Command {
     /// Inspects the snapshots; never writes
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Makes a damaged directory or a stopped group usable, at the price of LOSING data; the node
-    /// must be stopped
+    /// Makes a damaged directory or a stopped group usable; the unsafe repairs LOSE data, and the
+    /// node must be stopped
     #[command(after_help = REPAIR_HELP, override_usage = REPAIR_USAGE, next_line_help = true)]
     Repair(RepairArgs),
 }
@@ -102,7 +102,8 @@ enum LogCommand {
     /// does with it
     #[command(after_help = EXIT_CODES)]
     Info(CommonArgs),
-    /// Prints the records, and the damaged places between them
+    /// Prints the records, and the damaged places between them. Kind 1 is a command, 2 begins a
+    /// term, and 3 has the members; docs/wire_format.md lists the others
     #[command(after_help = EXIT_CODES)]
     Dump(DumpArgs),
     /// Checks the whole directory, and prints only the verdict and the damage
@@ -165,11 +166,11 @@ enum Payload {
 struct RepairArgs {
     #[command(flatten)]
     common: CommonArgs,
-    #[command(flatten)]
-    kind: RepairKind,
     /// Change the directory; without this option the command only shows what it would do
     #[arg(long)]
     yes: bool,
+    #[command(flatten, next_help_heading = "Repairs (choose one)")]
+    kind: RepairKind,
 }
 
 #[derive(Clone, Copy, Debug, Args)]

@@ -113,7 +113,8 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
 
 fn print_troubles(count: usize, troubles: &Troubles, out: &mut Output) -> Result<(), CliError> {
     let troubled = BTreeSet::from_iter(troubles.values().flatten()).len();
-    out.line(format_args!("{count} groups, {troubled} in trouble"))?;
+    let groups = if count == 1 { "group" } else { "groups" };
+    out.line(format_args!("{count} {groups}, {troubled} in trouble"))?;
     // Problems of whole groups sort first: they are the ones that stop commands.
     for ((node, text), groups) in troubles.iter().take(MAX_TROUBLES) {
         let node = node.map_or(String::new(), |node| format!("node {node}: "));
