@@ -147,6 +147,7 @@ impl Machines {
                     .status();
                 assert!(copied.expect("cp runs").success(), "{text}");
             }
+            ["mv", from, to] => fs::rename(from, to).expect("the directory exists"),
             ["rm", "-r", dir] => fs::remove_dir_all(dir).expect("the directory exists"),
             ["ringraft", ..] => {
                 let output = Command::new(ringraft()).args(&words[1..]).output();
