@@ -109,3 +109,26 @@ impl Replies {
             .sum()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_reply_serves_only_its_own_group() {
+        let fetch = Fetch {
+            position: Position::at(1),
+            wait_ms: 0,
+            outputs_only: true,
+        };
+        let mut replies = Replies::default();
+        replies.0.push_back(LongBatch {
+            source: 1,
+            outputs_only: true,
+            replies: [(fetch.position, vec![7])].into(),
+            expires: Instant::now(),
+        });
+        assert_eq!(replies.kept(2, &fetch), None);
+        assert_eq!(replies.kept(1, &fetch), Some(vec![7]));
+    }
+}
