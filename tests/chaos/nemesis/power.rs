@@ -112,7 +112,12 @@ impl Nemesis for DuringDirectWrites {
                 }
                 Ok(has_grown.then_some(()))
             };
-            let none = || Error::Violation(format!("node {id} makes no direct write in {LIMIT:?}"));
+            let none = || {
+                Error::Violation(format!(
+                    "node {id} makes no direct write in {LIMIT:?}. They begin at 100 flushes a \
+                     second: on a busy machine, repeat the seed alone"
+                ))
+            };
             poll(LIMIT, writes_directly)?.ok_or_else(none)?;
         }
         PowerCut.inject(world, rng)
