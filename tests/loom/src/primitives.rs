@@ -1,14 +1,30 @@
 //! Replaces `src/util/sync.rs`.
 
+use std::io::Write;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 use std::task::Waker;
 
 use loom::cell::UnsafeCell;
-pub(crate) use loom::hint::spin_loop;
 pub(crate) use loom::sync::atomic::{
     AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
 };
+
+/// Ends the process if the model has failed. A destructor would otherwise wait for the thread that
+/// has panicked, and loom would record each of its turns until the memory is full.
+pub(crate) fn spin_loop() {
+    if std::thread::panicking() {
+        let thread = std::thread::current();
+        let name = thread.name().unwrap_or_default();
+        // Unlike `println!`, this is not captured.
+        let _ = writeln!(
+            std::io::stdout(),
+            "\ntest {name} ... FAILED\nRun it with --nocapture to see why."
+        );
+        std::process::exit(101);
+    }
+    loom::hint::spin_loop();
+}
 
 /// Fails the model unless each use of the value happens after the one before.
 pub(crate) struct ExclusiveCell<T>(UnsafeCell<T>);
