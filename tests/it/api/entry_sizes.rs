@@ -12,6 +12,8 @@ fn unequal(places: &Places, at: usize) -> Builder {
     let low = places
         .founder(at)
         .proposal_timeout(DEADLINE)
+        // Unoptimised and on a busy machine, a node needs seconds for one append.
+        .connection_timeout(DEADLINE)
         .election_timeout(Duration::from_secs(2));
     if at > 0 {
         return low;
