@@ -209,10 +209,13 @@ fn a_write_of_the_old_connection_does_not_overtake_an_answered_move() {
 
 #[test]
 fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
-    let (servers, timeout_ms) = (start(3), 4000);
+    let (servers, timeout_ms) = (start(3), 6000);
     let first = servers.leader();
     let other = (first + 1) % 3;
     let lead = |at| transfer_to(&servers, at);
+    let hang = || Hung::of(&servers.processes, first, Part::Machine);
+    // The first call runs a compiler, which may take longer than a session's timeout.
+    drop(hang());
     let mut observer = servers.connect(other, Session::default(), 600_000);
     let [mut holder, _silent] = ["/held", "/silent"].map(|path| {
         let mut client = servers.connect(other, Session::default(), timeout_ms);
@@ -225,18 +228,14 @@ fn a_leader_that_returns_expires_nothing_from_its_old_knowledge() {
         ping(&mut holder).expect("an answer");
         is_gone("/silent")
     });
-    // Its state machine does not hear of the next term.
-    let _hung = std::thread::scope(|scope| {
-        // That runs a compiler, which may take longer than the session's timeout.
-        let hanging = scope.spawn(|| Hung::of(&servers.processes, first, Part::Machine));
-        servers.until("the state machine hangs", || {
-            ping(&mut holder).expect("an answer");
-            hanging.is_finished().then_some(())
-        });
-        hanging.join().expect("no panic")
-    });
     let returned = Instant::now();
     ping(&mut holder).expect("an answer");
+    // A report of that ping would renew the session at the next leader too.
+    let mut brief = servers.connect(other, Session::default(), 1000);
+    let _ = brief.create("/brief", 1); // On a busy machine it has expired already.
+    servers.until("the ping was reported long ago", || is_gone("/brief"));
+    // Its state machine does not hear of the next term.
+    let _hung = hang();
     lead(first);
     servers.until("the session ends", || is_gone("/held"));
     assert!(returned.elapsed().as_millis() >= timeout_ms as u128);
