@@ -2,6 +2,7 @@
 //! host with a member of every group, and can be stopped and started by itself. Nodes are named by
 //! their position, from 0.
 
+use std::fmt::Display;
 use std::net::TcpListener;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -119,7 +120,7 @@ impl Cluster {
     pub fn start(&mut self, at: usize, machine: impl StateMachine) -> Result<(), String> {
         self.start_host(at)?;
         let member = self.group(at, 0).start(machine);
-        let member = member.map_err(|error| format!("node {} failed to start: {error}", id(at)))?;
+        let member = member.map_err(|error| failed_to_start(at, error))?;
         self.slots[at].members.push(member);
         Ok(())
     }
@@ -218,7 +219,8 @@ impl Cluster {
     fn start_host(&mut self, at: usize) -> Result<(), String> {
         let host = Host::builder(id(at), self.node_dir(at), self.addr(at), "benches");
         let slot = &mut self.slots[at];
-        let listener = slot.listener.try_clone().map_err(|it| it.to_string())?;
+        let listener = slot.listener.try_clone();
+        let listener = listener.map_err(|error| failed_to_start(at, error))?;
         let mut host = (self.host_options)(host).listener(listener);
         if !slot.cores.is_empty() {
             let cores = slot.cores.clone();
@@ -232,7 +234,7 @@ impl Cluster {
         } else {
             host.start()
         };
-        let host = host.map_err(|error| format!("node {} failed to start: {error}", id(at)))?;
+        let host = host.map_err(|error| failed_to_start(at, error))?;
         slot.host = Some(host);
         Ok(())
     }
@@ -256,6 +258,10 @@ impl Cluster {
 
 fn id(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
+}
+
+fn failed_to_start(at: usize, error: impl Display) -> String {
+    format!("node {} failed to start: {error}", id(at))
 }
 
 /// Creates a temporary directory in `parent`, or in that of the system.
