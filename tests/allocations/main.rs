@@ -238,11 +238,13 @@ fn an_idle_group_is_small() {
     let mut cluster = start_hosts(dir.path());
     let mut first = open_groups(&mut cluster, 0..1);
     let of_one = threads();
-    first.extend(open_groups(&mut cluster, 1..10));
+    // The hosts' own buffers grow with the first burst of openings. It is as large as the measured
+    // one, so that they do not count for the members.
+    first.extend(open_groups(&mut cluster, 1..50));
     wait_for_threads(&of_one);
     let before = allocator::live_bytes();
     let per_member = |nodes: &[Node]| (allocator::live_bytes() - before) / nodes.len() as u64;
-    let nodes = open_groups(&mut cluster, 10..35);
+    let nodes = open_groups(&mut cluster, 50..100);
     wait_for_threads(&of_one);
     let unused = per_member(&nodes);
     for group in nodes.chunks(3) {
