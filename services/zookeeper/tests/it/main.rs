@@ -72,6 +72,14 @@ impl Servers {
             ports,
         };
         (0..count).for_each(|at| servers.restart(at));
+        // Two of three can elect a leader. Until the third has joined, none of them may fail.
+        if count > 2 {
+            for at in 0..count {
+                servers.until("the server has a mode", || {
+                    servers.ask(at, "srvr").filter(|it| it.contains("Mode: "))
+                });
+            }
+        }
         servers
     }
 
