@@ -35,6 +35,8 @@ CARGO_CACHE_AUTO_CLEAN_FREQUENCY=never LD_PRELOAD=$PWD/target/future.so {TESTS}"
 WORKSTATION = f"""tests/proof/workstation cargo quick-test
 .ci/optimised {TESTS} --no-run
 tests/proof/workstation .ci/optimised {TESTS}"""
+# What `tests/proof/workstation` takes away: io_uring, root's privileges, and a disk below TMPDIR.
+NOT_ON_A_WORKSTATION = r"io_uring|Operation not permitted|needs root|must be superuser|this user cannot|temporary directory has no"
 PROGRAM_PASSED = r"^test result: ok\. [1-9]"
 CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
 SEEDS = r"^([1-9]\d* seeds) passed$"
@@ -50,6 +52,8 @@ class Part:
     evidence: str
     # For how long it runs by default, besides its builds; 0 if it has a fixed amount of work.
     seconds: int = 0
+    # A regular expression for the skips that the part itself causes. Other parts run those tests.
+    intended_skips: str | None = None
 
 
 def releases(root: Path) -> list[str]:
@@ -105,7 +109,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),
-        Part("tests-workstation", WORKSTATION, PROGRAM_PASSED),
+        Part("tests-workstation", WORKSTATION, PROGRAM_PASSED, intended_skips=NOT_ON_A_WORKSTATION),
         Part("tests-submitter", f".ci/optimised {TESTS} --no-run\nsetarch --uname-2.6 .ci/optimised {TESTS}", PROGRAM_PASSED),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
         Part("soak", soak, r"^([1-9]\d* rounds .*): passed$", 900),

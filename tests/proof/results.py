@@ -30,6 +30,9 @@ def judge(part: Part, code: int | None, output: str) -> tuple[str, str]:
     found = list(re.finditer(part.evidence, output, re.MULTILINE))
     figures = [" ".join(line.groups()) for line in found if line.groups()] or ([f"{len(found)} checks"] if found else [])
     skipped = [" ".join(line.split()) for line in SKIPPED.findall(output)]
+    if intended := [line for line in skipped if part.intended_skips and re.search(part.intended_skips, line)]:
+        skipped = [line for line in skipped if line not in intended]
+        figures.append(f"{len(intended)} skipped as intended")
     slow = re.search(r"^Done (\d+) runs in (\d+) second", output, re.MULTILINE)
     if code != 0:
         result, more = FAILED, ["time limit reached" if code is None else f"exit code {code}"]

@@ -82,12 +82,16 @@ class Runner(unittest.TestCase):
 class Parts(unittest.TestCase):
     def test_the_lines_of_the_programs_are_understood(self) -> None:
         every = {part.name: part for part in parts.every(HERE.parents[1], {})}
+        tested = "test result: ok. 1 passed\n"
         for name, output, expected in [
             ("seeds-operator", "500 seeds passed", ("passed", "500 seeds")),
             ("model", "4 nodes, 1 moves (all), 0 faults: 90 states\n90 states passed", ("passed", "90 states")),
             ("bugs-tested", "retry_skipped  1  retry skipped: no\n9 of 9 planted bugs were caught", ("passed", "9 of 9 caught")),
             ("chaos", "skipped: power: no qemu\n0 nemeses in 0 s: passed", ("skipped", "skipped: power: no qemu")),
             ("clients-redis", "a  ok (1.5 s): b\nJedis  skipped: c", ("incomplete", "1 checks; 1 left out, first Jedis skipped: c")),
+            ("tests-workstation", f"{tested}skipped: a: it needs root", ("passed", "1 checks; 1 skipped as intended")),
+            ("tests-workstation", f"{tested}skipped: a: no cc", ("incomplete", "1 checks; 1 left out, first skipped: a: no cc")),
+            ("tests-loaded", f"{tested}skipped: it needs root", ("incomplete", "1 checks; 1 left out, first skipped: it needs root")),
             ("upgrade-f7023cfe", "nacos from f7023cfe: 8 acknowledged writes, none lost, no error", ("passed", "nacos 8 writes")),
             ("kubernetes", "nacos start: ok (5.5 s)\nnacos: 10 steps passed", ("passed", "nacos 10 steps")),
             ("kubernetes", "skipped: micromamba is not installed", ("skipped", "skipped: micromamba is not installed")),
