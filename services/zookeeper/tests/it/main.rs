@@ -75,8 +75,9 @@ impl Servers {
         // Two of three can elect a leader. Until the third has joined, none of them may fail.
         if count > 2 {
             for at in 0..count {
-                servers.until("the server has a mode", || {
-                    servers.ask(at, "srvr").filter(|it| it.contains("Mode: "))
+                servers.until("the server leads or follows", || {
+                    let answer = servers.ask(at, "srvr");
+                    answer.filter(|it| it.contains("Mode: leader") || it.contains("Mode: follower"))
                 });
             }
         }
