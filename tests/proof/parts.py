@@ -36,7 +36,7 @@ WORKSTATION = f"""tests/proof/workstation cargo quick-test
 .ci/optimised {TESTS} --no-run
 tests/proof/workstation .ci/optimised {TESTS}"""
 # What `tests/proof/workstation` takes away: io_uring, root's privileges, and a disk below TMPDIR.
-NOT_ON_A_WORKSTATION = r"io_uring|Operation not permitted|needs root|must be superuser|this user cannot|temporary directory has no"
+NOT_ON_A_WORKSTATION = r"without io_uring|Operation not permitted|needs root|must be superuser|this user cannot|temporary directory has no"
 PROGRAM_PASSED = r"^test result: ok\. [1-9]"
 CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
 SEEDS = r"^([1-9]\d* seeds) passed$"

@@ -91,6 +91,7 @@ class Parts(unittest.TestCase):
             ("clients-redis", "a  ok (1.5 s): b\nJedis  skipped: c", ("incomplete", "1 checks; 1 left out, first Jedis skipped: c")),
             ("tests-workstation", f"{tested}skipped: a: it needs root", ("passed", "1 checks; 1 skipped as intended")),
             ("tests-workstation", f"{tested}skipped: a: no cc", ("incomplete", "1 checks; 1 left out, first skipped: a: no cc")),
+            ("tests-workstation", f"{tested}skipped: io_uring: x", ("incomplete", "1 checks; 1 left out, first skipped: io_uring: x")),
             ("tests-loaded", f"{tested}skipped: it needs root", ("incomplete", "1 checks; 1 left out, first skipped: it needs root")),
             ("upgrade-f7023cfe", "nacos from f7023cfe: 8 acknowledged writes, none lost, no error", ("passed", "nacos 8 writes")),
             ("kubernetes", "nacos start: ok (5.5 s)\nnacos: 10 steps passed", ("passed", "nacos 10 steps")),
