@@ -34,7 +34,10 @@ impl Release {
 
     /// The release that the script `run` has named.
     pub(crate) fn chosen() -> Self {
-        let commit = from_script("RELEASED_COMMIT");
+        Self::named(&from_script("RELEASED_COMMIT"))
+    }
+
+    pub(crate) fn named(commit: &str) -> Self {
         let found = Self::all().into_iter().find(|one| one.commit == commit);
         found.unwrap_or_else(|| panic!("tests/released/commits does not list {commit}"))
     }

@@ -14,11 +14,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use net::channel::Outbox;
 use ringraft::session::Request;
 use ringraft::{Position, ServeOptions};
 use ringraft_session::wire::{
-    self, Call, Claim, Consistency, Fetch, Hold, Outcome, Response, Role,
+    self, Call, Claim, Consistency, Fetch, GroupNumber, Hold, Outcome, Response, Role,
 };
 use test_support::wait::until;
 
@@ -138,6 +137,7 @@ fn record() {
         recorder.claim(claimed);
         recorder.hold();
         recorder.cancel();
+        recorder.streams();
     });
     fs::write(release.new_file("client.txt"), lines.join("\n") + "\n").expect("written");
 }
@@ -154,10 +154,55 @@ impl Recorder<'_> {
         let answer = masked(&receive(self.socket), &[CHECKSUM, NEWEST_VERSION]);
         self.lines.push(format!("< {answer}"));
         self.lines.push(format!("< {}", hex(&receive(self.socket))));
-        let mut outbox = Outbox::default();
-        outbox.frame(wire::PING);
-        self.send("ping", outbox.unsent());
-        self.lines.push(format!("< {}", hex(&receive(self.socket))));
+        self.ping(wire::STATUS);
+    }
+
+    fn ping(&mut self, expected: u8) {
+        self.send("ping", &port::frame(0, wire::PING, &[]));
+        self.exact_answer(expected);
+    }
+
+    /// Closes stream 0, asks for a group that the port lacks, and uses group 0 on another stream.
+    fn streams(&mut self) {
+        self.close_stream(0);
+        self.ping(wire::PONG);
+        self.open_stream(1, 7, wire::NO_GROUP);
+        self.open_stream(2, 0, wire::STATUS);
+        let read = Call::Read {
+            consistency: Consistency::Linearizable,
+            query: b"all",
+        };
+        for (title, request) in [
+            ("a command", port::command(0, 1, "on a stream")),
+            ("a read", port::call(1, read)),
+        ] {
+            let frame = port::frame(2, request[KIND], &request[BODY..]);
+            self.send(&format!("{title} on stream 2"), &frame);
+            self.answer(Outcome::Done, false);
+        }
+        self.close_stream(2);
+        // The node would end the connection if the stream were still open.
+        self.open_stream(2, 7, wire::NO_GROUP);
+    }
+
+    fn open_stream(&mut self, stream: u32, group: u32, expected: u8) {
+        let mut body = Vec::new();
+        GroupNumber(group).encode(&mut body);
+        let frame = port::frame(stream, wire::OPEN_STREAM, &body);
+        self.send(&format!("open stream {stream} for group {group}"), &frame);
+        self.exact_answer(expected);
+    }
+
+    fn close_stream(&mut self, stream: u32) {
+        let frame = port::frame(stream, wire::CLOSE_STREAM, &[]);
+        self.send(&format!("close stream {stream}"), &frame);
+    }
+
+    /// Records a frame of which a release promises every byte.
+    fn exact_answer(&mut self, kind: u8) {
+        let frame = receive_kind(self.socket, kind);
+        assert_eq!(frame[KIND], kind);
+        self.lines.push(format!("< {}", hex(&frame)));
     }
 
     /// Gives a key to a session that has none, uses the session, and closes it.

@@ -43,6 +43,12 @@
 //! |---|---|
 //! | `overlap` | a journal with overlapping rounds, and a hole among those that were in flight |
 //! | `changes` | a state on disk with saved changes: timers, outputs, sessions, claims and a version |
+//!
+//! From d4346154 on, `groups` has a folder of `backup --all`, and there is this case:
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `peers-on-disk` | three nodes with a state on disk. In d4346154, each node has the empty file `snapshots` |
 
 mod changes;
 mod claims;
@@ -73,10 +79,12 @@ use storage::{Dir, Disk, Log, Recovered};
 use test_support::processes::{DEADLINE, Processes};
 
 use self::notes::{FIRED, Notes};
-use crate::release::{Build, Release, claim_ports, files};
+use crate::release::{Build, Release, claim_ports, files, run};
 
 /// The longest time for which a test waits for a timer.
 const SOON_US: u64 = 15_000_000;
+/// The folder of `backup --all` in the case `groups`.
+const BACKUP_OF_ALL: &str = "backup-of-all";
 
 /// How the nodes of a case are started, and what they have acknowledged.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -345,6 +353,14 @@ fn propose(node: &Node, command: &[u8]) -> Vec<u8> {
     pending.wait().expect("applied").bytes
 }
 
+/// Asks again after a failure, since the node refuses while an earlier snapshot is in progress.
+fn take_snapshot(node: &Node) {
+    Processes::new().until("the node takes a snapshot", || {
+        let taken = node.snapshot().and_then(|pending| pending.wait());
+        taken.inspect_err(|error| println!("{error}")).ok()
+    });
+}
+
 /// Proposes a request to `Sessions`, and returns the answer.
 fn request(node: &Node, header: Request, command: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -433,13 +449,49 @@ fn a_directory_of_c85b340_is_migrated_only_by_its_own_node_with_its_own_list() {
 fn with_case(since: &str, name: &str, check: impl Fn(Case, &Path)) {
     let releases = Release::all().into_iter();
     for release in releases.filter(|release| release.includes(since)) {
-        println!("{name} of {}", release.commit);
-        let golden = release.unpack("library");
-        let dir = golden.path().join(name);
-        let case = read_case(&dir);
-        let _ports = claim_ports(case.ports);
-        check(case, &dir);
+        with_case_of(release, name, &check);
     }
+}
+
+fn with_case_of(release: Release, name: &str, check: impl Fn(Case, &Path)) {
+    println!("{name} of {}", release.commit);
+    let golden = release.unpack("library");
+    let dir = golden.path().join(name);
+    let case = read_case(&dir);
+    let _ports = claim_ports(case.ports);
+    check(case, &dir);
+}
+
+#[test]
+fn a_directory_with_the_file_snapshots_opens_and_takes_checkpoints() {
+    let release = Release::named("d4346154");
+    with_case_of(release, "peers-on-disk", |mut case, dir| {
+        assert_eq!(case.nodes, [1, 2, 3]);
+        for id in &case.nodes {
+            let marker = dir.join(format!("{id}/group-0/snapshots"));
+            assert!(marker.is_file(), "the record lacks {}", marker.display());
+        }
+        let running = case.start(dir);
+        for node in &running.groups[0] {
+            assert!(case.notes(node).1 == case.groups[0].notes);
+            take_snapshot(node);
+        }
+        running.shut_down();
+        case.read_back(dir);
+    });
+}
+
+#[test]
+fn the_tool_restores_a_stored_backup_of_all_groups() {
+    with_case("d4346154", "groups", |mut case, dir| {
+        let restored = tempfile::tempdir().expect("a temporary directory");
+        run(Build::current()
+            .command("ringraft")
+            .args(["restore", "--all", "--id", "1", "--cluster", &case.cluster])
+            .arg(format!("--members=1={}", case.member(1).addr))
+            .args([dir.join(BACKUP_OF_ALL), restored.path().join("1")]));
+        case.read_back(restored.path());
+    });
 }
 
 #[test]

@@ -47,6 +47,12 @@ pub(super) fn call(id: u32, call: Call<'_>) -> Vec<u8> {
     outbox.unsent().to_vec()
 }
 
+pub(super) fn frame(stream: u32, kind: u8, body: &[u8]) -> Vec<u8> {
+    let mut outbox = Outbox::default();
+    outbox.on(stream).frame(kind).extend_from_slice(body);
+    outbox.unsent().to_vec()
+}
+
 /// A claim that acknowledges no command, and that the node does not repeat during a test.
 pub(super) fn claim(session: u64, key: u64) -> Claim {
     Claim {
@@ -69,11 +75,11 @@ pub(super) fn receive(socket: &mut TcpStream) -> Vec<u8> {
     frame
 }
 
-/// Passes over statuses, which a client takes at any time, unless `kind` asks for one.
+/// Passes over statuses and pongs, which a client takes at any time, unless `kind` asks for one.
 pub(super) fn receive_kind(socket: &mut TcpStream, kind: u8) -> Vec<u8> {
     loop {
         let frame = receive(socket);
-        if frame[KIND] == kind || frame[KIND] != wire::STATUS {
+        if frame[KIND] == kind || ![wire::STATUS, wire::PONG].contains(&frame[KIND]) {
             return frame;
         }
     }

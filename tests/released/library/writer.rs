@@ -15,13 +15,13 @@ use test_support::wait::until;
 use super::claims::ClaimedSession;
 use super::notes::{FIRED, Notes, POISON, POISON_TIMER, VERSION};
 use super::{
-    Case, Group, Running, SOON_US, erase_from, feed, find, members, open_session, overlap, propose,
-    read_case, request, stored_commit_index,
+    BACKUP_OF_ALL, Case, Group, Running, SOON_US, erase_from, feed, find, members, open_session,
+    overlap, propose, read_case, request, stored_commit_index, take_snapshot,
 };
 use crate::release::{Build, Release, from_script, run};
 
 /// Each has ten ports.
-const CASES: [&str; 15] = [
+const CASES: [&str; 16] = [
     "plain",
     "sessions",
     "groups",
@@ -37,6 +37,7 @@ const CASES: [&str; 15] = [
     "versions-on-disk",
     "overlap",
     "changes",
+    "peers-on-disk",
 ];
 const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
 
@@ -87,6 +88,12 @@ fn record() {
             .args([copy.path(), &dir.join("stopped.backup")]));
         case.backups.push(("stopped.backup".into(), group));
         write_case(&case, &dir);
+        if name == "groups" {
+            run(build
+                .command("ringraft")
+                .args(["backup", "--all", "--data"])
+                .args([copy.path(), &dir.join(BACKUP_OF_ALL)]));
+        }
     }
     release.pack("library", dir.path());
 }
@@ -143,6 +150,11 @@ fn write() {
             case.founders = vec![1, 2, 3];
             case.nodes = vec![1, 2, 3];
             case.sessions = true;
+        }
+        "peers-on-disk" => {
+            case.founders = vec![1, 2, 3];
+            case.nodes = vec![1, 2, 3];
+            case.is_on_disk = true;
         }
         "feed" => {
             case.founders = vec![1, 2, 3];
@@ -224,7 +236,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
             let id = node.status().id;
             if first.members().list.iter().any(|member| member.id == id) {
                 case.notes(node);
-                node.snapshot().expect("accepted").wait().expect("taken");
+                take_snapshot(node);
             }
         }
         // A backup takes a whole snapshot, and the newest one of a state on disk is to mark a
