@@ -14,7 +14,7 @@ use std::process::Command;
 use crate::promises::{self, DEMANDS, Lines};
 use crate::release::{Build, Release, root, run};
 
-const PROGRAMS: [&str; 5] = [
+pub(crate) const PROGRAMS: [&str; 5] = [
     "counter",
     "ringraft",
     "ringraft-zookeeper",
@@ -93,7 +93,7 @@ fn help(build: &Build, line: &str) -> Result<String, String> {
 }
 
 /// The lines that hold for a build, with the build's demands.
-fn holding(build: &Build, lines: &Lines) -> Lines {
+pub(crate) fn holding(build: &Build, lines: &Lines) -> Lines {
     let mut holding = Lines::new();
     for line in lines.iter().filter(|line| !line.contains(DEMANDS)) {
         let (kind, words) = line.split_once(' ').expect("a kind and a command line");
@@ -136,7 +136,7 @@ fn section<'a>(help: &'a str, heading: &'a str) -> impl Iterator<Item = &'a str>
 }
 
 /// Adds a command and all that is below it.
-fn list(build: &Build, command: &str, lines: &mut Lines) {
+pub(crate) fn list(build: &Build, command: &str, lines: &mut Lines) {
     let help = help(build, command).expect("a help");
     let offer = format!("command {command}");
     lines.extend(demands(&offer, &help));

@@ -1,6 +1,6 @@
 //! Checks this build against the released commits, which the file `commits` lists. The folder of
 //! each commit has what it has stored (`library`, `stored`) and what it has offered (`api`,
-//! `flags`, `requests`, `settings`).
+//! `flags`, `examples`, `requests`, `settings`).
 //!
 //! The script `run` starts the ignored tests: they compare the API, run a release's client, upgrade
 //! running clusters (`upgrade`), or write such a folder.
@@ -8,6 +8,7 @@
 mod api;
 mod cluster;
 mod counter;
+mod examples;
 mod flags;
 mod library;
 mod nacos;
