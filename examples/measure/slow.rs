@@ -27,10 +27,10 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Rate of the slow follower's link, in KiB per second.
-    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    #[arg(long, alias = "line-kib", default_value_t = 4096, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     link_kib: u64,
     /// Delay of the slow follower's link, in milliseconds.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    #[arg(long, alias = "line-delay-ms", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=10_000))]
     link_delay_ms: u64,
     /// A directory on a slow disk, which adds a case with a follower's data there.
     /// `benches/slow_disk` provides one.

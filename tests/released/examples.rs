@@ -11,12 +11,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use test_support::programs;
 
 use crate::flags;
 use crate::promises::{self, Lines};
-use crate::release::{Build, Release, from_script, root};
+use crate::release::{Build, Release, from_script, root, run};
 
 const FILE: &str = "examples.txt";
 /// These examples ignore `--help`, and would run.
@@ -45,6 +46,27 @@ fn a_missing_example_flag_or_subcommand_is_noticed() {
     ];
     let holding = holding_now(&missing.map(String::from).into());
     assert!(holding.is_empty(), "{holding:#?}");
+}
+
+#[test]
+fn groups_prints_its_released_report() {
+    let flags = ["--groups", "3", "--inflight", "4", "--seconds", "2"];
+    let output = run(Command::new(programs::example("groups")).args(flags));
+    let [hosts, heading, rows @ .., failure, verdict] = &Vec::from_iter(output.lines())[..] else {
+        panic!("{output}");
+    };
+    assert_eq!(*hosts, "3 groups on 3 hosts");
+    assert_eq!(*heading, "group  increments/s  after the failure");
+    assert_eq!(rows.len(), 3, "{output}");
+    for (group, row) in (0..).zip(rows) {
+        let numbers: Result<Vec<u64>, _> = row.split_whitespace().map(str::parse).collect();
+        let is_row = matches!(numbers.as_deref(), Ok(&[id, _, _]) if id == group);
+        assert!(is_row, "{output}");
+    }
+    let (group, fault) = failure.split_once(" failed: ").expect("a failure");
+    assert!(group.starts_with("group "), "{output}");
+    assert!(fault.contains("the poisoned key"), "{output}");
+    assert_eq!(*verdict, "the other groups counted every increment once");
 }
 
 #[test]
