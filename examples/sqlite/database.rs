@@ -239,6 +239,7 @@ impl StateMachine for Database {
         reader.execute_batch(begin).map_err(io::Error::other)?;
         let path = self.dir.join(OUTGOING);
         Ok(Box::new(move |to| {
+            to.flush()?; // Fails if the node wants no bytes, which saves the copy.
             let copied = copy_database(reader, &path).map_err(io::Error::other);
             let sent = copied.and_then(|()| io::copy(&mut File::open(&path)?, to));
             sent.and(remove_database(&path))

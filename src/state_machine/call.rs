@@ -29,19 +29,30 @@ pub(crate) fn at_start<T>(
 /// Calls a captured state whose snapshot has failed before its first byte, so that it releases its
 /// resources. Its writes get a copy of `error`.
 pub(crate) fn release(state: CapturedState, error: &io::Error) {
-    let refuse = || Err(io::Error::new(error.kind(), error.to_string()));
-    let _ = attempt(|| state(&mut Sink(refuse))); // The first failure is the one to report.
+    // The first failure is the one to report.
+    let _ = attempt(|| state(&mut RefusingWriter::new(error)));
 }
 
-/// Discards what is written, as long as its check passes.
-pub(crate) struct Sink<F>(pub(crate) F);
+/// Fails each write and each flush with a copy of an error.
+pub(crate) struct RefusingWriter<'a> {
+    error: &'a io::Error,
+    pub(crate) has_refused: bool,
+}
 
-impl<F: Fn() -> io::Result<()>> io::Write for Sink<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0().map(|()| bytes.len())
+impl<'a> RefusingWriter<'a> {
+    pub(crate) fn new(error: &'a io::Error) -> Self {
+        let has_refused = false;
+        Self { error, has_refused }
+    }
+}
+
+impl io::Write for RefusingWriter<'_> {
+    fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+        self.flush().map(|()| 0)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0()
+        self.has_refused = true;
+        Err(io::Error::new(self.error.kind(), self.error.to_string()))
     }
 }

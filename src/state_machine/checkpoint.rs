@@ -24,9 +24,10 @@ const VERSION: u16 = 1;
 /// a backup needs one. A start loads the last checkpoint, and applies the entries after it.
 ///
 /// Without snapshots, a node has to keep its whole log for its peers. To find that out, a node with
-/// peers takes a snapshot at its first compaction, and discards the bytes that it writes. The data
-/// directory records a success, so no restart repeats this. A single member compacts its log in any
-/// case, so no other can join it without snapshots.
+/// peers calls `snapshot` at the first compaction after each start, and lets the first write or
+/// flush of the captured state fail. Checkpoints wait for this *trial*, so **the capture has to be
+/// quick, up to its first byte**. A single member compacts its log in any case, so no other can
+/// join it without snapshots.
 ///
 /// Further checkpoints keep the next start short, and leave the log as it is: one at each shutdown,
 /// and those of [`max_replay_time`](crate::Builder::max_replay_time).

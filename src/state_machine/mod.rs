@@ -402,6 +402,8 @@ impl std::fmt::Display for Kind {
 /// Writes a captured state to the snapshot file that it is given. Return the errors of the file
 /// unchanged. An error or a panic costs only this snapshot.
 ///
-/// Called once, also if the file cannot be created: its first write fails then. Only a node that
-/// stops drops it without a call, so let a start remove what a capture has left on the disk.
+/// Called once, also if the file cannot be created, and for the trial of a [`DurableState`]. The
+/// first write or flush fails then, so call `flush` before slow work that precedes the first byte.
+/// Only a node that stops drops a captured state without a call, so let a start remove what a
+/// capture has left on the disk.
 pub type CapturedState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;

@@ -11,7 +11,6 @@ use storage::Dir;
 
 use crate::error::{Fault, ShutdownError};
 use crate::flow::apply::held_replies::HeldReplies;
-use crate::flow::apply::trial::Support;
 use crate::flow::apply::{Apply, here, machine_fault};
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::Job;
@@ -45,7 +44,8 @@ pub(super) struct OnDisk {
     stop_us: Option<u64>,
     stop_limit_us: u64,
     changes: Option<SavedChanges>,
-    pub(super) support: Support,
+    /// Whether the state implements `snapshot`; `None` until this process has called the method.
+    pub(super) has_snapshots: Option<bool>,
 }
 
 struct SavedChanges {
@@ -80,7 +80,7 @@ impl OnDisk {
             stop_us: None,
             stop_limit_us: micros(stop_limit) / 4 * 3,
             changes,
-            support: Support::recorded_in(&context.log.snapshots()),
+            has_snapshots: None,
         })
     }
 

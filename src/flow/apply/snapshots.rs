@@ -1,5 +1,9 @@
 //! Snapshots on the apply stage: captures the state for the background worker, which writes it, and
 //! lends it the state machine when a snapshot replaces the state.
+//!
+//! A state on disk without `snapshot` has to keep its log for the peers, and only a call shows
+//! whether the method exists. So the first checkpoint of each process with peers makes a *trial*:
+//! an ordinary capture, which the background worker ends at its first byte.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +11,6 @@ use std::sync::Arc;
 use storage::SnapshotMeta;
 
 use crate::error::Fault;
-use crate::flow::apply::trial::Verdict;
 use crate::flow::apply::{Apply, guard, here};
 use crate::flow::handoff::{Call, Capture, Job, Purpose, Returned};
 use crate::flow::rings::ApplyEvent;
@@ -100,7 +103,6 @@ impl Apply {
         self.trigger.stagger(&self.membership, node.into());
         if let Some(on_disk) = &mut self.on_disk {
             on_disk.continue_from(index, &mut self.effects.timers);
-            on_disk.support.confirm();
             self.trigger.supersede_soon();
         }
         if let Some(interim) = &mut self.interim {
@@ -211,11 +213,8 @@ impl Apply {
                 Err(error) => Err(error),
             };
         }
-        let Verdict {
-            keeps_log,
-            records_support,
-            trial,
-        } = self.judge_checkpoint()?;
+        let trial = self.capture_trial()?;
+        let keeps_log = self.keeps_log_for_peers();
         self.shared
             .call_ended(MachineCall::Snapshot, self.applied, begin_us);
         let state = captured.unwrap_or_else(|error| {
@@ -252,7 +251,6 @@ impl Apply {
             notes: self.effects.feed.take_flush(),
             state: state.map(|state| (preamble(), state)),
             keeps_log,
-            records_support,
             trial,
             caller,
         });
@@ -264,16 +262,43 @@ impl Apply {
     }
 
     /// Lets the state machine capture its state. Only a panic stops the group.
-    pub(super) fn call_snapshot(&mut self) -> Result<io::Result<CapturedState>, Fault> {
+    fn call_snapshot(&mut self) -> Result<io::Result<CapturedState>, Fault> {
         let machine = here(&mut self.machine);
         let captured = guard("snapshot", self.applied, || machine.snapshot())?;
         if let Some(on_disk) = &mut self.on_disk {
-            on_disk.support.note(&captured);
+            on_disk.has_snapshots = Some(!captured.as_ref().is_err_and(is_unsupported));
         }
         Ok(captured)
     }
 
-    pub(super) fn warn_of_growth(&self) {
+    /// Captures the state for the trial, if one is due.
+    fn capture_trial(&mut self) -> Result<Option<CapturedState>, Fault> {
+        let is_unknown = (self.on_disk.as_ref()).is_some_and(|it| it.has_snapshots.is_none());
+        if is_unknown && self.shared.report.has_peers() {
+            match self.call_snapshot()? {
+                Ok(state) => return Ok(Some(state)),
+                Err(error) if is_unsupported(&error) => {}
+                Err(error) => self.shared.report_failed_trial(self.applied, &error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the checkpoint must not replace the log. Raises the alarm in that case.
+    fn keeps_log_for_peers(&self) -> bool {
+        let is_missing = (self.on_disk.as_ref()).is_some_and(|it| it.has_snapshots == Some(false));
+        if !is_missing || !self.shared.report.has_peers() {
+            return false;
+        }
+        if !self.last_snapshot_failed() {
+            self.warn_of_growth();
+        }
+        let why = "the state machine takes no snapshots, so the log keeps growing";
+        (self.shared.report.failures).add_unsupported(self.applied, &why);
+        true
+    }
+
+    fn warn_of_growth(&self) {
         let (node, group) = self.shared.ids();
         let first = self.shared.watermarks.first.get();
         tracing::warn!(
@@ -305,7 +330,7 @@ impl Apply {
                 index = self.applied,
                 "snapshot failed: {error}"
             );
-        } else if error.kind() == io::ErrorKind::Unsupported {
+        } else if is_unsupported(&error) {
             if self.trigger.disable() {
                 self.warn_of_growth();
             }
@@ -330,7 +355,7 @@ impl Apply {
         }
         shared.handoff.unwant();
         shared.end_want_of_state();
-        if work == Work::Take && error.kind() == io::ErrorKind::Unsupported {
+        if work == Work::Take && is_unsupported(&error) {
             shared.report.failures.add_unsupported(self.applied, &error);
         } else {
             shared.report_failure(work, self.applied, &error);
@@ -340,4 +365,8 @@ impl Apply {
             shared.table.complete(caller, failed, &[]);
         }
     }
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported
 }

@@ -32,7 +32,7 @@ use crate::flow::shared::{Shared, Stop};
 use crate::flow::space::Space;
 use crate::request::failure::Failure;
 use crate::state_machine::CapturedState;
-use crate::state_machine::call::{Sink, release};
+use crate::state_machine::call::{RefusingWriter, release};
 use crate::state_machine::preamble::Preamble;
 use crate::types::Index;
 use crate::util::panic::text;
@@ -64,7 +64,9 @@ pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
                 }
                 taken => report_taken(shared, work, index, taken),
             };
-            finish_trial(space, *capture);
+            if let Some(state) = capture.trial.filter(|_| !shared.is_stopping()) {
+                end_trial(shared, index, state);
+            }
             if has_state {
                 shared.end_want_of_state();
             }
@@ -218,24 +220,14 @@ fn call(state: CapturedState, to: &mut dyn Write) -> io::Result<()> {
     })
 }
 
-/// Records that a state on disk has snapshots, and writes the state of its trial into a sink.
-fn finish_trial<D: Dir>(space: &Space<D>, capture: Capture) {
-    let shared = &space.shared;
-    if capture.records_support
-        && let Err(error) = space.snapshots.support_file().create()
+/// Ends the captured state of a trial at its first byte. Only an earlier failure is reported.
+fn end_trial(shared: &Shared, index: Index, state: CapturedState) {
+    let error = io::Error::other("the node only tries whether snapshots work, and needs no bytes");
+    let mut out = RefusingWriter::new(&error);
+    if let Err(error) = call(state, &mut out)
+        && !out.has_refused
     {
-        let (node, group) = shared.ids();
-        tracing::info!(
-            node,
-            group,
-            "support of snapshots not recorded, so the next start tries one again: {error}"
-        );
-    }
-    if let Some(state) = capture.trial.filter(|_| !shared.is_stopping())
-        && let Err(error) = call(state, &mut Sink(|| check_stop(shared, Purpose::Regular)))
-        && !shared.is_stopping()
-    {
-        shared.report_failed_trial(capture.meta.index, &error);
+        shared.report_failed_trial(index, &error);
     }
 }
 

@@ -66,9 +66,7 @@ pub(crate) struct Capture {
     pub(crate) state: Option<(Preamble, CapturedState)>,
     /// The checkpoint gets no mark, so the log stays: no snapshot could replace it for a peer.
     pub(crate) keeps_log: bool,
-    /// The directory is to record that the state on disk has snapshots (`apply/trial.rs`).
-    pub(crate) records_support: bool,
-    /// A state that was captured only to find that out. It is written into a sink.
+    /// A state that was captured only for the trial (`apply/snapshots.rs`).
     pub(crate) trial: Option<CapturedState>,
     /// The request to answer, if there is one.
     pub(crate) caller: Option<Token>,

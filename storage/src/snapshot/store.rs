@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use crate::error::{Doing, StorageError};
 use crate::files::holds::HoldsFile;
 use crate::files::identity::Identity;
-use crate::files::marker::{MarkerFile, SUPPORT_NAME, TIMERS_NAME};
+use crate::files::marker::MarkerFile;
 use crate::files::skipped::SkippedFile;
 use crate::lock::Mutex;
 use crate::medium::budget::Throttle;
@@ -142,19 +142,9 @@ impl<D: Dir> Snapshots<D> {
     /// The file `timers` beside the snapshots.
     #[doc(hidden)]
     pub fn timers_file(&self) -> MarkerFile<D> {
-        self.marker(TIMERS_NAME)
-    }
-
-    /// The file `snapshots` beside the snapshots.
-    #[doc(hidden)]
-    pub fn support_file(&self) -> MarkerFile<D> {
-        self.marker(SUPPORT_NAME)
-    }
-
-    fn marker(&self, name: &'static str) -> MarkerFile<D> {
         let (dir, sync) = self.dir();
         let dir = dir.clone();
-        MarkerFile { dir, name, sync }
+        MarkerFile { dir, sync }
     }
 
     /// All complete snapshots, oldest first.

@@ -56,6 +56,7 @@ mod subscriptions;
 mod timers;
 mod transactions;
 mod transfer;
+mod trial;
 mod user_code;
 mod versions;
 mod volume;

@@ -97,6 +97,7 @@ impl StateMachine for Tally {
             self.gate.0.clone(),
         );
         Ok(Box::new(move |out| {
+            out.flush()?;
             disk.snapshots.fetch_add(1, Relaxed);
             let shut = gate.shut.lock().expect("no panic");
             gate.is_blocked.store(*shut, Relaxed);
@@ -239,7 +240,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     });
     assert_eq!(
         (copies(), disks[0].captures.load(Relaxed)),
-        (1, 1),
+        (0, 1),
         "the trial"
     );
     assert!(
@@ -255,7 +256,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
         });
         follower.shutdown().expect("it ends");
     }
-    assert_eq!((copies(), disks[2].restores.load(Relaxed)), (2, 1));
+    assert_eq!((copies(), disks[2].restores.load(Relaxed)), (1, 1));
 
     commit(&nodes[0], b"x");
     let backup = places.dir.path().join("backup");
@@ -268,25 +269,6 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
         .start(Tally::on(&Arc::default()))
         .expect("it starts");
     assert_eq!(read(&restored, Consistency::Linearizable), 26);
-}
-
-#[test]
-fn the_trial_of_a_snapshot_is_a_whole_call_that_no_restart_repeats() {
-    let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
-    let start = |at: usize| {
-        let builder = short_log(places.founder(at));
-        builder.start(Tally::on(&disks[at])).expect("it starts")
-    };
-    let _others = [1, 2].map(start);
-    for _ in 0..2 {
-        let node = start(0);
-        let first = commit(&node, b"x").index;
-        fill_and_snapshot(&node);
-        until("the log is compacted", || node.status().first > first);
-        let calls = [&disks[0].captures, &disks[0].snapshots];
-        assert_eq!(calls.map(|it| it.load(Relaxed)), [1, 1]);
-        node.shutdown().expect("it ends");
-    }
 }
 
 #[test]
@@ -489,7 +471,7 @@ fn a_state_that_does_not_fit_its_log_is_refused_and_nothing_changes() {
     assert_eq!(read(&node, Consistency::Linearizable), 24);
 }
 
-fn single_host(places: &Places, bytes_per_second: Option<u64>) -> Host {
+pub(super) fn single_host(places: &Places, bytes_per_second: Option<u64>) -> Host {
     let builder = host_builder(&places.members[0], places.dir.path().into())
         .snapshot_bytes_per_second(bytes_per_second);
     builder.start().expect("it starts")
