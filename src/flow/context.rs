@@ -92,6 +92,8 @@ pub(crate) struct StartState {
     pub(crate) notes_after: Index,
     /// The machine implements `DurableState::save_changes`.
     pub(crate) saves_changes: bool,
+    /// The machine implements `publish_view`, and has published this state.
+    pub(crate) has_views: bool,
     pub(crate) holds: Vec<StoredHold>,
     /// The machine's own files have the entries up to here already.
     pub(crate) replays_to: Index,

@@ -167,11 +167,13 @@ impl Node {
     /// for no thread of the node and needs no room for a request, so stale reads go on while a
     /// command takes long. Takes no lock.
     ///
-    /// From the first call on, the node calls
-    /// [`StateMachine::publish_view`](crate::StateMachine::publish_view) after each batch. That
-    /// first call may get an older view, so make it when the node starts.
+    /// The view has every command that this node has answered. For that, replies wait for the end
+    /// of their batch: always if the state machine implements
+    /// [`publish_view`](crate::StateMachine::publish_view) or
+    /// [saves changes](crate::DurableState::save_changes), and otherwise from the first call on.
     ///
-    /// `None` before the first view, while a snapshot replaces the state, and on a node that stops
+    /// `None` while a batch from before that first call has answered some commands and still runs,
+    /// while the state is replaced by a snapshot or is ahead of the log, and on a node that stops
     /// or is no member. An ordinary guard then waits, or gives the reason:
     ///
     /// ```no_run
@@ -188,9 +190,6 @@ impl Node {
     /// committed entries than that, or the node receives a snapshot.
     pub fn try_read_guard(&self) -> Option<ReadGuard> {
         let shared = &self.inner.shared;
-        if shared.table.restore_lock.want_views() {
-            shared.wake_all();
-        }
         let index = shared.table.restore_lock.view()?;
         let lags = self.limits.max_lag < u64::MAX
             && (shared.awaits_snapshot()

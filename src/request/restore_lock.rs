@@ -16,8 +16,10 @@ pub(crate) struct RestoreLock {
     is_overdue: AtomicBool,
     /// One more than the index of the last published view; 0 before the first.
     view: AtomicU64,
-    /// A reader takes guards without asking the apply stage, so each batch has to be published.
-    wants_views: AtomicBool,
+    /// An entry of the last batch from which a reply has left.
+    answered: AtomicU64,
+    /// A reader takes guards without asking the apply stage, so replies have to wait for the view.
+    has_readers: AtomicBool,
 }
 
 impl RestoreLock {
@@ -49,23 +51,30 @@ impl RestoreLock {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// The index of the last published view.
+    /// The index of the last published view, unless a reply has overtaken the view. Later batches
+    /// hold their replies back.
     pub(crate) fn view(&self) -> Option<Index> {
-        self.view.load(Ordering::Acquire).checked_sub(1)
+        if !self.has_readers() {
+            self.has_readers.store(true, Ordering::Relaxed);
+        }
+        let answered = self.answered.load(Ordering::Acquire);
+        let view = self.view.load(Ordering::Acquire).checked_sub(1);
+        view.filter(|view| answered <= *view)
     }
 
     pub(crate) fn set_view(&self, index: Index) {
         self.view.store(index + 1, Ordering::Release);
     }
 
-    /// Asks for a view after each batch. Returns whether the request is new.
-    pub(crate) fn want_views(&self) -> bool {
-        !self.wants_views() && !self.wants_views.swap(true, Ordering::SeqCst)
+    /// The reply to entry `index` is about to leave.
+    #[inline]
+    pub(super) fn set_answered(&self, index: Index) {
+        self.answered.store(index, Ordering::Release);
     }
 
     #[inline]
-    pub(crate) fn wants_views(&self) -> bool {
-        self.wants_views.load(Ordering::SeqCst)
+    pub(crate) fn has_readers(&self) -> bool {
+        self.has_readers.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_overdue(&self, is_overdue: bool) {

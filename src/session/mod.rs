@@ -231,6 +231,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.machine.publish_view()
     }
 
+    fn publish_first_view(&mut self) -> io::Result<bool> {
+        self.machine.publish_first_view()
+    }
+
     fn snapshot(&mut self) -> io::Result<CapturedState> {
         let machine = self.machine.snapshot()?;
         let captured = Captured::of(&self.table);

@@ -12,6 +12,8 @@ pub(crate) mod test_log;
 pub(crate) mod timers;
 pub(crate) mod version;
 
+use std::any::TypeId;
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -24,9 +26,15 @@ pub use self::checkpoint::{Checkpoint, CheckpointFlush, DurableState};
 pub use self::session_end::SessionEnd;
 use crate::types::{Index, StateDigest, Term};
 
+thread_local! {
+    /// The type that has last run the default of `publish_view`. An error in place of this mark
+    /// would break the wrappers that forward the call, and then publish a view of their own.
+    static WITHOUT_VIEWS: Cell<Option<TypeId>> = const { Cell::new(None) };
+}
+
 /// The replicated state: a deterministic function of the commands and their order.
 ///
-/// The node calls one method at a time, on its apply thread; only [`open`](StateMachine::open) and
+/// The node calls one method at a time, on its apply thread; only the calls of a start and
 /// [`restore`](StateMachine::restore) run on other threads. `apply` may depend on the commands,
 /// their [`Entry`] and the state only: not on the node, the clock, random numbers, the order of a
 /// hash map, or [where a batch ends](Batch::end_here).
@@ -70,19 +78,28 @@ pub trait StateMachine: Send + 'static {
     fn query(&self, query: &[u8], reply: &mut Vec<u8>);
 
     /// Makes the applied state visible to the holders of [guards](crate::Node::read_guard): commits
-    /// the open transaction, or shares a copy-on-write clone. Called between two batches, when a
-    /// guard is due and the state has changed since the last call. So readers see no half batch,
-    /// and commands pay nothing while nobody reads. Once
-    /// [`Node::try_read_guard`](crate::Node::try_read_guard) was used, a guard is always due.
+    /// the open transaction, or shares a copy-on-write clone. Called when the group opens, after a
+    /// restore, and after each batch, whose commands are answered only then. So readers see no half
+    /// batch, and a caller finds its command. Under a backlog, batches grow until they take longer
+    /// than the call.
     ///
     /// **A [`DurableState`] that commits here has to [save changes](DurableState::save_changes)**,
     /// or a start applies the committed entries again. A wrapper has to forward the call. Default:
-    /// does nothing, which is right for a state that commits each batch atomically.
+    /// does nothing and delays no reply, which is right for a state that commits each batch
+    /// atomically.
     ///
     /// # Errors
-    /// Stops the node.
+    /// Stops the node, or prevents its start.
     fn publish_view(&mut self) -> io::Result<()> {
+        WITHOUT_VIEWS.set(Some(TypeId::of::<Self>()));
         Ok(())
+    }
+
+    /// Publishes the view of the start. Returns whether the type has a `publish_view` of its own.
+    #[doc(hidden)]
+    fn publish_first_view(&mut self) -> io::Result<bool> {
+        self.publish_view()?;
+        Ok(WITHOUT_VIEWS.take() != Some(TypeId::of::<Self>()))
     }
 
     /// Captures the state after the last applied command, for log compaction and lagging followers.

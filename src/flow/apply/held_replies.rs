@@ -1,6 +1,7 @@
-//! Holds the replies of a batch back until a state on disk has saved its changes, so that a caller
-//! finds its command in the database. Other state machines answer each command at once, and run
-//! none of this code.
+//! Holds the replies of a batch back until its changes are saved and its view is published, so that
+//! a caller finds its command in the database and under any guard. A state machine without saved
+//! changes, views and callers of `try_read_guard` answers each command at once, and runs none of
+//! this code.
 
 use storage::feed::Note;
 

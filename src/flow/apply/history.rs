@@ -34,7 +34,7 @@ impl Apply {
             Some((committed, own)) if committed != own => {
                 Err(Fault::ForeignState { applied: gap.last })
             }
-            _ => Ok(()),
+            _ => self.publish_view(),
         }
     }
 

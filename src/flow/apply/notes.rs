@@ -119,8 +119,8 @@ impl Apply {
     pub(crate) fn release_memory(&mut self) {
         self.effects.feed.release_memory();
         self.leadership.release_memory();
-        if let Some(held) = self.on_disk.as_mut().and_then(|it| it.held_replies()) {
-            *held = HeldReplies::default();
+        if let Some(held) = &mut self.held_replies {
+            **held = HeldReplies::default();
         }
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use storage::Dir;
 
 use crate::error::{Fault, ShutdownError};
-use crate::flow::apply::held_replies::HeldReplies;
 use crate::flow::apply::{Apply, here, machine_fault};
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::Job;
@@ -53,7 +52,6 @@ struct SavedChanges {
     /// Their length since the checkpoint, without the part of `Sessions`.
     bytes: usize,
     buffer: Vec<u8>,
-    replies: HeldReplies,
 }
 
 impl OnDisk {
@@ -67,7 +65,6 @@ impl OnDisk {
                 // Otherwise those of many short runs would pile up.
                 bytes: if has_stored { MAX_CHANGES_BYTES } else { 0 },
                 buffer: Vec::new(),
-                replies: HeldReplies::default(),
             }
         });
         Box::new(Self {
@@ -82,11 +79,6 @@ impl OnDisk {
             changes,
             has_snapshots: None,
         })
-    }
-
-    /// `None` if the state saves no changes.
-    pub(super) fn held_replies(&mut self) -> Option<&mut HeldReplies> {
-        self.changes.as_mut().map(|it| &mut it.replies)
     }
 
     /// The state has saved a checkpoint at `index`, with these timers.
@@ -141,19 +133,6 @@ impl Apply {
         self.on_disk.is_some()
     }
 
-    #[inline]
-    pub(super) fn saves_changes(&self) -> bool {
-        self.on_disk.as_ref().is_some_and(|it| it.changes.is_some())
-    }
-
-    /// Answers the commands whose changes were just saved.
-    #[inline]
-    pub(super) fn send_held_replies(&mut self) {
-        if let Some(held) = self.on_disk.as_mut().and_then(|it| it.held_replies()) {
-            held.send(&self.shared.table);
-        }
-    }
-
     fn stamp(&self) -> EntryStamp {
         let (term, time_us) = (self.term, self.time_us);
         EntryStamp { term, time_us }
@@ -162,12 +141,7 @@ impl Apply {
     /// Ends the transaction of the entries that were just applied. Their notes are not written yet.
     pub(super) fn save_changes(&mut self) -> Result<(), Fault> {
         let (last, stamp) = (self.applied, self.stamp());
-        let Some(OnDisk {
-            changes: Some(changes),
-            replay_us,
-            ..
-        }) = self.on_disk.as_deref_mut()
-        else {
+        let Some(changes) = self.on_disk.as_mut().and_then(|it| it.changes.as_mut()) else {
             return Ok(());
         };
         let span = Span {
@@ -187,11 +161,18 @@ impl Apply {
                 .map_or(Ok(()), |it| it.save_changes(last, &changes.buffer))
         })
         .map_err(|failure| machine_fault("save_changes", last, failure))?;
-        let took_us = self.shared.clock.now_us().saturating_sub(begin_us);
-        *replay_us += took_us;
-        self.budget.count_commit(took_us);
-        self.shared.call_ended(MachineCall::Apply, last, begin_us);
+        self.count_commit(begin_us);
         Ok(())
+    }
+
+    /// Accounts for a call that each batch costs, however short the batch is.
+    pub(super) fn count_commit(&mut self, begin_us: u64) {
+        let took_us = self.shared.clock.now_us().saturating_sub(begin_us);
+        if let Some(on_disk) = &mut self.on_disk {
+            on_disk.replay_us += took_us;
+        }
+        self.budget.count_commit(took_us);
+        (self.shared).call_ended(MachineCall::Apply, self.applied, begin_us);
     }
 
     /// Lets a state on disk store a checkpoint. The notes of its entries have to be durable.

@@ -72,9 +72,7 @@ impl Apply {
     fn answer(&mut self, index: Index, token: Token, query: &[u8]) -> Result<(), Fault> {
         match self.shared.table.wants_guard(token) {
             Some(true) => {
-                if !self.is_published {
-                    self.publish_view()?;
-                }
+                self.publish_view()?;
                 // Not `index`, which may lie beyond the next snapshot to restore.
                 self.shared.table.complete(token, Ok(self.applied), &[]);
             }
@@ -117,24 +115,15 @@ impl Apply {
         reply.clear();
     }
 
-    /// Whether the callers of `Node::try_read_guard` lack the applied state.
+    /// Shows the applied state to the holders of guards.
     #[inline]
-    pub(super) fn owes_view(&self) -> bool {
-        self.shared.table.restore_lock.wants_views() && !self.is_published && !self.is_unverified()
-    }
-
-    #[inline]
-    pub(super) fn publish_owed_view(&mut self) -> Result<(), Fault> {
-        if self.owes_view() {
-            self.publish_view()?;
+    pub(super) fn publish_view(&mut self) -> Result<(), Fault> {
+        if self.has_views && !std::mem::replace(&mut self.is_published, true) {
+            let begin_us = self.shared.clock.now_us();
+            attempt(|| here(&mut self.machine).publish_view())
+                .map_err(|failure| machine_fault("publish_view", self.applied, failure))?;
+            self.count_commit(begin_us);
         }
-        Ok(())
-    }
-
-    fn publish_view(&mut self) -> Result<(), Fault> {
-        self.is_published = true;
-        attempt(|| here(&mut self.machine).publish_view())
-            .map_err(|failure| machine_fault("publish_view", self.applied, failure))?;
         self.shared.table.restore_lock.set_view(self.applied);
         Ok(())
     }

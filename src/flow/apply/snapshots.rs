@@ -111,6 +111,7 @@ impl Apply {
         // Requests sent to leaders of these terms may be in the snapshot or not: their replies are
         // lost.
         self.shared.table.leave_to_snapshot(term);
+        self.publish_view()?;
         self.watermarks.set_applied(index);
         self.shared.report.snapshots().restored += 1;
         self.consensus.wake();

@@ -110,6 +110,7 @@ impl<'a> Replies<'a> {
         {
             return self.table.complete_in_run(run, position, Ok(index), reply);
         }
+        self.table.restore_lock.set_answered(index);
         self.find_and_complete(token, Ok(index), reply);
     }
 

@@ -209,6 +209,7 @@ pub(crate) fn restore_state<D: Dir>(
             feed: open_feed(meta.index)?,
             notes_after: meta.index,
             saves_changes: opened.saves_changes,
+            has_views: at_start("publish_view", || machine.publish_first_view())?,
             holds,
             meta,
             gap: None,
@@ -245,6 +246,7 @@ pub(crate) fn restore_state<D: Dir>(
         feed,
         notes_after: opened.notes_after,
         saves_changes: opened.saves_changes,
+        has_views: at_start("publish_view", || machine.publish_first_view())?,
         holds,
         meta: SnapshotMeta {
             index: own,

@@ -146,6 +146,15 @@ impl Journal {
         *self.0.shut.lock().expect("no panic with the lock") = true;
         Gate(self.clone())
     }
+
+    /// Waits while the gate is shut.
+    fn pass(&self) {
+        let inside = &self.0;
+        let shut = inside.shut.lock().expect("no panic with the lock");
+        inside.is_blocked.store(*shut, Ordering::Relaxed);
+        let open = inside.opened.wait_while(shut, |shut| *shut);
+        drop(open.expect("no panic with the lock"));
+    }
 }
 
 struct Gate(Journal);
@@ -186,15 +195,7 @@ impl Machine {
 
 impl StateMachine for Machine {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        let inside = &self.journal.0;
-        let shut = inside.shut.lock().expect("no panic with the lock");
-        inside.is_blocked.store(*shut, Ordering::Relaxed);
-        drop(
-            inside
-                .opened
-                .wait_while(shut, |shut| *shut)
-                .expect("no panic with the lock"),
-        );
+        self.journal.pass();
         while let Some((entry, reply)) = batch.next() {
             match entry.command {
                 b"panic" => panic!("the command said so"),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use ringraft::session::SessionLimits;
+use ringraft::session::{Request, SessionLimits};
 use ringraft::sim::TestCluster;
 use ringraft::{Session, Sessions};
 
@@ -31,6 +31,7 @@ impl StateMachine for Publishes {
     }
 
     fn publish_view(&mut self) -> io::Result<()> {
+        std::thread::sleep(Duration::from_millis(1)); // The clone of a large state.
         self.view.store(self.count, SeqCst);
         self.calls.fetch_add(1, SeqCst);
         Ok(())
@@ -57,12 +58,12 @@ fn a_guard_of_any_consistency_sees_the_last_write_and_holds_up_none() {
     let mut held = Vec::new();
     for (count, how) in (1..).zip(all) {
         session.propose(b"x").expect("applied");
-        assert_eq!(machine.view.load(SeqCst), count - 1, "nobody reads yet");
+        let calls = machine.calls.load(SeqCst);
         held.push(node.read_guard(how).and_then(answer).expect("granted"));
         held.push(node.read_guard(how).and_then(block_on).expect("granted"));
         assert_eq!(
             [&machine.view, &machine.calls].map(|it| it.load(SeqCst)),
-            [count; 2]
+            [count, calls]
         );
     }
     node.shutdown().expect("it waits for no guard");
@@ -96,6 +97,139 @@ fn the_last_view_is_granted_during_a_long_command_and_without_room_for_requests(
     drop(backlog);
     node.shutdown().expect("it ends");
     assert!(node.try_read_guard().is_none());
+}
+
+#[test]
+fn a_caller_with_a_reply_finds_its_write_in_the_last_view() {
+    let (places, machine) = (Places::new(), Publishes::default());
+    let builder = places.sole_founder();
+    let node = builder.start(machine.clone()).expect("it starts");
+    for written in 1..=500 {
+        let index = commit(&node, b"x").index;
+        let guard = node.try_read_guard().expect("it waits for nothing");
+        assert_eq!(machine.view.load(SeqCst), written);
+        assert!(guard.index() >= index);
+    }
+}
+
+/// Shows its count at the end of each batch, like a database that commits there, and has no
+/// `publish_view`. The command `long` waits at the gate.
+#[derive(Clone, Default)]
+struct Commits {
+    view: Arc<AtomicU64>,
+    gate: Journal,
+}
+
+impl StateMachine for Commits {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        let mut count = 0;
+        while let Some((entry, _)) = batch.next() {
+            count += 1;
+            if entry.command == b"long" {
+                self.gate.pass();
+            }
+        }
+        self.view.fetch_add(count, SeqCst);
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+}
+
+/// Forwards `publish_view` to a state machine without views, and then publishes its own.
+struct Wrapper(Commits, Arc<AtomicU64>);
+
+impl StateMachine for Wrapper {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        self.0.apply(batch)
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn publish_view(&mut self) -> io::Result<()> {
+        self.0.publish_view()?;
+        self.1.store(self.0.view.load(SeqCst), SeqCst);
+        Ok(())
+    }
+}
+
+/// Proposes a short and a long command for one batch, and returns when the long one runs. The gate
+/// has to be shut. Returns whether the short command is answered.
+fn is_answered_early(node: &Node, gate: &Gate, prefix: &[u8]) -> bool {
+    let mut queue = node.completion_queue(|| ()).expect("opened");
+    let commands = [&b"x"[..], b"long"].map(|command| [prefix, command].concat());
+    let tagged = Vec::from_iter((0..).zip(commands.iter().map(Vec::as_slice)));
+    assert_eq!(node.propose_many_to(queue.id(), &tagged), Ok(2));
+    gate.until_apply_blocks();
+    queue.drain(2, |_| ()) > 0
+}
+
+#[test]
+fn the_first_stale_read_after_a_start_does_not_wait_for_a_long_command() {
+    for has_views in [false, true] {
+        let (places, machine) = (Places::new(), Commits::default());
+        let view = if has_views {
+            Arc::default()
+        } else {
+            machine.view.clone()
+        };
+        let start = || {
+            let (builder, machine) = (places.sole_founder(), machine.clone());
+            machine.view.store(0, SeqCst);
+            let node = if has_views {
+                builder.start(Wrapper(machine, view.clone()))
+            } else {
+                builder.start(machine)
+            };
+            node.expect("it starts")
+        };
+        let node = start();
+        let index = commit(&node, b"x").index;
+        until("it is applied", || node.applied() == index);
+        let gate = machine.gate.shut();
+        let long = node.propose(b"long").expect("taken");
+        gate.until_apply_blocks();
+        let guard = node.try_read_guard().expect("it waits for nothing");
+        assert_eq!((guard.index(), view.load(SeqCst)), (index, 1));
+        gate.open();
+        answer(long).expect("applied");
+        node.shutdown().expect("it ends");
+
+        let gate = machine.gate.shut();
+        let node = start();
+        assert!(node.try_read_guard().is_some(), "the replay is long");
+        gate.open();
+    }
+}
+
+#[test]
+fn replies_wait_for_their_batch_only_if_somebody_needs_views() {
+    let (places, machine) = (Places::new(), Commits::default());
+    let wrapped = Sessions::new(machine.clone(), SessionLimits::default());
+    let node = places.sole_founder().start(wrapped).expect("it starts");
+    let mut plain = Vec::new();
+    Request::Plain.encode(&mut plain);
+    commit(&node, &[&plain[..], b"x"].concat());
+    let gate = machine.gate.shut();
+    assert!(is_answered_early(&node, &gate, &plain));
+    assert!(node.try_read_guard().is_none(), "the view lacks the write");
+    gate.open();
+    let guard = node.read_guard(Consistency::Stale).and_then(answer);
+    assert_eq!((guard.is_ok(), machine.view.load(SeqCst)), (true, 3));
+
+    machine.gate.0.is_blocked.store(false, SeqCst);
+    let gate = machine.gate.shut();
+    assert!(!is_answered_early(&node, &gate, &plain));
+    assert!(node.try_read_guard().is_some());
+    gate.open();
+
+    let (places, machine) = (Places::new(), Commits::default());
+    let wrapper = Wrapper(machine.clone(), Arc::default());
+    let node = places.sole_founder().start(wrapper).expect("it starts");
+    commit(&node, b"x");
+    let gate = machine.gate.shut();
+    assert!(!is_answered_early(&node, &gate, &[]));
+    assert!(node.try_read_guard().is_some(), "also the first call");
 }
 
 #[test]

@@ -53,6 +53,7 @@ struct Faulty {
     snapshot_version: u16,
     /// The state was restored, so a checkpoint belongs to the start.
     is_restoring: bool,
+    has_view: bool,
 }
 
 impl Faulty {
@@ -91,7 +92,12 @@ impl StateMachine for Faulty {
     }
 
     fn publish_view(&mut self) -> io::Result<()> {
-        self.change("publish_view")
+        let is_first = !std::mem::replace(&mut self.has_view, true);
+        self.change(if is_first {
+            "first view"
+        } else {
+            "publish_view"
+        })
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
@@ -282,6 +288,7 @@ fn a_failure_at_the_start_is_returned_as_its_error() {
         for method in ["checkpoint of a restore", "flush of a restore"] {
             check(method, panics, Outcome::NoStart("save_checkpoint"));
         }
+        check("first view", panics, Outcome::NoStart("publish_view"));
     }
     for method in [
         "service",
