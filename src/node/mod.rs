@@ -763,7 +763,10 @@ impl Node {
     /// transfers the leadership if it leads ([`transfer_leadership`](Node::transfer_leadership)),
     /// finishes the requests in flight, flushes the log, and waits for the node's threads. What is
     /// not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends
-    /// with an error. A snapshot that is being written or restored is abandoned. A
+    /// with an error. A node that is connected neither to a leader nor to a quorum does not wait:
+    /// it applies the committed entries, and fails the other requests at once.
+    ///
+    /// A snapshot that is being written or restored is abandoned. A
     /// [state on disk](crate::DurableState) saves a checkpoint, if the limit below leaves the time.
     /// With [`quick_restart`](crate::Builder::quick_restart), a state in memory takes a snapshot.
     ///

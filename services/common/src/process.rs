@@ -5,7 +5,9 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
+use ringraft::Node;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -16,6 +18,10 @@ use crate::secrets;
 /// The server is the whole program. A program that merely embeds one decides by itself when it is
 /// ready.
 static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
+
+/// How long a server that stops waits for a leader. A quorum replaces a leader that has ended or
+/// handed over within a quarter of the default election timeout.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads
 /// the [`secrets`]. While a caller holds the flag, further calls return the same one.
@@ -62,6 +68,12 @@ pub fn stop_on_hangup(stop: &Arc<AtomicBool>) -> Result<(), String> {
     registered
         .map(drop)
         .map_err(|error| format!("handling SIGHUP: {error}"))
+}
+
+/// Whether a server that stops should go on waiting for the outcomes of its clients' requests.
+#[doc(hidden)]
+pub fn expects_outcomes(node: &Node) -> bool {
+    node.leader().is_some() || node.status().since < LEADER_WAIT
 }
 
 /// Tells systemd that the server accepts clients, if [`handle_signals`] was called. Do not wait for

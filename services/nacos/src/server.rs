@@ -466,10 +466,18 @@ async fn accept(
             sleep(STOP_CHECK_INTERVAL).await;
         }
     };
-    let _ = timeout(SHUTDOWN_TIMEOUT, async {
-        tokio::join!(sent_away, graceful.shutdown())
-    })
-    .await;
+    let closed = async { tokio::join!(sent_away, graceful.shutdown()) };
+    let leaderless = async {
+        // The first pause lets the answers leave that need no leader.
+        sleep(STOP_CHECK_INTERVAL).await;
+        while process::expects_outcomes(&app.node) {
+            sleep(STOP_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = timeout(SHUTDOWN_TIMEOUT, closed) => {}
+        () = leaderless => {}
+    }
     revised
 }
 

@@ -3,6 +3,9 @@
 //!
 //! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in
 //! order.
+//!
+//! A node that shuts down without a way to a quorum is *cut off*. It transfers nothing, and the
+//! apply stage fails the requests that the committed entries do not answer.
 
 use ringbuf::Take;
 
@@ -110,11 +113,22 @@ impl Engine {
         }
     }
 
-    /// As the leader of a group that shuts down: lets another node lead. The proposals of this node
-    /// have been appended.
+    /// At a shutdown: lets another node lead, or finds that this node is cut off. The proposals of
+    /// this node have been taken.
     pub(super) fn leave(&mut self, now_us: u64) -> usize {
+        if self.shared.stop() != Stop::Drain || self.shared.is_cut_off() {
+            return 0;
+        }
+        if !self.can_learn_of_commits() {
+            // This node's own flush may still complete a quorum.
+            let is_flushed = self.core.last_write() <= self.durable_write;
+            if is_flushed {
+                self.publisher.set_cut_off();
+            }
+            return is_flushed.into();
+        }
         let leads = self.core.is_leader() && !self.core.is_transferring();
-        if self.shared.stop() != Stop::Drain || !leads || self.leadership.attempts == ATTEMPTS {
+        if !leads || self.leadership.attempts == ATTEMPTS {
             return 0;
         }
         if self.life_cycle.holds_proposals() {
@@ -133,10 +147,19 @@ impl Engine {
         1
     }
 
+    /// Whether this node is connected to a leader or to a quorum, or is about to continue alone.
+    fn can_learn_of_commits(&self) -> bool {
+        let (own, members) = (self.life_cycle.own().id, self.core.membership().1);
+        let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id));
+        let is_reachable = |id| u64::from(id == own || self.met.is_up(id));
+        let has_quorum = !members.voters.is_empty() && members.quorum_index(is_reachable) > 0;
+        (has_leader || has_quorum) && !self.is_out() || self.life_cycle.departure().is_some()
+    }
+
     /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
     /// then. It does not wait for later ones: under load, a follower always has some in flight.
     pub(super) fn has_left(&mut self) -> bool {
-        if self.is_leaving() {
+        if self.is_leaving() && !self.shared.is_cut_off() {
             self.leadership.final_write = None;
             return false;
         }

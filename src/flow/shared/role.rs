@@ -20,6 +20,7 @@ struct Published {
     is_healing: AtomicBool,
     is_removed: AtomicBool,
     is_quiescent: AtomicBool,
+    is_cut_off: AtomicBool,
     leads_by_request: AtomicBool,
 }
 
@@ -88,6 +89,10 @@ impl PublishedRole {
         self.0.is_quiescent.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.0.is_cut_off.load(Ordering::Acquire)
+    }
+
     pub(crate) fn leads_by_request(&self) -> bool {
         self.0.leads_by_request.load(Ordering::Acquire)
     }
@@ -116,6 +121,10 @@ impl RoleWriter {
 
     pub(crate) fn set_leads_by_request(&mut self, leads: bool) {
         self.0.leads_by_request.store(leads, Ordering::Release);
+    }
+
+    pub(crate) fn set_cut_off(&mut self) {
+        self.0.is_cut_off.store(true, Ordering::Release);
     }
 
     pub(crate) fn set_healing(&mut self, is_healing: bool) {

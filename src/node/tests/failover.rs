@@ -12,7 +12,7 @@ use crate::node::{Consistency, Node};
 use crate::state_machine::{Batch, StateMachine};
 use crate::types::{Member, NodeId};
 
-const LAYOUTS: [Threads; 3] = [
+pub(super) const LAYOUTS: [Threads; 3] = [
     Threads::Shared,
     Threads::SeparateApply,
     Threads::PerStage { cores: Vec::new() },

@@ -424,8 +424,10 @@ fn shutdown_abandons_a_restore() {
     });
     let late = start(3, Threads::Auto);
     until("it restores", || restores.load(Ordering::SeqCst));
+    let read = late.until_caught_up().expect("it is taken");
     let left = in_time("it leaves", move || late.shutdown());
     left.expect("a restore that was given up is no fault");
+    answer(read).expect_err("the read needed the restore");
     for node in others {
         node.shutdown().expect("an orderly shutdown");
     }

@@ -19,6 +19,7 @@ use common::clients;
 use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
 use common::fairness::LightRequests;
 use common::outbox::Outbox;
+use common::process;
 use ringraft::session::SessionMetrics;
 use ringraft::{CompletionQueue, Driver, Guard, Node, ProposeError, ShutdownError, Watch};
 
@@ -47,7 +48,7 @@ const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
 /// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
-/// At a shutdown, a connection waits this long for the outcomes of its requests.
+/// At a shutdown, a connection waits at most this long for the outcomes of its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit for the buffers of a client that has yet to send its password.
 const MAX_UNAUTHENTICATED_BYTES: usize = 512 << 10;
@@ -279,7 +280,7 @@ impl Server {
                     None => std::thread::sleep(DRIVER_INTERVAL),
                 }
             }
-            let is_late = deadline <= Instant::now();
+            let is_late = deadline <= Instant::now() || !process::expects_outcomes(&self.node);
             self.close_where(|connection| is_late || !connection.awaits_outcome());
         }
         let driven = self.driver.take().map_or(Ok(()), |it| it.0.shutdown());

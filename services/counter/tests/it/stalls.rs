@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use test_support::hangs::{self, Hung, Part};
 use test_support::processes::Signal;
@@ -49,4 +50,24 @@ fn clients_do_not_wait_for_the_shutdown_of_the_node() {
     TcpStream::connect(addr).expect_err("the port is closed");
     drop(hung);
     assert!(cluster.until_exit(1).success());
+}
+
+#[test]
+fn the_last_server_does_not_wait_for_a_write_without_a_quorum() {
+    // The first limit of a server that waited for the write would be that of its connections.
+    const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+    let mut cluster = Cluster::start(3);
+    cluster.until_caught_up();
+    let last = cluster.until_leader();
+    let addr = ("127.0.0.1", cluster.client_port(last));
+    let mut client = TcpStream::connect(addr).expect("it listens");
+    for id in cluster.ids().filter(|id| *id != last) {
+        assert!(cluster.terminate(id).success());
+    }
+    let write = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
+    client.write_all(write).expect("sent");
+    cluster.info(last).expect("the event loop has had a turn");
+    let begin = Instant::now();
+    assert!(cluster.terminate(last).success());
+    assert!(begin.elapsed() < DRAIN_TIMEOUT, "{:?}", begin.elapsed());
 }
