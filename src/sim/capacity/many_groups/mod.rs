@@ -9,7 +9,7 @@
 //! | `server.rs` | the start of a server, and the order in which its threads run |
 //! | `database.rs` | a state on disk |
 //! | `stall.rs` | the leadership transfers that a stalled disk calls for |
-//! | `shortage.rs`, `volume.rs`, `costs.rs` | the scenarios of one promise each |
+//! | `shortage.rs`, `slow_host.rs`, `volume.rs`, `costs.rs` | the scenarios of one promise each |
 
 mod costs;
 mod database;
@@ -19,6 +19,7 @@ mod pool;
 mod queue;
 mod server;
 mod shortage;
+mod slow_host;
 mod stall;
 #[cfg(test)]
 mod tests;
@@ -26,12 +27,17 @@ pub(super) mod threads;
 mod volume;
 
 use crate::sim::capacity::Testbed;
-use crate::sim::capacity::many_groups::plan::{SCENARIOS, SharedPlan, SharedScenario};
+use crate::sim::capacity::many_groups::plan::{
+    LASTING_SCENARIOS, SCENARIOS, SharedPlan, SharedScenario,
+};
 use crate::sim::invariants::CheckResult;
 
 /// The names in `Counts` that a long run must have reached.
 pub(in crate::sim) fn expected() -> impl Iterator<Item = &'static str> {
-    let scenarios = SCENARIOS.iter().map(|(_, name)| *name);
+    let scenarios = SCENARIOS
+        .iter()
+        .chain(&LASTING_SCENARIOS)
+        .map(|(_, name)| *name);
     scenarios.chain(["answer: busy", volume::HELD])
 }
 
@@ -47,6 +53,9 @@ impl Testbed<'_> {
             SharedScenario::HostFailure => self.host_failure(),
             SharedScenario::QuietNeighbours => self.quiet_neighbours(),
             SharedScenario::Overlap => self.overlap(),
+            SharedScenario::SlowHost(cause) => self.slow_host(cause),
+            SharedScenario::LastingOverload => self.lasting_overload(),
+            SharedScenario::BarelySlowHost => self.barely_slow_host(),
         }
     }
 }

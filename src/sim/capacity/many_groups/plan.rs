@@ -19,6 +19,17 @@ pub(super) enum SharedScenario {
     HostFailure,
     QuietNeighbours,
     Overlap,
+    SlowHost(Cause),
+    LastingOverload,
+    BarelySlowHost,
+}
+
+/// What makes one host slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    Cpu,
+    Disk,
+    StateMachines,
 }
 
 /// The scenarios and their counters, by the last decimal digit of the seed.
@@ -40,6 +51,23 @@ pub(super) const SCENARIOS: [(SharedScenario, &str); 10] = [
     ),
     (SharedScenario::Overlap, "scenario: overlap"),
 ];
+
+/// The scenarios whose load goes on. The last ten of every 50 seeds have them.
+pub(super) const LASTING_SCENARIOS: [(SharedScenario, &str); 5] = [
+    (SharedScenario::SlowHost(Cause::Cpu), "scenario: slow CPU"),
+    (SharedScenario::SlowHost(Cause::Disk), "scenario: slow disk"),
+    (
+        SharedScenario::SlowHost(Cause::StateMachines),
+        "scenario: slow state machines",
+    ),
+    (
+        SharedScenario::LastingOverload,
+        "scenario: lasting overload",
+    ),
+    (SharedScenario::BarelySlowHost, "scenario: barely slow host"),
+];
+/// The position in [`LASTING_SCENARIOS`], by the last decimal digit of the seed.
+const LASTING_ORDER: [usize; 10] = [0, 1, 2, 3, 0, 4, 2, 3, 0, 4];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Preset {
@@ -68,12 +96,16 @@ impl SharedPlan {
     /// Also returns the counter of the scenario.
     pub(in crate::sim::capacity) fn draw(seed: u64, rng: &mut Rng) -> (Self, &'static str) {
         use SharedScenario::*;
-        let (scenario, name) = SCENARIOS[(seed % 10) as usize];
+        let (scenario, name) = match (seed % 50) as usize {
+            rest @ 40.. => LASTING_SCENARIOS[LASTING_ORDER[rest % 10]],
+            rest => SCENARIOS[rest % SCENARIOS.len()],
+        };
         let groups: &[usize] = match scenario {
             Hold | HoldBesideDatabases => &[2, 6, 12],
             Overlap => &[4, 8],
             Burst | DiskOverload | QuietNeighbours => &[12, 24, 48],
-            Segments | HostFailure => &[32, 64],
+            Segments | HostFailure | LastingOverload | BarelySlowHost => &[32, 64],
+            SlowHost(_) => &[60, 120],
             Wakeup | CpuOverload => &[100, 200],
         };
         let default_bytes = JournalOptions::default().file_bytes;

@@ -1,6 +1,6 @@
-//! A shortage of CPU time or of disk requests makes commands slow or `Busy`. It causes no election,
-//! and the host recovers by itself. A leader that it stalls may hand over to faster hosts
-//! (`stall.rs`).
+//! A shortage of CPU time or of disk requests that the hosts share makes commands slow or `Busy`.
+//! It causes no election, and the hosts recover by themselves. A leader whose disk alone is stalled
+//! may hand over (`stall.rs`). `slow_host.rs` has the host that must lose its leaders.
 
 use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};
@@ -59,6 +59,17 @@ impl Testbed<'_> {
         self.check_overload(SHORT, SECOND_US / 4)
     }
 
+    /// Equal hosts need about an election timeout to give each group a turn, and the load goes on.
+    pub(super) fn lasting_overload(&mut self) -> CheckResult {
+        self.spread_leaders_by_chance()?;
+        let lag_us = self.rng.pick(&[2, 3, 4]) * ELECTION_US / 4;
+        self.set_turn_time(&self.plan.all_hosts(), lag_us / self.plan.groups as u64);
+        let (host, interval_us) = (self.rng.pick(&[LEADER, 1]), SECOND_US);
+        self.add_load(&[host], SHORT, Pace::Open { interval_us });
+        self.run_for(30 * SECOND_US)?;
+        self.check_leaders_stay()
+    }
+
     /// After an overload all groups serve again, though the shortage lasts.
     fn check_overload(&mut self, request: Request, interval_us: u64) -> CheckResult {
         self.add_load(&[LEADER], request, Pace::Open { interval_us });
@@ -71,13 +82,13 @@ impl Testbed<'_> {
     }
 
     /// Mostly all servers, since equal hosts run short together.
-    fn draw_short_hosts(&mut self) -> &'static [usize] {
+    fn draw_short_hosts(&mut self, with_leader: &'static [usize]) -> &'static [usize] {
         self.rng
-            .pick::<&[usize]>(&[&[0, 1, 2], &[0, 1, 2], &[0], &[1, 2]])
+            .pick::<&[usize]>(&[&[0, 1, 2], &[0, 1, 2], with_leader, &[1, 2]])
     }
 
     fn limit_disks(&mut self) {
-        let hosts = self.draw_short_hosts();
+        let hosts = self.draw_short_hosts(&[LEADER]);
         let (request_us, depth) =
             self.rng
                 .pick(&[(10_000, 1), (50_000, 4), (100_000, 8), (100_000, 64)]);
@@ -87,10 +98,12 @@ impl Testbed<'_> {
     /// A turn for every group takes a good part of an election timeout, or more than one. So a few
     /// hundred groups stand for thousands.
     fn limit_cpus(&mut self) {
-        let (hosts, turn_us) = (
-            self.draw_short_hosts(),
-            self.rng.pick(&[1_000, 3_000, 6_000]),
-        );
+        let hosts = self.draw_short_hosts(&[LEADER, 1]);
+        let turn_us = self.rng.pick(&[1_000, 3_000, 6_000]);
+        self.set_turn_time(hosts, turn_us);
+    }
+
+    pub(super) fn set_turn_time(&mut self, hosts: &[usize], turn_us: u64) {
         trace!(self, "a turn takes {turn_us} us on hosts {hosts:?}");
         for &host in hosts {
             self.threads(host).turn_us = turn_us;

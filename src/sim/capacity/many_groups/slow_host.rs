@@ -1,0 +1,191 @@
+//! A host that is slow alone loses its leaders, while the load goes on. It gets none back until it
+//! has recovered. `shortage.rs` has the mirror case, in which the hosts share the shortage.
+
+use std::sync::atomic::Ordering;
+
+use crate::sim::capacity::checks::{CHOOSES_WELL, COMMITS, RECOVERS};
+use crate::sim::capacity::clients::Pace;
+use crate::sim::capacity::many_groups::plan::Cause;
+use crate::sim::capacity::many_groups::queue::QueueSpeed;
+use crate::sim::capacity::many_groups::shortage::SHORT;
+use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::invariants::CheckResult;
+use crate::sim::nodes::Replica;
+use crate::sim::world::trace;
+use crate::types::NodeId;
+
+const LOSES_LEADERS: &str = "a host that is slow alone loses its leaders";
+
+/// The slow host, which leads all groups or a third of them, and the others.
+const SLOW: usize = LEADER;
+const SOUND: [usize; 2] = [1, 2];
+/// The manual's time after which the groups of a slow host serve again.
+const RELIEF_US: u64 = 15 * ELECTION_US;
+/// The time for the queue of the slowest disk, and for the decay of the longest lag.
+const RECOVERY_US: u64 = 120 * ELECTION_US;
+/// Every sixth group gets no command, so that its members know nothing of the shortage themselves.
+const IDLE_EVERY: usize = 6;
+
+impl Testbed<'_> {
+    pub(super) fn slow_host(&mut self, cause: Cause) -> CheckResult {
+        self.spread_leaders_by_chance()?;
+        let (idle, busy): (Vec<_>, Vec<_>) =
+            (0..self.plan.groups).partition(|group| group % IDLE_EVERY == 1);
+        for &group in &idle {
+            let at = Replica { host: SLOW, group };
+            drop(self.node(at).transfer_leadership(Some(NodeId(2))));
+        }
+        self.run_for(ELECTION_US / 2)?;
+        let interval_us = self.rng.pick(&[1, 3]) * SECOND_US;
+        trace!(self, "a command for each busy group every {interval_us} us");
+        for &group in &busy {
+            let at = Replica { host: 1, group };
+            self.add_clients(at, SHORT, Pace::Open { interval_us });
+        }
+        // The sound hosts lag a little in some runs.
+        let sound_lag_us = self.rng.pick(&[0, 0, ELECTION_US / 10]);
+        self.set_turn_time(&SOUND, sound_lag_us / self.plan.groups as u64);
+        self.run_for(3 * SECOND_US)?;
+
+        // In steps: a host that falls silent at once is replaced like a dead one.
+        let lag_us = self.rng.pick(&[6, 12]) * ELECTION_US;
+        for halvings in (1..=4).rev() {
+            self.slow_down(cause, (lag_us >> halvings) / self.plan.groups as u64);
+            self.run_for(2 * ELECTION_US)?;
+        }
+        self.slow_down(cause, lag_us / self.plan.groups as u64);
+        self.run_for(RELIEF_US)?;
+        let terms = self.terms_on_sound_host();
+        self.check_next_commands_succeed()?;
+        let kept = self.led_by_slow_host(&busy);
+        let facts = format!("the slow host leads {kept} of {} busy groups", busy.len());
+        self.require(LOSES_LEADERS, kept == 0, facts)?;
+        let late = self.terms_on_sound_host() - terms;
+        self.require(LOSES_LEADERS, late == 0, format!("{late} late elections"))?;
+
+        self.check_is_passed_over()?;
+        self.check_readiness(CHOOSES_WELL, false)?;
+        self.slow_down(cause, 0);
+        self.check_recovers()
+    }
+
+    /// The case between a sound and a sick host. Its leaders may stay or go, but they move only
+    /// once, and all groups serve.
+    pub(super) fn barely_slow_host(&mut self) -> CheckResult {
+        self.spread_leaders_by_chance()?;
+        let cause = self
+            .rng
+            .pick(&[Cause::Cpu, Cause::Disk, Cause::StateMachines]);
+        let (lag_us, groups) = (
+            self.rng.between(ELECTION_US / 4, 3 * ELECTION_US),
+            self.plan.groups as u64,
+        );
+        // The others have to be able to carry the load.
+        let sound_lag_us = (lag_us / self.rng.pick(&[4, 16, 1_000])).min(ELECTION_US / 3);
+        self.set_turn_time(&SOUND, sound_lag_us / groups);
+        self.slow_down(cause, lag_us / groups);
+        let interval_us = SECOND_US;
+        self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
+        self.run_for(RELIEF_US)?;
+        self.check_serves_within(COMMITS, &SOUND[..1], 10 * ELECTION_US)?;
+        // A split vote costs a second term.
+        let count = self.terms_on_sound_host() - self.founding_terms;
+        let facts = format!("{count} new terms in {groups} groups");
+        self.require(LOSES_LEADERS, count <= groups + groups / 2, facts)
+    }
+
+    /// Lets a turn of a group, a request to the disk or a command take so long; 0 ends that.
+    fn slow_down(&mut self, cause: Cause, time_us: u64) {
+        match cause {
+            Cause::Cpu => self.set_turn_time(&[SLOW], time_us),
+            Cause::Disk if time_us == 0 => self.set_disks(&[SLOW], QueueSpeed::FAST),
+            // The groups share their flushes, so each has to be slow.
+            Cause::Disk => {
+                let request_us = time_us * self.plan.groups as u64;
+                self.set_disks(
+                    &[SLOW],
+                    QueueSpeed {
+                        request_us,
+                        depth: 1,
+                    },
+                );
+            }
+            Cause::StateMachines => {
+                trace!(self, "a command takes {time_us} us on the slow host");
+                self.servers[SLOW]
+                    .command_us
+                    .store(time_us, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn terms_on_sound_host(&self) -> u64 {
+        let nodes = self.plan.nodes_of(&SOUND[..1]).into_iter();
+        nodes.map(|at| self.process(at).shared.term()).sum()
+    }
+
+    /// The slow host learns late that it was replaced, so the sound ones are asked.
+    fn led_by_slow_host(&self, groups: &[usize]) -> usize {
+        let has_sound_leader = |group| {
+            SOUND
+                .iter()
+                .any(|&host| self.leads(Replica { host, group }))
+        };
+        groups.iter().filter(|it| !has_sound_leader(**it)).count()
+    }
+
+    /// All commands that begin within the next seconds must succeed, and soon.
+    fn check_next_commands_succeed(&mut self) -> CheckResult {
+        let (since_us, before) = (self.now_us, self.clients.request_count());
+        self.run_for(4 * SECOND_US)?;
+        let (until_us, sent) = (self.now_us, self.clients.request_count() - before);
+        self.run_for(ELECTION_US)?;
+        let successes = self.clients.successes_since(since_us).iter();
+        let served = successes
+            .filter(|it| since_us < it.begun_us && it.begun_us <= until_us)
+            .count();
+        let facts = format!("{served} of {sent} commands succeed beside the slow host");
+        self.require(COMMITS, served as u64 == sent, facts)
+    }
+
+    /// Each leader, also of an idle group, chooses a successor. That has to be the other sound host.
+    fn check_is_passed_over(&mut self) -> CheckResult {
+        let mut leaders = self.plan.nodes_of(&SOUND);
+        leaders.retain(|at| self.leads(*at));
+        for &at in &leaders {
+            drop(self.node(at).transfer_leadership(None));
+        }
+        self.run_for(ELECTION_US)?;
+        let other = |at: &Replica| Replica {
+            host: SOUND[0] + SOUND[1] - at.host,
+            group: at.group,
+        };
+        let missed = leaders.iter().filter(|at| !self.leads(other(at))).count();
+        let facts = format!(
+            "{missed} of {} transfers miss the sound host",
+            leaders.len()
+        );
+        self.require(CHOOSES_WELL, missed == 0, facts)
+    }
+
+    /// Checks the answer that each group of the slow host gives to the spreading of leaders.
+    fn check_readiness(&mut self, check: &'static str, expected: bool) -> CheckResult {
+        let mut nodes = self.plan.nodes_of(&[SLOW]);
+        nodes.retain(|at| self.process(*at).shared.is_ready_to_lead(0) != expected);
+        let facts = format!("{} groups are not `ready: {expected}`", nodes.len());
+        self.require(check, nodes.is_empty(), facts)
+    }
+
+    /// After the shortage, the host is ready to lead again.
+    fn check_recovers(&mut self) -> CheckResult {
+        self.clients.stop();
+        let running = self.servers[SLOW].running.as_ref().expect("it runs");
+        let busy_us = running.clock.true_us() - self.now_us;
+        let nodes = self.plan.nodes_of(&[SLOW]);
+        self.run_until(busy_us + RECOVERY_US, |testbed| {
+            let is_ready = |at: &Replica| testbed.process(*at).shared.is_ready_to_lead(0);
+            nodes.iter().all(is_ready)
+        })?;
+        self.check_readiness(RECOVERS, true)
+    }
+}
