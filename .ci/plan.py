@@ -46,7 +46,7 @@ STEPS = [
     Step("seeds-clusters", "3,000 simulated clusters", BUILD, "seeds"),
     Step("loom", "lock-free code under loom", lane="other"),
     Step("seeds-operator", "500 simulated sites whose operator errs", BUILD, "other"),
-    Step("seeds-many-groups", "30 simulated clusters with many groups", BUILD, "other"),
+    Step("seeds-many-groups", "38 simulated clusters with many groups", BUILD, "other"),
     Step("tests-manual", "the tests that read the manual or the sources", BUILD, part_of="tests"),
     Step("tests-counter", "the tests that run the counter server", BUILD, part_of="tests"),
     Step("tests-zookeeper", "the tests that run the ZooKeeper server", BUILD, part_of="tests"),

@@ -27,6 +27,9 @@ const REPORTS_PER_TIMEOUT: u64 = 4;
 /// A delay below this fraction of an election timeout counts as none: the flushes of a leadership
 /// transfer then fit into one timeout.
 const NOTABLE_FRACTION: u64 = 8;
+/// A stalled program counts like a state machine that has hung for this many election timeouts.
+/// That is a stall beside any real delay and any lag, and peers of all releases understand it.
+const PROGRAM_STALL_TIMEOUTS: u64 = 10_000;
 /// After so many stalls in a row, a disk is suspected for about three hours by default.
 const MAX_STALLED_WRITES: u8 = 11;
 
@@ -168,7 +171,6 @@ pub(super) struct Fitness {
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
     has_caught_up: bool,
-    /// Counts like a state machine that has reached the limit, which all peers understand.
     is_program_stalled: bool,
     /// The last writes that have all stalled, up to [`MAX_STALLED_WRITES`].
     stalled_writes: u8,
@@ -238,7 +240,8 @@ impl Core {
         let mut waits = self.fitness.waits.as_deref().copied().unwrap_or_default();
         let behind_us = self.measure_distance(&mut waits, sample, has_leader);
         let own = &mut self.fitness;
-        own.applied = sample.applied;
+        // Every other node is ahead of a stalled program.
+        own.applied = sample.applied * u64::from(!sample.is_program_stalled);
         own.is_program_stalled = sample.is_program_stalled;
         waits.commit.observe(now_us, self.commit, self.log.last());
         waits
@@ -365,13 +368,20 @@ impl Core {
         let notable = |delay_us| if delay_us < least_us { 0 } else { delay_us };
         let own = &self.fitness;
         let apply_us = |waits: &Waits| waits.apply.delay_us().max(waits.reads.delay_us());
-        let program_us = u64::from(own.is_program_stalled) * self.fitness_limit_us();
+        let program_us = PROGRAM_STALL_TIMEOUTS * self.config.election_timeout_us;
+        let program_us = program_us * u64::from(own.is_program_stalled);
         Delays {
             disk_us: notable(self.writes.stalled_us(self.now_us)),
             write_us: notable(self.expected_write_us()),
             apply_us: notable(own.waits.as_deref().map_or(0, apply_us)).max(program_us),
             applied: own.applied,
         }
+    }
+
+    /// How long writes have waited for the disk, and entries for the state machine.
+    pub(crate) fn waits_us(&self) -> (u64, u64) {
+        let apply_us = self.fitness.waits.as_ref().map(|it| it.apply.delay_us());
+        (self.writes.stalled_us(self.now_us), apply_us.unwrap_or(0))
     }
 
     /// The disk has finished a write.

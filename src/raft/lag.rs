@@ -5,13 +5,15 @@
 //! although nothing has failed. Elections would add work, and make more heartbeats late.
 //!
 //! Hosts therefore announce their lag (`flow/network/host_heartbeats.rs`). A node that waits for a
-//! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A leader also
-//! sends a lagging peer no more heartbeats than the peer has turns.
+//! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A follower or a
+//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces such
+//! a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
 //!
 //! # Invariants
 //!
 //! - Without lag, nothing here has any effect.
 //! - A peer whose host is silent or disconnected has no allowance.
+//! - A peer that lags alone delays no election.
 //! - The allowance is bounded, and counts from the group's own last message. So a live host cannot
 //!   cover for a group that has stalled or stepped down, and no message has to say that it has.
 //! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes none.
@@ -27,6 +29,9 @@ use crate::raft::{Core, Role};
 /// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
 /// so may the timer or the flush that precedes it.
 const ALLOWED_LAGS: u64 = 4;
+/// A host lags alone beyond so many times the lag of the quickest quorum. A host that leads all
+/// groups has about twice the work of its followers.
+const LONE_FACTOR: u64 = 3;
 /// The longest allowance in election timeouts, whatever a peer announces.
 pub(super) const MAX_ALLOWED_TIMEOUTS: u64 = 30;
 
@@ -36,6 +41,8 @@ pub(crate) struct Lags {
     pub(crate) own_us: u64,
     /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
     pub(crate) peers: Vec<(u64, u64)>,
+    /// The peers whose hosts are much slower than another host, and so should not lead.
+    pub(crate) slow: Vec<u64>,
 }
 
 impl Core {
@@ -45,31 +52,63 @@ impl Core {
     }
 
     /// The lag of a peer's host, if any host lags and this one is alive.
-    fn lag_of(&self, id: u64) -> Option<u64> {
+    pub(super) fn lag_of(&self, id: u64) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
         let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
+    pub(super) fn has_slow_host(&self, id: u64) -> bool {
+        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id))
+    }
+
+    /// How much longer than usual a message may take, from a peer with this lag.
+    fn allow_for(&self, peer_us: u64) -> u64 {
+        let own_us = self.lags.as_ref().map_or(0, |lags| lags.own_us);
+        let max_us = MAX_ALLOWED_TIMEOUTS * self.config.election_timeout_us;
+        let both_us = own_us.saturating_add(peer_us);
+        both_us.saturating_mul(ALLOWED_LAGS).min(max_us)
+    }
+
+    /// The longest lag within the quickest quorum; `None` if no quorum is alive, or no host lags.
+    fn quorum_lag_us(&self) -> Option<u64> {
+        let own_us = self.lags.as_ref()?.own_us;
+        let lag_us = |id| (id == self.id()).then_some(own_us).or(self.lag_of(id));
+        let speed = |id| lag_us(id).map_or(0, |lag_us| !lag_us);
+        let speed = self.memberships.current().quorum_index(speed);
+        (speed > 0).then_some(!speed)
+    }
+
+    /// Whether a host with this lag is much slower than a quorum.
+    fn lags_alone(&self, lag_us: u64) -> bool {
+        let least_us = self.config.election_timeout_us / 2;
+        let excess_us = lag_us.saturating_sub(least_us);
+        self.quorum_lag_us()
+            .is_some_and(|it| it < excess_us / LONE_FACTOR)
+    }
+
+    pub(super) fn own_host_lags_alone(&self) -> bool {
+        self.lags
+            .as_ref()
+            .is_some_and(|it| self.lags_alone(it.own_us))
+    }
+
     /// How much longer than usual a message of the peer may take.
     fn allowance_us(&self, id: u64) -> u64 {
-        let Some((lags, peer_us)) = self.lags.as_ref().zip(self.lag_of(id)) else {
-            return 0;
-        };
-        let both_us = lags.own_us.saturating_add(peer_us);
-        let max_us = MAX_ALLOWED_TIMEOUTS * self.config.election_timeout_us;
-        both_us.saturating_mul(ALLOWED_LAGS).min(max_us)
+        let is_excused = |lag_us: &u64| self.role == Role::Leader || !self.lags_alone(*lag_us);
+        let lag_us = self.lag_of(id).filter(is_excused);
+        lag_us.map_or(0, |lag_us| self.allow_for(lag_us))
+    }
+
+    /// How much longer than usual an exchange with the quickest quorum may take.
+    pub(super) fn quorum_allowance_us(&self) -> u64 {
+        self.quorum_lag_us().map_or(0, |it| self.allow_for(it))
     }
 
     /// The longest allowance of any peer.
     pub(super) fn longest_allowance_us(&self) -> u64 {
         let allowances = self.peers.iter().map(|peer| self.allowance_us(peer.id));
         allowances.max().unwrap_or(0)
-    }
-
-    /// How much longer than usual this node may take to notice that its own work is done.
-    pub(super) fn own_allowance_us(&self) -> u64 {
-        self.lags.as_ref().map_or(0, |it| ALLOWED_LAGS * it.own_us)
     }
 
     /// How long a peer counts as heard after its last message.

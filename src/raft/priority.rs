@@ -5,11 +5,13 @@
 //! without a priority campaigns as in the paper, so rules 1 to 3 are for the others:
 //!
 //! 1. When its election timer expires, a node campaigns if no voter *that is connected* has a
-//!    higher priority. So a preferred node that is down costs no time.
+//!    higher priority. So a preferred node that is down costs no time, nor does one on a slow
+//!    host (`lag.rs`).
 //! 2. Otherwise it lets the timer pass. The preferred node may be unable to win, for lack of
 //!    entries. So every second time the bar sinks by a fifth, and by 10 at least.
 //! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter
-//!    has the log, and then transfers the leadership at once.
+//!    has the log, and then transfers the leadership at once. A node whose host lags alone
+//!    campaigns equally late.
 //! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead
 //!    (`successor.rs`) for ten election timeouts: once in `fail_back_us` at most, and after each
 //!    attempt that fails in twice that time.
@@ -75,8 +77,13 @@ impl Core {
         let members = self.memberships.current();
         let others = self.peers.iter().map(|peer| peer.id);
         let others = others.filter(|id| members.is_voter(*id) && self.is_connected(*id));
+        let others = others.filter(|id| !self.has_slow_host(*id));
         let highest = others.filter_map(|id| members.priority(id)).max();
-        let defers = !campaigns(self.priority(self.id()), highest, self.preference.passes);
+        let own = self
+            .own_host_lags_alone()
+            .then_some(0)
+            .or(self.priority(self.id()));
+        let defers = !campaigns(own, highest, self.preference.passes);
         self.preference.passes += u32::from(defers);
         defers
     }

@@ -15,9 +15,6 @@ const WRITE_SPREAD: u64 = 4;
 /// The flushes of a transfer, one after the other: two for the log, and three for each of two
 /// votes.
 const TRANSFER_FLUSHES: u64 = 8;
-/// A reported wait counts for this many election timeouts: longer than a silent peer counts as
-/// heard.
-const REPORT_TIMEOUTS: u64 = 2;
 
 /// A leader's knowledge for the comparison.
 #[derive(Debug, Default)]
@@ -85,7 +82,8 @@ impl Core {
         if id == self.id() {
             return self.own_delays();
         }
-        let valid_us = REPORT_TIMEOUTS * self.config.election_timeout_us;
+        // A report counts for longer than a silent peer counts as heard.
+        let valid_us = self.timeout_of(id) + self.config.election_timeout_us;
         let mut reports = self.comparison.reports.iter();
         let report = reports.find(|it| it.from == id && self.now_us < it.at_us + valid_us);
         report.map_or_else(Delays::default, |report| report.delays)
@@ -127,7 +125,8 @@ impl Core {
             .map(write_us)
             .fold(quorum_us, u64::max);
         let flushes_us = TRANSFER_FLUSHES * needed_us.min(self.slowest_write_us());
-        self.config.election_timeout_us + flushes_us + 2 * self.commit_time_us()
+        let queues_us = self.quorum_allowance_us().max(2 * self.commit_time_us());
+        self.config.election_timeout_us + flushes_us + queues_us
     }
 
     /// Notes the commit index once in a period of half an election timeout and a write.
@@ -154,6 +153,11 @@ impl Core {
         delay_us >= self.config.disk_stall_us.saturating_add(usual_us)
     }
 
+    /// [`Core::is_stall`] beside a peer, whose work would also wait for the lag of its host.
+    fn is_stalled_beside(&self, delay_us: u64, id: u64, other_us: u64) -> bool {
+        self.is_stall(delay_us, other_us.max(self.lag_of(id).unwrap_or(0)))
+    }
+
     /// Whether a peer's disk or state machine is stalled, beside those of this leader.
     pub(super) fn is_stalled(&self, id: u64) -> bool {
         self.is_stall(
@@ -175,13 +179,15 @@ impl Core {
         let (own_us, other) = (self.own_delays().expected_us(), self.delays_of(id));
         self.is_active(id)
             && self.has_caught_up(id)
+            && !self.has_slow_host(id)
             && self.is_as_quick(other.waiting_us())
             && !self.is_stall(other.write_us, own_us)
     }
 
-    /// Whether a peer's delay is about as short as those of this node.
+    /// Whether a peer's delay is about as short as those of this node, or of a fit one.
     pub(super) fn is_as_quick(&self, delay_us: u64) -> bool {
         let own_us = self.own_delays().expected_us();
+        let own_us = own_us * u64::from(own_us < self.fitness_limit_us());
         delay_us <= self.config.election_timeout_us / 2 + 2 * own_us
     }
 
@@ -235,8 +241,7 @@ impl Core {
     pub(super) fn hand_over_if_stalled(&mut self) {
         let own = self.own_delays();
         let relief = self.comparison.relief.take();
-        let waiting_us = own.waiting_us().saturating_sub(self.own_allowance_us());
-        if !self.is_stall(waiting_us, 0) || self.is_transferring() {
+        if !self.is_stall(own.waiting_us(), 0) || self.is_transferring() {
             return;
         }
         // A stalled disk saves no vote, so the other voters must be able to elect a leader alone.
@@ -251,7 +256,7 @@ impl Core {
             // one.
             let write_us = other.write_us.min(self.config.disk_stall_us);
             let other_us = other.disk_us.max(write_us).max(assumed_us);
-            self.is_active(id) && self.is_stall(own.disk_us, other_us)
+            self.is_active(id) && self.is_stalled_beside(own.disk_us, id, other_us)
         };
         let members = self.memberships.current();
         if members.quorum_index(|id| has_better_disk(id).into()) > 0 {
@@ -282,7 +287,7 @@ impl Core {
             reports
                 && self.has_caught_up(*id)
                 && is_ahead
-                && self.is_stall(own.apply_us, other.expected_us())
+                && self.is_stalled_beside(own.apply_us, *id, other.expected_us())
         };
         let successors: Vec<u64> = self.active_voters().filter(is_better).collect();
         let relief = relief.filter(|(id, _)| successors.contains(id));

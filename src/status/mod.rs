@@ -99,6 +99,13 @@ pub struct Status {
     /// The [pause](crate::Builder::batch_pause) that this leader adds between two batches, because
     /// its thread has been stalled repeatedly. Zero if it has made none for a second.
     pub batch_pause: Duration,
+    /// How long work has recently waited on this node's host: for its group's turn, for the disk,
+    /// or for the state machines. All groups of a host report the same. Zero below a tenth of the
+    /// election timeout and on a host with one group; eight election timeouts at most.
+    pub host_lag: Duration,
+    /// Whether [`host_lag`](Self::host_lag) exceeds twice that of another host by half an election
+    /// timeout. Such a host is not chosen as a successor, and not by the spreading of leaders.
+    pub is_host_slow: bool,
     /// How long the state machine took for each batch of entries, in microseconds. While it applies
     /// one, it answers no read.
     pub apply_times: Histogram,
@@ -542,8 +549,8 @@ pub struct PeerStatus {
     /// may a learner become a voter. How far it is: [`matched`](Self::matched) of [`Status::last`],
     /// and the snapshot in flight in [`SnapshotStatus::sending`].
     pub caught_up: bool,
-    /// Whether it could lead right away: it answers, has caught up, and its disk and its state
-    /// machine keep pace with the leader's.
+    /// Whether it could lead right away: it answers, has caught up, its disk and its state machine
+    /// keep pace with the leader's, and its host is not [slow](Status::is_host_slow).
     pub fit: bool,
     /// The bytes it last attached to its acknowledgements
     /// ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).

@@ -15,16 +15,20 @@ pub(crate) struct HostHeartbeat {
     pub(crate) interval_us: u64,
     /// The sender asks for long frames in pieces.
     pub(crate) asks_for_pieces: bool,
-    /// The sender's lag (`raft/lag.rs`).
+    /// The lag of the sender's threads (`raft/lag.rs`).
     pub(crate) lag_us: u64,
+    /// How long the sender's groups wait for its disk or their state machines.
+    pub(crate) wait_us: u64,
 }
 
-/// Encodes the head: the interval, the flags and the lag. Zeros at the end are left out.
+/// Encodes the head: the interval, the flags, the lag and the wait. Zeros at the end are left out.
 pub(crate) fn encode(heartbeat: HostHeartbeat) -> Head {
     let flags = u64::from(heartbeat.asks_for_pieces) * u64::from(ASKS_FOR_PIECES);
     let mut head = Head::default();
     head.u64s([heartbeat.interval_us]);
-    if heartbeat.lag_us > 0 {
+    if heartbeat.wait_us > 0 {
+        head.u64s([flags, heartbeat.lag_us, heartbeat.wait_us]);
+    } else if heartbeat.lag_us > 0 {
         head.u64s([flags, heartbeat.lag_us]);
     } else if flags > 0 {
         head.u64s([flags]);
@@ -39,6 +43,7 @@ pub(crate) fn decode(head: &[u8]) -> Result<HostHeartbeat, HeadError> {
         interval_us,
         asks_for_pieces: rest.first().is_some_and(|low| low & ASKS_FOR_PIECES != 0),
         lag_us: at_least(HOST_HEARTBEAT, rest).map_or(0, |([_flags, lag_us], _)| lag_us),
+        wait_us: at_least(HOST_HEARTBEAT, rest).map_or(0, |([_, _, wait_us], _)| wait_us),
     })
 }
 
@@ -47,14 +52,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_and_lag_are_optional() {
-        for (asks_for_pieces, lag_us, bytes) in
-            [(false, 0, 8), (true, 0, 16), (false, 7, 24), (true, 7, 24)]
-        {
+    fn flags_lag_and_wait_are_optional() {
+        for (asks_for_pieces, lag_us, wait_us, bytes) in [
+            (false, 0, 0, 8),
+            (true, 0, 0, 16),
+            (false, 7, 0, 24),
+            (true, 7, 0, 24),
+            (false, 0, 9, 32),
+            (true, 7, 9, 32),
+        ] {
             let heartbeat = HostHeartbeat {
                 interval_us: 200,
                 asks_for_pieces,
                 lag_us,
+                wait_us,
             };
             let head = encode(heartbeat);
             assert_eq!(head.as_ref().len(), bytes);

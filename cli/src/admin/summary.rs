@@ -24,6 +24,8 @@ struct HostRow {
     /// The groups that have a problem on this host.
     troubled: BTreeSet<u32>,
     max_lag: u64,
+    host_lag_ms: u64,
+    is_slow: bool,
     log_bytes: u64,
 }
 
@@ -49,6 +51,8 @@ pub(super) fn show(
             row.replicas += 1;
             row.leaders += usize::from(report.leads());
             row.max_lag = row.max_lag.max(lag(part, report));
+            row.host_lag_ms = row.host_lag_ms.max(report.host_lag_ms);
+            row.is_slow |= report.is_host_slow;
             row.log_bytes += report.log_bytes.unwrap_or(0);
         }
         let reports = part.group(group).map(|(_, report)| report);
@@ -89,13 +93,13 @@ pub(super) fn show(
 fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), CliError> {
     let head = [
         "NODE", "ADDRESS", "STATE", "RELEASE", "REPLICAS", "LEADERS", "TROUBLE", "MAX_LAG", "LOG",
+        "HOST_LAG",
     ];
     let mut table = Table::new(head).optional(&["LOG", "RELEASE", "MAX_LAG"]);
     for (node, row) in hosts {
-        let (state, version) = row
-            .version
-            .as_ref()
-            .map_or(("silent", "-"), |it| ("up", it));
+        let (state, version) = row.version.as_ref().map_or(("silent", "-"), |it| {
+            (if row.is_slow { "slow" } else { "up" }, it)
+        });
         table.row([
             node.to_string(),
             row.addr.clone(),
@@ -106,6 +110,7 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
             row.troubled.len().to_string(),
             row.max_lag.to_string(),
             out::bytes(row.log_bytes),
+            format!("{:.1}s", row.host_lag_ms as f64 / 1000.0),
         ]);
     }
     table.print(out)
@@ -139,6 +144,7 @@ fn as_json(
             "node": node, "addr": row.addr, "answers": row.version.is_some(), "version": row.version,
             "replicas": row.replicas, "leaders": row.leaders, "trouble": row.troubled.len(),
             "max_lag": row.max_lag, "log_bytes": row.log_bytes,
+            "host_lag_ms": row.host_lag_ms, "slow": row.is_slow,
         })
     });
     let troubles = troubles.iter();

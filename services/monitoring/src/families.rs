@@ -162,6 +162,8 @@ pub(crate) const FAMILIES: &[Family] = &[
         Total, |status, out| out.value(status.direct_flushes)),
     family("ringraft_batch_pause_seconds", Gauge, "Pause that a leader adds between batches after repeated stalls of its thread",
         Fold(u64::max), |status, out| out.time(status.batch_pause.as_micros() as u64)),
+    family("ringraft_host_lag_seconds", Gauge, "Time that work has recently waited on the host for a thread, the disk or the state machines",
+        Fold(u64::max), |status, out| out.time(status.host_lag.as_micros() as u64)),
     family("ringraft_apply_seconds", Histogram, "Time that the state machine took for a batch of entries",
         TotalAndWorst(slow_batches), |status, out| out.histogram(&[], &status.apply_times, MICROSECONDS)),
     family("ringraft_slow_calls", Counter, "Calls of the state machine that took longer than 100 ms",

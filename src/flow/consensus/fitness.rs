@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use storage::SegmentWait;
 
+use crate::config::group::GroupConfig;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::BulkMessage;
 use crate::raft::Sample;
@@ -39,14 +40,17 @@ pub(super) struct Sampler {
     applied: Index,
     applied_us: u64,
     was_quiescent: bool,
+    /// Otherwise the wait for this state machine says nothing about the host.
+    shares_apply_thread: bool,
     /// The last sample has asked for a read index, and the request is not made yet.
     pub(super) needs_read_index: bool,
 }
 
 impl Sampler {
-    pub(super) fn new(segment_wait: Arc<SegmentWait>) -> Self {
+    pub(super) fn new(segment_wait: Arc<SegmentWait>, config: &GroupConfig) -> Self {
         Self {
             segment_wait,
+            shares_apply_thread: !config.own_apply_thread,
             ..Self::default()
         }
     }
@@ -98,6 +102,10 @@ impl Engine {
         let is_quiescent = self.core.is_quiescent();
         if was_quiescent && !is_quiescent {
             self.act(now_us, None);
+        }
+        if let Some(lags) = self.shared.lags.get().filter(|_| !sample.awaits_snapshot) {
+            let (disk_us, apply_us) = self.core.waits_us();
+            lags.note_wait(disk_us.max(apply_us * u64::from(self.sampler.shares_apply_thread)));
         }
         if let Some((leader, delays)) = self.core.due_report() {
             // Without room it is lost, and the next report replaces it.

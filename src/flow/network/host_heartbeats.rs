@@ -12,12 +12,17 @@
 //! (`raft/lag.rs`). The announced lag follows the measured one quickly upwards and slowly
 //! downwards, so it outlasts the messages that it has delayed.
 //!
+//! A host with several groups announces in the same way how long these *wait* for its disk or their
+//! state machines. The wait delays no message, and so extends no timeout. With the lag, it tells
+//! even an idle group which hosts are *slow*, and should get no leaders.
+//!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
 use std::collections::BTreeMap;
 
 use crate::raft::Lags;
 use crate::util::counts::Counts;
+use crate::wire::host_heartbeat::HostHeartbeat;
 
 /// Heartbeats per election timeout.
 const PER_TIMEOUT: u64 = 5;
@@ -32,11 +37,8 @@ const MAX_LAG_INTERVALS: u64 = 8 * PER_TIMEOUT;
 /// A connected host.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The time between two of the host's heartbeats. It follows from the groups that are open
-    /// there.
-    interval_us: u64,
-    /// The lag that the host has last announced.
-    lag_us: u64,
+    /// The host's last heartbeat. Its interval follows from the groups that are open there.
+    last: HostHeartbeat,
     silent_us: u64,
     /// The host's silence is reported when it is this long.
     report_us: u64,
@@ -49,9 +51,22 @@ impl Peer {
     /// host are late too. It gets up to twice the time, which is less than the longest election
     /// timer.
     fn silence_limit_us(&self, own_interval_us: u64) -> u64 {
-        let usual_us = SILENT_INTERVALS.saturating_mul(own_interval_us.max(self.interval_us));
-        usual_us.saturating_add(self.lag_us.min(usual_us))
+        let usual_us = SILENT_INTERVALS.saturating_mul(own_interval_us.max(self.last.interval_us));
+        usual_us.saturating_add(self.last.lag_us.min(usual_us))
     }
+
+    fn host_lag_us(&self) -> u64 {
+        self.last.lag_us.max(self.last.wait_us)
+    }
+}
+
+/// The next value of a lag or a wait. It rises by one election timeout at most: a host that was
+/// suspended is not overloaded.
+fn smooth(before_us: u64, measured_us: u64, interval_us: u64) -> u64 {
+    let highest_us = before_us + PER_TIMEOUT * interval_us;
+    let lowest_us = before_us.saturating_sub(interval_us.div_ceil(LAG_DECAY_INTERVALS));
+    let smoothed_us = measured_us.clamp(lowest_us, highest_us);
+    smoothed_us.min(MAX_LAG_INTERVALS * interval_us)
 }
 
 #[derive(Debug, Default)]
@@ -65,8 +80,9 @@ pub(crate) struct HostHeartbeats {
     due_us: u64,
     /// The longest lag that was measured in this interval.
     measured_us: u64,
-    /// The smoothed lag of this host.
+    /// The smoothed lag and wait of this host.
     lag_us: u64,
+    wait_us: u64,
     peers: BTreeMap<u64, Peer>,
 }
 
@@ -102,12 +118,10 @@ impl HostHeartbeats {
         self.peers.remove(&peer);
     }
 
-    /// A heartbeat has arrived; the next one follows after `interval_us`.
-    pub(crate) fn received(&mut self, peer: u64, interval_us: u64, lag_us: u64) {
+    pub(crate) fn received(&mut self, peer: u64, last: HostHeartbeat) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             *peer = Peer {
-                interval_us,
-                lag_us,
+                last,
                 ..Peer::default()
             };
         }
@@ -122,9 +136,13 @@ impl HostHeartbeats {
         }
     }
 
-    /// Begins the next interval, if it is time. Returns its length: each peer is to get a
-    /// heartbeat.
-    pub(crate) fn next(&mut self, now_us: u64) -> Option<u64> {
+    /// Begins the next interval, if it is time, and takes the longest wait of the last one. Returns
+    /// the heartbeat that each peer is to get.
+    pub(crate) fn next(
+        &mut self,
+        now_us: u64,
+        take_wait_us: impl FnOnce() -> u64,
+    ) -> Option<HostHeartbeat> {
         if now_us < self.deadline_us() {
             return None;
         }
@@ -132,14 +150,17 @@ impl HostHeartbeats {
         for peer in self.peers.values_mut() {
             peer.silent_us += self.interval_us;
         }
-        // It rises by one election timeout at most: a host that was suspended is not overloaded.
-        let highest_us = self.lag_us + PER_TIMEOUT * self.interval_us;
-        let lowest_us = self
-            .lag_us
-            .saturating_sub(self.interval_us.div_ceil(LAG_DECAY_INTERVALS));
-        let lag_us = std::mem::take(&mut self.measured_us).clamp(lowest_us, highest_us);
-        self.lag_us = lag_us.min(MAX_LAG_INTERVALS * self.interval_us);
-        Some(self.interval_us)
+        let measured_us = std::mem::take(&mut self.measured_us);
+        self.lag_us = smooth(self.lag_us, measured_us, self.interval_us);
+        // A single group reports its delays to its leader, and more exactly.
+        let wait_us = take_wait_us() * u64::from(self.timeouts.len() > 1);
+        self.wait_us = smooth(self.wait_us, wait_us, self.interval_us);
+        Some(HostHeartbeat {
+            interval_us: self.interval_us,
+            asks_for_pieces: false,
+            lag_us: self.notable(self.lag_us),
+            wait_us: self.notable(self.wait_us),
+        })
     }
 
     /// Takes a measurement of this host's lag.
@@ -147,25 +168,48 @@ impl HostHeartbeats {
         self.measured_us = self.measured_us.max(lag_us);
     }
 
-    /// The lag to announce. Less than a tenth of an election timeout counts as none.
-    pub(crate) fn lag_us(&self) -> u64 {
-        if self.lag_us < self.interval_us / 2 {
+    /// Less than a tenth of an election timeout counts as none.
+    fn notable(&self, time_us: u64) -> u64 {
+        if time_us < self.interval_us / 2 {
             0
         } else {
-            self.lag_us
+            time_us
         }
     }
 
-    /// The lags of this host and of the peers that are not silent; `None` if all are zero.
+    /// The longer of this host's lag and wait, and whether that makes the host slow.
+    pub(crate) fn own(&self) -> (u64, bool) {
+        let own_us = self.notable(self.lag_us.max(self.wait_us));
+        (own_us, self.is_slow(own_us))
+    }
+
+    /// Whether a host is much slower than the quickest one: by twice, and half an election timeout.
+    fn is_slow(&self, host_lag_us: u64) -> bool {
+        let peers = self.alive().map(|(_, peer)| peer.host_lag_us());
+        let quickest_us = peers.fold(self.lag_us.max(self.wait_us), u64::min);
+        host_lag_us > 2 * quickest_us + PER_TIMEOUT * self.interval_us / 2
+    }
+
+    fn alive(&self) -> impl Iterator<Item = (u64, &Peer)> + Clone {
+        let peers = self.peers.iter().map(|(&id, peer)| (id, peer));
+        peers.filter(|(_, it)| it.silent_us < it.silence_limit_us(self.interval_us))
+    }
+
+    /// The lags of this host and of the peers that are not silent; `None` if all are zero, and no
+    /// peer is slow.
     pub(crate) fn lags(&self) -> Option<Lags> {
-        let peers = self.peers.iter();
-        let alive = peers.filter(|(_, it)| it.silent_us < it.silence_limit_us(self.interval_us));
-        let peers = alive.map(|(&id, peer)| (id, peer.lag_us));
-        let own_us = self.lag_us();
+        let peers = self.alive().map(|(id, peer)| (id, peer.last.lag_us));
+        let delayed = self.alive().filter(|(_, peer)| peer.host_lag_us() > 0);
+        let slow = delayed.filter(|(_, peer)| self.is_slow(peer.host_lag_us()));
+        let (own_us, slow) = (
+            self.notable(self.lag_us),
+            Vec::from_iter(slow.map(|it| it.0)),
+        );
         let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
-        has_lag.then(|| Lags {
+        (has_lag || !slow.is_empty()).then(|| Lags {
             own_us,
             peers: peers.collect(),
+            slow,
         })
     }
 
@@ -207,12 +251,20 @@ impl HostHeartbeats {
 mod tests {
     use super::*;
 
+    fn heartbeat(interval_us: u64, lag_us: u64) -> HostHeartbeat {
+        HostHeartbeat {
+            interval_us,
+            lag_us,
+            ..HostHeartbeat::default()
+        }
+    }
+
     /// Runs a host for some intervals. Returns the silences that it has reported.
     fn run(host: &mut HostHeartbeats, now_us: &mut u64, intervals: u64) -> Vec<(u64, u64)> {
         let mut silent = Vec::new();
         for _ in 0..intervals {
             *now_us = host.deadline_us().max(*now_us);
-            assert!(host.next(*now_us).is_some());
+            assert!(host.next(*now_us, || 0).is_some());
             silent.extend(std::iter::from_fn(|| host.take_silent()));
         }
         silent
@@ -226,21 +278,21 @@ mod tests {
         host.connected(2);
         host.connected(3);
         for _ in 0..10 {
-            host.received(2, 200, 0);
-            host.received(3, 200, 0);
+            host.received(2, heartbeat(200, 0));
+            host.received(3, heartbeat(200, 0));
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
         for _ in 0..2 {
-            host.received(2, 200, 0);
+            host.received(2, heartbeat(200, 0));
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
-        host.received(2, 200, 0);
+        host.received(2, heartbeat(200, 0));
         assert_eq!(run(&mut host, &mut now_us, 1), [(3, 800)]);
-        host.received(2, 200, 0);
+        host.received(2, heartbeat(200, 0));
         let silent = run(&mut host, &mut now_us, 4);
         assert_eq!(silent, [(2, 800), (3, 1_600)]);
         host.disconnected(3);
-        host.received(2, 200, 0);
+        host.received(2, heartbeat(200, 0));
         assert_eq!(run(&mut host, &mut now_us, 3), []);
     }
 
@@ -260,11 +312,11 @@ mod tests {
         host.open(1, 10_000);
         host.open(2, 1_000);
         host.connected(2);
-        host.received(2, 2_000, 0);
+        host.received(2, heartbeat(2_000, 0));
         assert_eq!(run(&mut host, &mut now_us, 39), []);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
         host.close(2);
-        host.received(2, 2_000, 0);
+        host.received(2, heartbeat(2_000, 0));
         assert_eq!(run(&mut host, &mut now_us, 3), []);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
         host.close(1);
@@ -297,14 +349,42 @@ mod tests {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 1_000);
         host.connected(2);
-        host.received(2, 200, u64::MAX);
+        host.received(2, heartbeat(200, u64::MAX));
         assert_eq!(run(&mut host, &mut now_us, 7), []);
         assert_eq!(host.lags().expect("it lags").peers, [(2, u64::MAX)]);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
         assert_eq!(host.lags(), None);
-        host.received(2, 200, 500);
+        host.received(2, heartbeat(200, 500));
         assert!(host.lags().is_some());
         host.connected(2);
         assert_eq!(host.lags(), None);
+    }
+
+    #[test]
+    fn a_host_is_slow_only_beside_a_much_quicker_one() {
+        // The wait of this host, the lag of host 2 and the wait of host 3.
+        let judge = |groups: u32, own_us, lag_us, wait_us| {
+            let mut host = HostHeartbeats::default();
+            (1..=groups).for_each(|group| host.open(group, 1_000));
+            [2, 3].into_iter().for_each(|peer| host.connected(peer));
+            for _ in 0..3 {
+                host.next(host.deadline_us(), || own_us);
+                host.received(2, heartbeat(200, lag_us));
+                host.received(
+                    3,
+                    HostHeartbeat {
+                        wait_us,
+                        ..heartbeat(200, 0)
+                    },
+                );
+            }
+            (host.own().1, host.lags().map_or(Vec::new(), |it| it.slow))
+        };
+        assert_eq!(judge(2, 0, 500, 500), (false, vec![]));
+        assert_eq!(judge(2, 0, 501, 0), (false, vec![2]));
+        assert_eq!(judge(2, 0, 0, u64::MAX), (false, vec![3]));
+        assert_eq!(judge(2, 501, 0, 501), (true, vec![3]));
+        assert_eq!(judge(2, 2_500, 1_000, 2_500), (false, vec![]));
+        assert_eq!(judge(1, 2_500, 0, 0), (false, vec![]));
     }
 }

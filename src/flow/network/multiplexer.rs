@@ -316,14 +316,10 @@ impl Multiplexer {
 
     fn take_heartbeat(&mut self, peer: u64, head: &[u8]) {
         // Without a valid one, the peer is silent in the end.
-        if let Ok(HostHeartbeat {
-            interval_us,
-            asks_for_pieces,
-            lag_us,
-        }) = host_heartbeat::decode(head)
-        {
-            self.heartbeats.received(peer, interval_us, lag_us);
+        if let Ok(heartbeat) = host_heartbeat::decode(head) {
+            self.heartbeats.received(peer, heartbeat);
             self.lags.set(self.heartbeats.lags());
+            let asks_for_pieces = heartbeat.asks_for_pieces;
             if asks_for_pieces || self.outboxes.contains_key(&peer) {
                 self.outboxes.entry(peer).or_default().splitter.is_asked = asks_for_pieces;
             }
@@ -369,7 +365,7 @@ impl Multiplexer {
         groups: &mut impl OpenGroups,
         lanes: &mut impl Lanes,
     ) -> bool {
-        let Some(interval_us) = self.heartbeats.next(now_us) else {
+        let Some(heartbeat) = self.heartbeats.next(now_us, || self.lags.take_wait_us()) else {
             return false;
         };
         self.assemblers.retain(|_, assembler| assembler.review());
@@ -377,9 +373,8 @@ impl Multiplexer {
             for to in self.heartbeats.peers() {
                 let asks_for_pieces = self.assemblers.get(&to).is_some_and(Assembler::asks);
                 let head = host_heartbeat::encode(HostHeartbeat {
-                    interval_us,
                     asks_for_pieces,
-                    lag_us: self.heartbeats.lag_us(),
+                    ..heartbeat
                 });
                 // Without room, the peer does not even take small messages.
                 let _ = lanes.push(Outgoing {
@@ -406,6 +401,20 @@ impl Multiplexer {
             }
         }
         self.lags.set(self.heartbeats.lags());
+        let (host_lag_us, is_slow) = self.heartbeats.own();
+        if is_slow != self.lags.is_slow() {
+            let (node, lag_ms) = (self.presence.node(), host_lag_us / 1_000);
+            if is_slow {
+                tracing::warn!(
+                    node,
+                    lag_ms,
+                    "host slow: it is much slower than another host, and gets no leaders. Check its CPU, its disk and its state machines"
+                );
+            } else {
+                tracing::info!(node, lag_ms, "host no longer slow");
+            }
+        }
+        self.lags.set_own(host_lag_us, is_slow);
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
             let node = self.presence.node();
             tracing::debug!(node, peer, silent_us, "peer silent");

@@ -4,7 +4,7 @@
 //! the other: if they meet, a later turn or the next heartbeat tries again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use storage::lock::RwLock;
 
@@ -17,6 +17,12 @@ pub(crate) struct PublishedLags {
     version: AtomicU64,
     /// `None` while no host lags.
     lags: RwLock<Option<Arc<Lags>>>,
+    /// The longest wait of any group for the disk or its state machine, since the last heartbeat.
+    wait_us: AtomicU64,
+    /// `Status::host_lag`
+    host_lag_us: AtomicU64,
+    /// `Status::is_host_slow`
+    is_slow: AtomicBool,
     /// The host's own recent mean, which its threads report themselves.
     pub(crate) round_time: RoundTime,
 }
@@ -32,6 +38,29 @@ impl PublishedLags {
             drop(published);
             self.version.fetch_add(1, Ordering::Release);
         }
+    }
+
+    pub(crate) fn note_wait(&self, wait_us: u64) {
+        if wait_us > self.wait_us.load(Ordering::Relaxed) {
+            self.wait_us.fetch_max(wait_us, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn take_wait_us(&self) -> u64 {
+        self.wait_us.swap(0, Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_own(&self, host_lag_us: u64, is_slow: bool) {
+        self.host_lag_us.store(host_lag_us, Ordering::Relaxed);
+        self.is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    pub(crate) fn host_lag_us(&self) -> u64 {
+        self.host_lag_us.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.is_slow.load(Ordering::Relaxed)
     }
 
     pub(crate) fn version(&self) -> u64 {

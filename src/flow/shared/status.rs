@@ -1,6 +1,7 @@
 //! Gathers the status of a node from what its stages publish. No stage waits for that.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::event::members_of;
 use crate::flow::members::open_seats;
@@ -31,6 +32,10 @@ impl Shared {
     /// Whether ring 5, `send_bulk`, has slots.
     pub(crate) fn has_bulk_to_send(&self) -> bool {
         self.rings[4].depth() > 0
+    }
+
+    pub(crate) fn is_host_slow(&self) -> bool {
+        self.lags.get().is_some_and(|lags| lags.is_slow())
     }
 
     fn ring_status(&self) -> Vec<RingStatus> {
@@ -104,6 +109,8 @@ impl Shared {
             flush_sizes: watermarks.flush_sizes(),
             direct_flushes: watermarks.direct_flushes.get(),
             batch_pause: self.intake.pause(self.clock.now_us()),
+            host_lag: Duration::from_micros(self.lags.get().map_or(0, |it| it.host_lag_us())),
+            is_host_slow: self.is_host_slow(),
             apply_times: watermarks.apply_times(),
             verified: self.digests.verified.load(Ordering::Relaxed),
             state_mismatches: self.digests.mismatches.load(Ordering::Relaxed),

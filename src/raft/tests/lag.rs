@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::{Cluster, Envelope, config};
 use crate::raft::lag::MAX_ALLOWED_TIMEOUTS;
-use crate::raft::{Core, CoreConfig, Lags, Membership, Message};
+use crate::raft::{Core, CoreConfig, Lags, Membership, Message, Sample};
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -17,6 +17,8 @@ struct Lagging {
     round_ms: [u64; 3],
     is_lost: fn(&Envelope) -> bool,
     delivered: Vec<Envelope>,
+    /// The node whose program has reported a stall.
+    stalled: Option<u64>,
 }
 
 impl Lagging {
@@ -30,6 +32,7 @@ impl Lagging {
             round_ms: [0; 3],
             is_lost: |_| false,
             delivered: Vec::new(),
+            stalled: None,
         };
         group.cluster.is_traced = false;
         // A node that grants leases does not vote right after its start.
@@ -58,6 +61,7 @@ impl Lagging {
             let lags = Arc::new(Lags {
                 own_us: lag_us(id),
                 peers,
+                slow: Vec::new(),
             });
             self.cluster
                 .call(id, |core, _, _| core.set_lags(Some(lags)));
@@ -102,6 +106,20 @@ impl Lagging {
             if flushed > 0 {
                 cluster.persist(id, flushed);
             }
+            if self.stalled == Some(id) {
+                let now_us = cluster.now_us;
+                let core = cluster.input(id).0;
+                let sample = Sample {
+                    committed: core.commit(),
+                    applied: core.commit(),
+                    is_program_stalled: true,
+                    ..Sample::default()
+                };
+                core.check_fitness(now_us, sample);
+                if let Some((leader, delays)) = core.due_report() {
+                    cluster.input(leader).0.peer_delays(now_us, id, delays);
+                }
+            }
         }
         waiting.append(&mut cluster.net);
         cluster.net = waiting;
@@ -129,7 +147,7 @@ fn with_leases() -> CoreConfig {
 
 #[test]
 fn overload_causes_no_election_and_the_group_quiesces() {
-    for round_ms in [[300; 3], [600, 0, 0], [0, 300, 500], [0, 0, 300]] {
+    for round_ms in [[300; 3], [600, 300, 300], [0, 300, 500], [0, 0, 300]] {
         let config = CoreConfig {
             quiesce_after_us: 200_000,
             ..config()
@@ -181,7 +199,7 @@ fn a_live_host_covers_for_a_mute_group_only_for_the_allowance() {
     let longest_ms = MAX_ALLOWED_TIMEOUTS * TIMEOUT_MS;
     for (lag_ms, allowance_ms) in [(0, 0), (100, 400), (1 << 40, longest_ms)] {
         let mut group = Lagging::new(config(), [0; 3]);
-        group.announce([lag_ms, 0, 0], &IDS);
+        group.announce([lag_ms / 2; 3], &IDS);
         group.is_lost = |it| it.from == 1;
         let took_ms = group.until(|group| group.core(2).term() > 1);
         let expected_ms = allowance_ms..allowance_ms + 2 * TIMEOUT_MS;
@@ -196,6 +214,7 @@ fn a_leader_that_sends_and_does_not_receive_is_replaced() {
     let alone = Lags {
         own_us: 100_000,
         peers: Vec::new(),
+        slow: Vec::new(),
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(alone)));
     group.is_lost = |it| it.to == 1;
@@ -205,7 +224,7 @@ fn a_leader_that_sends_and_does_not_receive_is_replaced() {
 
 #[test]
 fn a_follower_without_a_link_to_a_lagging_leader_does_not_depose_it() {
-    let mut group = Lagging::new(config(), [300, 0, 0]);
+    let mut group = Lagging::new(config(), [300, 300, 0]);
     group.is_lost = |it| matches!((it.from, it.to), (1, 3) | (3, 1));
     group.cluster.peer_down(3, 1);
     group.run(40 * TIMEOUT_MS);
@@ -277,4 +296,91 @@ fn an_election_that_has_failed_is_repeated_without_an_allowance() {
         let took_ms = group.until(|group| group.cluster.leader().is_some());
         assert!(took_ms < 5 * TIMEOUT_MS, "{took_ms} ms");
     }
+}
+
+#[test]
+fn a_leader_that_lags_alone_is_replaced_after_the_usual_timeout() {
+    for seed in 0..20 {
+        let others_ms = seed % 2 * 30;
+        let round_ms = [800, others_ms, others_ms];
+        let mut group = Lagging::new(CoreConfig { seed, ..config() }, round_ms);
+        let took_ms = group.until(|group| [2, 3].iter().any(|id| group.core(*id).is_leader()));
+        // That leaves time for a split vote, in which no candidate waits for the slow voter.
+        assert!(
+            took_ms < 5 * TIMEOUT_MS + 10 * others_ms,
+            "seed {seed}: {took_ms} ms"
+        );
+        let term = group.core(2).term();
+        group.run(50 * TIMEOUT_MS);
+        assert_eq!(
+            IDS.map(|id| group.core(id).term()),
+            [term; 3],
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn a_lagging_leader_stays_if_every_quorum_needs_a_lagging_host() {
+    let mut group = Lagging::new(config(), [600, 0, 600]);
+    group.run(50 * TIMEOUT_MS);
+    assert!(!group.has_campaigned());
+
+    let mut group = Lagging::new(config(), [600, 0, 0]);
+    group.cluster.crash(3, 0);
+    group.is_lost = |it| it.to == 3;
+    group.announce([600, 0, 0], &[1, 2]);
+    group.run(50 * TIMEOUT_MS);
+    assert!(!group.has_campaigned());
+}
+
+#[test]
+fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
+    for round_ms in [[0; 3], [80, 0, 0], [300; 3], [0, 300, 300]] {
+        let mut group = Lagging::new(config(), round_ms);
+        for id in IDS {
+            group.cluster.input(id).0.set_reporting(|_| true);
+        }
+        group.stalled = Some(1);
+        let leads = |group: &Lagging| [2, 3].into_iter().find(|id| group.core(*id).is_leader());
+        let took_ms = group.until(|group| leads(group).is_some());
+        let round = round_ms.into_iter().fold(0, u64::max);
+        assert!(
+            took_ms <= 2 * TIMEOUT_MS + 10 * round,
+            "{round_ms:?}: {took_ms} ms"
+        );
+        group.run(TIMEOUT_MS + 6 * round);
+        let leader = group.core(leads(&group).expect("the successor stays"));
+        assert_eq!(leader.stalled_successor(Some(1)), Some(1), "{round_ms:?}");
+    }
+}
+
+#[test]
+fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    let lags = Lags {
+        own_us: 0,
+        peers: vec![(2, 0), (3, 0)],
+        slow: vec![2],
+    };
+    group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
+    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(id));
+    assert_eq!(is_fit, [false, true]);
+}
+
+#[test]
+fn a_host_that_lags_alone_campaigns_only_if_the_others_do_not() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    group.announce([0, 0, 500], &IDS);
+    group.is_lost = |it| it.from != 3;
+    group
+        .cluster
+        .call(3, |core, _, _| core.become_follower(1, None));
+    let has_asked = |group: &Lagging| {
+        group
+            .delivered
+            .iter()
+            .any(|it| it.from == 3 && matches!(it.message, Message::Vote { .. }))
+    };
+    assert!(group.until(has_asked) > 5 * TIMEOUT_MS);
 }

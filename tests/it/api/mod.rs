@@ -46,6 +46,7 @@ mod shared_session;
 mod shutdown;
 mod skip_command;
 mod slow;
+mod slow_host;
 mod slow_link;
 mod small_disk;
 mod snapshots;

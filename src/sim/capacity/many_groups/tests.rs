@@ -37,6 +37,12 @@ fn hosts_that_are_short_of_cpu_time_keep_their_leaders() {
 }
 
 #[test]
+fn a_host_that_is_slow_alone_loses_its_leaders() {
+    passes(48, &["SlowHost(Cpu)", "takes 100000 us on hosts [0]"]);
+    passes(42, &["SlowHost(StateMachines)", "on hosts [1, 2]"]);
+}
+
+#[test]
 fn a_hold_leaves_the_neighbours_their_space() {
     passes(4, &["groups: 6", "log held beyond its share"]);
 }
