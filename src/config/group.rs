@@ -452,6 +452,12 @@ impl GroupConfig {
     pub(crate) fn has_long_segments(&self) -> bool {
         self.longest_message() as u64 <= self.segment_bytes / 4
     }
+
+    /// The disk space that `docs/tuning.md` asks for the log.
+    pub(crate) fn log_space_bytes(&self) -> u64 {
+        let every_bytes = self.snapshot_every_bytes.unwrap_or(SNAPSHOT_EVERY_BYTES);
+        (every_bytes.saturating_mul(3)).saturating_add(7 * self.segment_bytes)
+    }
 }
 
 /// The form in which directories, snapshots and entries hold members.

@@ -245,11 +245,6 @@ fn open_net(
     Net::with_listener(settings, listener).map_err(io_error("setting up the network"))
 }
 
-/// A journal for short flushes leaves room for so many segments and a snapshot, up to a limit. A
-/// group on a small volume runs without a journal, and could not with one.
-const SEGMENTS_BESIDE_JOURNAL: u64 = 4;
-const MAX_BESIDE_JOURNAL: u64 = 960 << 20;
-
 /// Opens the log and the state of a group, and hands the group to the threads under this number.
 /// `None`: it is the only group of the host.
 pub(crate) fn open_group(
@@ -283,9 +278,8 @@ pub(crate) fn open_group(
     };
     let (append, clock) = (wakers.append.clone(), host.clock());
     let (log, recovered) = open_log(config, options, format, cluster, disk, append, &clock)?;
-    let snapshot_bytes = recovered.snapshot.as_ref().map_or(0, |(id, _)| id.bytes);
-    let for_group = SEGMENTS_BESIDE_JOURNAL * config.group.segment_bytes + snapshot_bytes;
-    host.env().keep_free(for_group.min(MAX_BESIDE_JOURNAL));
+    host.disk(config.group.id)
+        .keep_free(config.group.log_space_bytes());
     let housekeeping = at_start("housekeeping", || Ok(machine.housekeeping()))?;
     let mut member = MemberStart::read(config, options, cluster, &log, &recovered, housekeeping)?;
     member.alias = crate::runtime::group::origin::alias(config, &recovered);

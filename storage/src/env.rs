@@ -137,13 +137,6 @@ impl Env {
         self.flusher.backend()
     }
 
-    /// Keeps a journal that only speeds up short flushes from taking the last so many bytes of the
-    /// disk. The largest value counts.
-    #[doc(hidden)]
-    pub fn keep_free(&self, bytes: u64) {
-        self.journal.keep_free(bytes);
-    }
-
     /// Announces [`Env::close`]. The logs close faster then, and need the journal until that has
     /// succeeded.
     pub fn begin_close(&self) {

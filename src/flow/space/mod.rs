@@ -5,7 +5,6 @@
 //! the snapshots that it receives, and as the log grows, since it waits for no user code. The two
 //! share the owner under a lock, which no stage on the path of an entry takes.
 
-mod account;
 mod decision;
 
 use std::io;
@@ -17,7 +16,6 @@ use storage::record::encoded_len;
 use storage::snapshot::{FileKind, StoredFile};
 use storage::{Dir, Extent, Reclaim, SnapshotId, Snapshots, StorageError};
 
-use self::account::Account;
 use self::decision::{
     Activity, Decision, Facts, InterimReserve, Limits, LogExtent, Pressure, decide,
 };
@@ -30,10 +28,13 @@ use crate::flow::shared::Shared;
 use crate::flow::shared::failures::Work;
 use crate::flow::shared::watermarks::SpaceWatermarks;
 use crate::types::Index;
-use crate::util::volume::Usage;
+use crate::util::volume::{Holder, Usage};
 
 /// A short log has short segments. Its next one is at most so many times as long as its entries.
 const NEXT_SEGMENT_FACTOR: u64 = 8;
+
+/// A failed allocation takes the last space for a moment, so the next one waits so long.
+const ALLOCATION_RETRY_US: u64 = 30_000_000;
 
 pub(crate) struct Space<D: Dir> {
     pub(crate) snapshots: Snapshots<D>,
@@ -47,13 +48,15 @@ pub(crate) struct Space<D: Dir> {
 struct State<D: Dir> {
     watermarks: SpaceWatermarks,
     pressure: Pressure,
-    account: Account,
+    /// The group's entry in the ledger of its host (`util/volume.rs`).
+    usage: Usage,
     /// Set if the group takes interim snapshots.
     reserve: Option<Box<InterimReserve>>,
     /// The next snapshot repeats a failed one.
     is_retry: bool,
+    next_allocation_us: u64,
     /// With so much free space, the growth of the log cannot change the last decision.
-    settled_from_bytes: u64,
+    settled_from_bytes: Option<u64>,
     /// `None` while the group is idle, which keeps it small.
     busy: Option<Box<Busy<D>>>,
 }
@@ -107,17 +110,18 @@ impl<D: Dir> Space<D> {
         });
         let space = Self {
             snapshots: context.log.snapshots(),
-            shared: shared.clone(),
+            shared,
             extent: context.log.extent(),
             limits,
             consensus: context.wakers.consensus.clone(),
             state: Mutex::new(State {
                 watermarks,
                 pressure: Pressure::None,
-                account: Account::new(shared),
+                usage: Usage::default(),
                 reserve,
                 is_retry: false,
-                settled_from_bytes: u64::MAX,
+                next_allocation_us: 0,
+                settled_from_bytes: None,
                 busy: None,
             }),
         };
@@ -156,11 +160,11 @@ impl<D: Dir> Space<D> {
         // Retries must not fill the disk again and again: that would end the subscribers' holds,
         // and take the last space of other groups.
         let is_retry = std::mem::take(&mut self.state().is_retry);
-        let free = if is_retry {
-            self.free_bytes()
-        } else {
-            u64::MAX
-        };
+        let needed = (self.state().usage.needed_bytes).max(self.limits.segment_bytes);
+        let mut free = u64::MAX;
+        if is_retry && !self.fits_in_reserve(&mut self.state(), needed) {
+            free = self.free_bytes();
+        }
         let outcome = write(free - self.limits.segment_bytes.min(free / 2));
         if purpose == Purpose::Regular
             && outcome.is_ok()
@@ -206,7 +210,25 @@ impl<D: Dir> Space<D> {
     /// Makes room for a snapshot that a leader offers, or says that it does not fit.
     pub(crate) fn admit(&self, id: SnapshotId) -> Result<(), StorageError> {
         self.review(Occasion::Change, |it| it.offered = Some(id));
-        self.snapshots.check_room(id)
+        let with_segment = id.bytes.saturating_add(self.limits.segment_bytes);
+        match self.snapshots.check_room(id) {
+            Err(_) if self.fits_in_reserve(&mut self.state(), with_segment) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Whether the disk allocates `bytes`, although fewer are free. Free space leaves out the
+    /// reserve of a file system, and only an attempt shows whether this process may use it.
+    fn fits_in_reserve(&self, state: &mut State<D>, bytes: u64) -> bool {
+        let now_us = self.shared.clock.now_us();
+        if bytes <= self.free_bytes() || now_us < state.next_allocation_us {
+            return false;
+        }
+        let fits = self.snapshots.try_allocate(bytes);
+        if !fits {
+            state.next_allocation_us = now_us + ALLOCATION_RETRY_US;
+        }
+        fits
     }
 
     /// The offered snapshot was stored.
@@ -278,26 +300,18 @@ impl<D: Dir> Space<D> {
     /// Returns whether the last decision stands, and then reports the log's growth to the host.
     fn confirm_decision(&self) -> bool {
         let (state, free_bytes) = (&mut *self.state(), self.free_bytes());
-        let last = state.account.usage();
-        if free_bytes <= state.settled_from_bytes
-            || last.held_bytes != self.shared.space.held_bytes()
-        {
+        let (last, from_bytes) = (state.usage, state.settled_from_bytes.unwrap_or(u64::MAX));
+        if free_bytes <= from_bytes || last.held_bytes != self.shared.space.held_bytes() {
             return false;
         }
-        let to_write = state.settled_from_bytes - 2 * self.limits.segment_bytes;
-        let reserved = self.report(&mut state.account, last, to_write, free_bytes);
-        reserved.saturating_add(last.held_bytes) < free_bytes - state.settled_from_bytes
+        let to_write = from_bytes - 2 * self.limits.segment_bytes;
+        let reserved = self.report(state, last, to_write, free_bytes);
+        reserved.saturating_add(last.held_bytes) < free_bytes - from_bytes
     }
 
     /// Reports `usage` to the host, with the needs of a group whose next snapshots take `to_write`
     /// bytes. Returns `Facts::reserved_bytes`.
-    fn report(
-        &self,
-        account: &mut Account,
-        mut usage: Usage,
-        to_write: u64,
-        free_bytes: u64,
-    ) -> u64 {
+    fn report(&self, state: &mut State<D>, mut usage: Usage, to_write: u64, free: u64) -> u64 {
         // The index of a short closed segment does not show its entries.
         let closed_bytes = self.extent.file_bytes_before(Index::MAX);
         let log_bytes = self.extent.bytes_from(0).max(closed_bytes);
@@ -309,12 +323,18 @@ impl<D: Dir> Space<D> {
             0
         };
         usage.needed_bytes = to_write.saturating_add(for_log + for_state);
-        let reserved = account.report(usage, free_bytes);
+        let reserved = self.replace_usage(state, usage, free);
         if usage.held_bytes > 0 {
             reserved.saturating_add(for_state)
         } else {
             0
         }
+    }
+
+    fn replace_usage(&self, state: &mut State<D>, usage: Usage, free_bytes: u64) -> u64 {
+        let old = std::mem::replace(&mut state.usage, usage);
+        let (group, holder) = (self.shared.ids().1, Arc::downgrade(&self.shared));
+        (self.shared.budgets.volume).report(group, holder, old, usage, free_bytes)
     }
 
     fn review(&self, occasion: Occasion, change: impl FnOnce(&mut Activity)) {
@@ -367,19 +387,14 @@ impl<D: Dir> Space<D> {
             FileKind::Whole(id) => Some(id),
             _ => None,
         });
-        let mut usage = state.account.usage();
+        let mut usage = state.usage;
         usage.held_bytes = facts.held_bytes;
         let newest_bytes = newest.map_or(0, |id| id.bytes);
         // Only a rare copy shows the size of a state on disk.
         if !self.limits.is_on_disk || usage.snapshot_bytes < newest_bytes {
             usage.snapshot_bytes = newest_bytes;
         }
-        facts.reserved_bytes = self.report(
-            &mut state.account,
-            usage,
-            facts.bytes_to_write(),
-            facts.free_bytes,
-        );
+        facts.reserved_bytes = self.report(state, usage, facts.bytes_to_write(), facts.free_bytes);
         let decision = decide(&facts);
         self.log(&decision, state.pressure);
         state.pressure = decision.pressure;
@@ -400,24 +415,20 @@ impl<D: Dir> Space<D> {
         }
         let is_left = |file: &&StoredFile| outcome.is_err() || !decision.removals.contains(file);
         let disk_bytes = files.iter().filter(is_left).map(|file| file.bytes).sum();
-        if activity.taking.is_none() {
+        let is_partial = |file: &StoredFile| matches!(file.kind, FileKind::Partial(_));
+        let is_settled = *activity == Activity::default()
+            && decision.pressure == Pressure::None
+            && !files.iter().any(is_partial);
+        state.settled_from_bytes = is_settled.then_some(decision.wanted_bytes);
+        if facts.activity.taking.is_none() {
             self.shared.report.snapshots().keep(newest, disk_bytes);
             let is_early = occasion == Occasion::Growth && decision.needs_snapshot;
+            let mut fits_in_reserve = || self.fits_in_reserve(state, facts.bytes_to_write());
             // Only an attempt shows whether the state has shrunk.
-            if is_early && decision.has_room || occasion == Occasion::Retry {
+            if is_early && (decision.has_room || fits_in_reserve()) || occasion == Occasion::Retry {
                 self.shared.handoff.want();
             }
         }
-        let is_settled = *activity == Activity::default()
-            && decision.pressure == Pressure::None
-            && !files
-                .iter()
-                .any(|it| matches!(it.kind, FileKind::Partial(_)));
-        state.settled_from_bytes = if is_settled {
-            decision.wanted_bytes
-        } else {
-            u64::MAX
-        };
         outcome
     }
 
@@ -480,6 +491,18 @@ impl<D: Dir> Space<D> {
     /// A panic under the lock stops the group.
     fn state(&self) -> MutexGuard<'_, State<D>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<D: Dir> Drop for Space<D> {
+    fn drop(&mut self) {
+        self.replace_usage(&mut self.state(), Usage::default(), u64::MAX);
+    }
+}
+
+impl Holder for Shared {
+    fn request_review(&self) {
+        self.space.announce(SpaceNews::Hold);
     }
 }
 

@@ -86,6 +86,7 @@ impl<D: Dir> Core<D> {
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
+        locked(&self.log_space).remove(dir);
         let folder = self.folder_of(&dir.join(META_NAME));
         let Some(is_set) = locked(&self.flags.logs).get(&folder).cloned() else {
             return Ok(()); // The journal takes no flush without the flag.

@@ -6,6 +6,7 @@ mod copies;
 mod missing;
 mod overlap;
 mod parallel;
+mod room;
 mod short;
 
 use std::time::Duration;

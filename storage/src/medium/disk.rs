@@ -25,7 +25,7 @@ use crate::medium::disk_file::retry_interrupted;
 use crate::medium::flush::{DiskFlusher, FlushService};
 pub use crate::medium::lock::DiskLock;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, FileId, FlushOptions, LockError, free_space, private, zeros};
+use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
 use crate::warnings::{Survived, warn};
 
 /// Allocates the space of a new file. `false` if the call is not supported, or interrupted again
@@ -123,6 +123,12 @@ impl Disk {
         Ok(names)
     }
 
+    /// `None` if the file system reports no size, and so no free space either.
+    fn space(&self) -> Option<rustix::fs::StatVfs> {
+        let found = rustix::fs::statvfs(&*self.0.root);
+        found.ok().filter(|it| it.f_blocks > 0)
+    }
+
     /// Opens a directory to flush it.
     fn open_dir(&self, path: &Path) -> io::Result<ReservedFile> {
         let reserve = self.0.env.reserve();
@@ -181,6 +187,10 @@ impl Dir for Disk {
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<DiskFile> {
+        // A hopeless allocation would take the last space of other files until it fails.
+        if (self.space()).is_some_and(|it| it.f_bfree.saturating_mul(it.f_frsize) < len) {
+            return Err(rustix::io::Errno::NOSPC.into());
+        }
         self.create_until(name, len, &AtomicBool::new(true))
     }
 
@@ -269,7 +279,8 @@ impl Dir for Disk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        free_space::free_bytes(&self.0.root)
+        self.space()
+            .map(|it| it.f_bavail.saturating_mul(it.f_frsize))
     }
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<DiskFlusher> {

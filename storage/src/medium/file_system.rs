@@ -9,7 +9,7 @@
 use std::fs::File;
 use std::path::Path;
 
-pub(super) const EXT4: u32 = 0xEF53;
+const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 
 /// The file system of a directory, for the log of a start.

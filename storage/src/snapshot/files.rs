@@ -120,6 +120,14 @@ impl<D: Dir> Snapshots<D> {
         Err(StorageError::io("receive", &self.folder.path(&name), error))
     }
 
+    /// Whether the disk allocates so many further bytes. Frees them again at once.
+    #[doc(hidden)]
+    pub fn try_allocate(&self, bytes: u64) -> bool {
+        let name = format!("{FOLDER}/taking-room.{UNFINISHED}");
+        let is_allocated = self.folder.dir.allocate(&name, bytes).is_ok();
+        self.folder.remove(&name).is_ok() && is_allocated
+    }
+
     /// Removes all snapshots but the two newest, and partial files that are no newer. Returns the
     /// index of the older one of the two, or 0 if there is only one: the log may be purged up to
     /// there, because it makes up for the newest snapshot if that goes bad.

@@ -241,7 +241,7 @@ impl<D: Dir> Snapshots<D> {
         Incoming::open(self.folder.clone(), id)
     }
 
-    /// The space on their disk that this process can still use, in bytes. `None` if it is unknown.
+    /// The space on their disk that any process can still use, in bytes. `None` if it is unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         self.folder.dir.free_bytes()
     }

@@ -1,14 +1,11 @@
-//! The estimate of the free space on ext4, against the bytes that can be written.
-
-use std::fs::File;
-use std::io;
+//! The free space of an ext4 with a reserve for root, against the bytes that can be allocated.
 
 use storage::{Dir, Disk};
 
 use crate::volume::{EXT4, Kind, Volume, WRITE_BACK};
 
 #[test]
-fn the_free_space_of_root_includes_its_reserve() {
+fn only_an_allocation_shows_the_reserve() {
     let kind = Kind {
         mkfs: &["mkfs.ext4", "-q", "-b", "4096", "-m", "45"],
         bytes: 32 << 20,
@@ -18,9 +15,12 @@ fn the_free_space_of_root_includes_its_reserve() {
     let Some(volume) = Volume::new(&dir.path().join("image"), kind, WRITE_BACK) else {
         return;
     };
-    let free = Disk::new(volume.path()).free_bytes().expect("it is known");
-    let mut file = File::create(volume.path().join("data")).expect("created");
-    io::copy(&mut io::repeat(1), &mut file).expect_err("the disk is full");
-    let written = file.metadata().expect("it exists").len();
-    assert!(free.abs_diff(written) < 1 << 20, "{written} of {free}");
+    let disk = Disk::new(volume.path());
+    let free = disk.free_bytes().expect("it is known");
+    assert!(free < kind.bytes * 55 / 100, "{free} bytes are free");
+    disk.allocate("data", kind.bytes).expect_err("too long");
+    assert_eq!(disk.free_bytes(), Some(free), "nothing was allocated");
+    let with_reserve = free + kind.bytes * 40 / 100;
+    disk.allocate("data", with_reserve).expect("root may");
+    assert_eq!(disk.free_bytes(), Some(0));
 }

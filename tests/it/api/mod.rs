@@ -9,6 +9,7 @@ mod clients;
 mod compat;
 mod counts;
 mod digests;
+mod disk_space;
 mod driven;
 mod election;
 mod entry_sizes;

@@ -182,21 +182,6 @@ fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
     assert_eq!(count_lines("direct writes not used: the file system"), 1);
 }
 
-#[test]
-fn a_journal_needs_only_its_space_and_that_of_the_logs_and_says_so() {
-    let memory = Memory::new(1);
-    let mut groups = open_few(&memory);
-    groups[0].log.dir.journal().keep_free(100 << 10);
-    for (free_bytes, has_journal) in [(350 << 10, false), (400 << 10, true)] {
-        memory.set_size(memory.used_bytes() + free_bytes);
-        for _ in 0..30 {
-            groups[0].commit(1, 8).expect("durable");
-        }
-        assert_eq!(!files(&memory).is_empty(), has_journal);
-        assert_eq!(count_lines("the journal needs 262144 bytes"), 1);
-    }
-}
-
 /// The marker of an idle log is a round of its own. So the last round, whose damage passes for a
 /// torn write, has no record.
 #[test]

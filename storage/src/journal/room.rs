@@ -1,0 +1,51 @@
+//! The journal is optional, so it is created only beyond the space that `docs/tuning.md` asks for
+//! the groups. Each decision measures the groups' files anew.
+
+use crate::journal::format::NAMES;
+use crate::journal::{Core, locked};
+use crate::medium::{Dir, File};
+use crate::warnings::{Survived, warn};
+
+/// So many times the journal's size is enough for logs of unknown needs, and for many busy logs.
+/// Most of many groups stay far below their limits, and all are much slower without a journal.
+const AMPLE_FACTOR: u64 = 16;
+
+impl<D: Dir> Core<D> {
+    /// Whether the disk has room for the journal's files. Logs the reason if not.
+    pub(super) fn has_room(&self, is_shared: bool) -> bool {
+        let size = 2 * self.options.file_bytes;
+        let free = self.root.free_bytes().unwrap_or(u64::MAX);
+        let (logs, mut needed) = (locked(&self.log_space).clone(), size);
+        if logs.is_empty() && !is_shared && D::BACKGROUND {
+            needed *= AMPLE_FACTOR;
+        } else if let Some(least) = logs.values().min()
+            && (!is_shared || free < AMPLE_FACTOR * size)
+        {
+            // The size of a state is unknown before its first snapshot, so the groups together
+            // count with at least the journal's size. A group that is not open yet counts too.
+            let floor = size / logs.len() as u64;
+            let mut groups = self.root.list_folders("").unwrap_or_default();
+            while let Some(group) = groups.pop().filter(|_| needed <= free) {
+                let for_log = logs.get(&self.root.path(&group)).unwrap_or(least);
+                needed = needed.saturating_add(self.unused_bytes(&group, *for_log, floor));
+            }
+        }
+        if free < needed {
+            let reason = format!("the journal and the groups need {needed} bytes, of {free} free");
+            warn(Survived::DirectWrites, &self.root.path(NAMES[0]), &reason);
+        }
+        needed <= free
+    }
+
+    /// The part of its space that a group does not take at present. 0 for a folder without a log.
+    fn unused_bytes(&self, group: &str, for_log: u64, floor: u64) -> u64 {
+        let [log, snapshots] = ["log", "snap"].map(|folder| {
+            let names = self.root.list(&format!("{group}/{folder}"));
+            let open = |name| self.root.open(&format!("{group}/{folder}/{name}"));
+            Vec::from_iter(names.iter().flatten().flat_map(|name| open(name)?.length()))
+        });
+        let space = for_log.saturating_add(4 * snapshots.iter().max().unwrap_or(&0));
+        let used = log.iter().chain(&snapshots).sum();
+        space.max(floor).saturating_sub(used) * u64::from(!log.is_empty())
+    }
+}
