@@ -7,7 +7,9 @@
 //! they are fast. A single slow command still blocks the thread until it is done.
 //!
 //! A state that commits each batch pays for the commit however short the batch is. So its calls may
-//! take longer than their commits, or a backlog would spend its time on those.
+//! take longer than their commits, or a backlog would spend its time on those. A
+//! copy-on-write view costs each batch a copy, which the next call makes. That time is known only
+//! once the calls have shrunk to a single entry, and then counts like a commit.
 
 /// An entry counts for at least so many bytes, those of a short record, also if it takes fewer in a
 /// run.
@@ -41,17 +43,20 @@ pub(crate) struct ApplyBudget {
     call_us: u64,
     /// The moving average of the time of a commit; 0 for a state without commits.
     commit_us: u64,
+    /// The time that any call takes after a view was published; `None` for a state without views.
+    copy_us: Option<u64>,
     target_us: u64,
     max_target_us: u64,
 }
 
 impl ApplyBudget {
-    pub(crate) fn new(election_timeout_us: u64) -> Self {
+    pub(crate) fn new(election_timeout_us: u64, has_views: bool) -> Self {
         Self {
             bytes: FIRST_BYTES,
             turn_us: 0,
             call_us: 0,
             commit_us: 0,
+            copy_us: has_views.then_some(0),
             target_us: CALL_US,
             max_target_us: CALL_US.max(election_timeout_us / ELECTION_FRACTION),
         }
@@ -76,7 +81,9 @@ impl ApplyBudget {
             0 => us,
             before => (3 * before + us) / 4,
         };
-        self.target_us = (COMMITS_PER_CALL * self.commit_us).clamp(CALL_US, self.max_target_us);
+        // The copy is part of the call, so the call needs room for the copy and for the commands.
+        let fixed_us = self.commit_us + 2 * self.copy_us.unwrap_or(0);
+        self.target_us = (COMMITS_PER_CALL * fixed_us).clamp(CALL_US, self.max_target_us);
     }
 
     /// Maximum bytes of the next call.
@@ -98,6 +105,10 @@ impl ApplyBudget {
     pub(crate) fn took(&mut self, bytes: u64, now_us: u64) -> bool {
         let us = self.call_time(now_us);
         self.call_us = now_us;
+        let is_single = self.entries() == 1;
+        if let Some(copy_us) = self.copy_us.as_mut().filter(|it| is_single || us < **it) {
+            *copy_us = us;
+        }
         if us > self.target_us {
             self.bytes = (bytes.saturating_mul(self.target_us) / us).clamp(1, self.most_bytes());
         } else if us < self.target_us / 2 && bytes >= self.bytes / 2 {
@@ -120,7 +131,10 @@ mod tests {
     /// Applies a backlog of commands that each have so many bytes and take so long. Returns the
     /// time of all commits, and of the last call.
     fn backlog(mut count: u64, (bytes, command_us): (u64, u64), commit_us: &[u64]) -> (u64, u64) {
-        let (mut budget, mut commits) = (ApplyBudget::new(ELECTION_US), commit_us.iter().cycle());
+        let (mut budget, mut commits) = (
+            ApplyBudget::new(ELECTION_US, false),
+            commit_us.iter().cycle(),
+        );
         let (mut committing_us, mut call_us) = (0, 0);
         while count > 0 {
             let fitting = (budget.bytes() / bytes).clamp(1, budget.entries());
@@ -155,6 +169,29 @@ mod tests {
         assert!((ELECTION_US / 8..=ELECTION_US / 4).contains(&call_us));
     }
 
+    #[test]
+    fn the_batches_of_a_backlog_grow_until_they_pay_for_the_copy_of_a_view() {
+        // The entries and the time of the last of many calls.
+        let settled = |copy_us: u64, command_us: u64| {
+            let (mut budget, mut last) = (ApplyBudget::new(ELECTION_US, true), (0, 0));
+            for _ in 0..40 {
+                let entries = budget.entries();
+                last = (entries, copy_us + entries * command_us);
+                budget.begin(0);
+                budget.count_commit(1);
+                budget.took(weight(entries, 0), last.1 + 1);
+            }
+            last
+        };
+        for copy_us in [3_000, 20_000, 100_000] {
+            let (entries, call_us) = settled(copy_us, 10);
+            assert!(copy_us / 4 <= entries * 10, "{entries} after {copy_us} µs");
+            assert!(call_us <= ELECTION_US / 4);
+        }
+        assert!(settled(0, 10).1 <= CALL_US);
+        assert!(settled(0, 20_000).0 <= 4, "slow commands look like a copy");
+    }
+
     /// One call of a turn of its own.
     fn took(budget: &mut ApplyBudget, bytes: u64, us: u64) -> bool {
         budget.begin(7);
@@ -163,21 +200,21 @@ mod tests {
 
     #[test]
     fn a_fast_machine_soon_gets_the_largest_calls() {
-        let mut budget = ApplyBudget::new(ELECTION_US);
+        let mut budget = ApplyBudget::new(ELECTION_US, false);
         for _ in 0..6 {
             let bytes = budget.bytes();
             assert!(took(&mut budget, bytes, 100));
         }
         assert_eq!(budget.bytes(), MOST_BYTES);
         // A fast call that did not use its bytes does not raise them.
-        let mut budget = ApplyBudget::new(ELECTION_US);
+        let mut budget = ApplyBudget::new(ELECTION_US, false);
         assert!(took(&mut budget, 72, 1));
         assert_eq!(budget.bytes(), FIRST_BYTES);
     }
 
     #[test]
     fn a_slow_machine_gets_smaller_calls_but_at_least_one_entry() {
-        let mut budget = ApplyBudget::new(ELECTION_US);
+        let mut budget = ApplyBudget::new(ELECTION_US, false);
         // 40 commands in 40 ms: two of them fit into a call.
         assert!(!took(&mut budget, 40 * 72, 40_000));
         assert_eq!(budget.bytes(), 2 * 72);
@@ -193,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_slow_search_of_the_log_ends_the_turn_and_does_not_shrink_the_calls() {
-        let mut budget = ApplyBudget::new(ELECTION_US);
+        let mut budget = ApplyBudget::new(ELECTION_US, false);
         budget.begin(0);
         budget.begin_call(2 * CALL_US);
         assert!(!budget.took(FIRST_BYTES, 2 * CALL_US + 100));
@@ -204,7 +241,7 @@ mod tests {
     /// one turn, and the leader received nothing for a second.
     #[test]
     fn a_turn_of_many_short_calls_ends_in_time() {
-        let mut budget = ApplyBudget::new(ELECTION_US);
+        let mut budget = ApplyBudget::new(ELECTION_US, false);
         for turn in 1..4 {
             let begin_us = turn * 1_000_000;
             budget.begin(begin_us);
