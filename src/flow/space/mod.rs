@@ -210,7 +210,8 @@ impl<D: Dir> Space<D> {
     /// Makes room for a snapshot that a leader offers, or says that it does not fit.
     pub(crate) fn admit(&self, id: SnapshotId) -> Result<(), StorageError> {
         self.review(Occasion::Change, |it| it.offered = Some(id));
-        let with_segment = id.bytes.saturating_add(self.limits.segment_bytes);
+        let missing = self.snapshots.missing_bytes(id)?;
+        let with_segment = missing.saturating_add(self.limits.segment_bytes);
         match self.snapshots.check_room(id) {
             Err(_) if self.fits_in_reserve(&mut self.state(), with_segment) => Ok(()),
             checked => checked,

@@ -187,8 +187,11 @@ impl Dir for Disk {
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<DiskFile> {
-        // A hopeless allocation would take the last space of other files until it fails.
-        if (self.space()).is_some_and(|it| it.f_bfree.saturating_mul(it.f_frsize) < len) {
+        // A hopeless allocation would take the last space of other files until it fails. Only root
+        // is likely to get the reserve, so no other user takes that risk.
+        let is_root = rustix::process::geteuid().is_root();
+        let blocks = |it: &rustix::fs::StatVfs| if is_root { it.f_bfree } else { it.f_bavail };
+        if (self.space()).is_some_and(|it| blocks(&it).saturating_mul(it.f_frsize) < len) {
             return Err(rustix::io::Errno::NOSPC.into());
         }
         self.create_until(name, len, &AtomicBool::new(true))

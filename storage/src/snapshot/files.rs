@@ -106,11 +106,16 @@ impl<D: Dir> Snapshots<D> {
         outcome
     }
 
-    /// Checks that the disk has room for the part of a peer's snapshot that is still to come.
+    /// The part of a peer's snapshot that is still to come.
+    #[doc(hidden)]
+    pub fn missing_bytes(&self, id: SnapshotId) -> Result<u64, StorageError> {
+        Ok(id.bytes.saturating_sub(self.length_of(&id.file(PARTIAL))?))
+    }
+
+    /// Checks that the disk has room for the missing part of a peer's snapshot.
     #[doc(hidden)]
     pub fn check_room(&self, id: SnapshotId) -> Result<(), StorageError> {
-        let name = id.file(PARTIAL);
-        let needed = id.bytes.saturating_sub(self.length_of(&name)?);
+        let (name, needed) = (id.file(PARTIAL), self.missing_bytes(id)?);
         let Some(free) = self.free_bytes().filter(|free| *free < needed) else {
             return Ok(());
         };
