@@ -79,7 +79,7 @@ impl Hosts {
             None => Some("does not answer"),
             Some(own) if own.snapshot.installing.is_some() => Some("is installing a snapshot"),
             Some(own) if own.healing => Some("is fetching lost data"),
-            Some(own) if own.is_host_slow => Some("is much slower than another host"),
+            Some(own) if own.is_host_slow => Some("is much slower than the other hosts"),
             Some(own) if own.applied >= index && own.stall().is_some() => Some("is stalled"),
             Some(own) => (own.applied < index).then_some("has not applied the log yet"),
         };

@@ -41,7 +41,7 @@ pub(crate) struct Lags {
     pub(crate) own_us: u64,
     /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
     pub(crate) peers: Vec<(u64, u64)>,
-    /// The peers whose hosts are much slower than another host, and so should not lead.
+    /// The peers whose hosts are much slower than most, and so should not lead.
     pub(crate) slow: Vec<u64>,
 }
 

@@ -101,10 +101,11 @@ pub struct Status {
     pub batch_pause: Duration,
     /// How long work has recently waited on this node's host: for its group's turn, for the disk,
     /// or for the state machines. All groups of a host report the same. Zero below a tenth of the
-    /// election timeout and on a host with one group; eight election timeouts at most.
+    /// election timeout and on a host with one group; eight election timeouts at most. The value is
+    /// renewed only while a peer is connected.
     pub host_lag: Duration,
-    /// Whether [`host_lag`](Self::host_lag) exceeds twice that of another host by half an election
-    /// timeout. Such a host is not chosen as a successor, and not by the spreading of leaders.
+    /// Whether [`host_lag`](Self::host_lag) exceeds twice that of half of the hosts by half an
+    /// election timeout. Leaders prefer other successors, and are not spread to such a host.
     pub is_host_slow: bool,
     /// How long the state machine took for each batch of entries, in microseconds. While it applies
     /// one, it answers no read.

@@ -183,11 +183,14 @@ impl HostHeartbeats {
         (own_us, self.is_slow(own_us))
     }
 
-    /// Whether a host is much slower than the quickest one: by twice, and half an election timeout.
+    /// Whether a host is much slower than half of all hosts: by twice, and half an election timeout.
+    /// So a single idle host does not make the others slow.
     fn is_slow(&self, host_lag_us: u64) -> bool {
+        let excess_us = host_lag_us.saturating_sub(PER_TIMEOUT * self.interval_us / 2);
         let peers = self.alive().map(|(_, peer)| peer.host_lag_us());
-        let quickest_us = peers.fold(self.lag_us.max(self.wait_us), u64::min);
-        host_lag_us > 2 * quickest_us + PER_TIMEOUT * self.interval_us / 2
+        let all = peers.chain([self.lag_us.max(self.wait_us)]);
+        let quicker = all.clone().filter(|us| us.saturating_mul(2) < excess_us);
+        2 * quicker.count() >= all.count()
     }
 
     fn alive(&self) -> impl Iterator<Item = (u64, &Peer)> + Clone {
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_slow_only_beside_a_much_quicker_one() {
+    fn a_host_is_slow_only_if_half_of_the_hosts_are_much_quicker() {
         // The wait of this host, the lag of host 2 and the wait of host 3.
         let judge = |groups: u32, own_us, lag_us, wait_us| {
             let mut host = HostHeartbeats::default();
@@ -383,7 +386,8 @@ mod tests {
         assert_eq!(judge(2, 0, 500, 500), (false, vec![]));
         assert_eq!(judge(2, 0, 501, 0), (false, vec![2]));
         assert_eq!(judge(2, 0, 0, u64::MAX), (false, vec![3]));
-        assert_eq!(judge(2, 501, 0, 501), (true, vec![3]));
+        assert_eq!(judge(2, 501, 0, 0), (true, vec![]));
+        assert_eq!(judge(2, 2_000, 0, 2_000), (false, vec![]));
         assert_eq!(judge(2, 2_500, 1_000, 2_500), (false, vec![]));
         assert_eq!(judge(1, 2_500, 0, 0), (false, vec![]));
     }

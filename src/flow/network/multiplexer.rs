@@ -408,7 +408,7 @@ impl Multiplexer {
                 tracing::warn!(
                     node,
                     lag_ms,
-                    "host slow: it is much slower than another host, and gets no leaders. Check its CPU, its disk and its state machines"
+                    "host slow: it is much slower than the other hosts, so leaders avoid it. Check its CPU, its disk and its state machines"
                 );
             } else {
                 tracing::info!(node, lag_ms, "host no longer slow");

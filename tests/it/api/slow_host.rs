@@ -84,7 +84,7 @@ fn loses_its_leaders(threads: &Threads) {
             });
             until("the tool gives it no leader", || {
                 let text = admin(addr, &["rebalance", "--timeout=3"]);
-                text.contains("node 1 is much slower than another host")
+                text.contains("node 1 is much slower than the other hosts")
             });
         });
         while !checks.is_finished() {
