@@ -77,6 +77,11 @@ impl DiskQueue {
         state.free_us.resize(speed.depth, 0);
     }
 
+    /// The end of the last request so far. A change of the speed does not move that end.
+    pub(super) fn busy_until_us(&self) -> u64 {
+        self.state().free_us.iter().copied().fold(0, u64::max)
+    }
+
     /// Runs a step of a thread, and returns when that thread is free again.
     pub(super) fn step(&self, run: impl FnOnce()) -> u64 {
         run();

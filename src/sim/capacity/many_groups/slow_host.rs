@@ -21,8 +21,8 @@ const SLOW: usize = LEADER;
 const SOUND: [usize; 2] = [1, 2];
 /// The manual's time after which the groups of a slow host serve again.
 const RELIEF_US: u64 = 15 * ELECTION_US;
-/// The time for the queue of the slowest disk, and for the decay of the longest lag.
-const RECOVERY_US: u64 = 120 * ELECTION_US;
+/// The time to catch up and for the decay of the longest lag, once the slow work has ended.
+const RECOVERY_US: u64 = 60 * ELECTION_US;
 /// Every sixth group gets no command, so that its members know nothing of the shortage themselves.
 const IDLE_EVERY: usize = 6;
 
@@ -180,7 +180,9 @@ impl Testbed<'_> {
     fn check_recovers(&mut self) -> CheckResult {
         self.clients.stop();
         let running = self.servers[SLOW].running.as_ref().expect("it runs");
-        let busy_us = running.clock.true_us() - self.now_us;
+        let cpu_until_us = running.clock.true_us();
+        let disk_until_us = self.threads(SLOW).queue.busy_until_us();
+        let busy_us = cpu_until_us.max(disk_until_us) - self.now_us;
         let nodes = self.plan.nodes_of(&[SLOW]);
         self.run_until(busy_us + RECOVERY_US, |testbed| {
             let is_ready = |at: &Replica| testbed.process(*at).shared.is_ready_to_lead(0);
