@@ -217,9 +217,14 @@ fn replies_wait_for_their_batch_only_if_somebody_needs_views() {
     let guard = node.read_guard(Consistency::Stale).and_then(answer);
     assert_eq!((guard.is_ok(), machine.view.load(SeqCst)), (true, 3));
 
-    machine.gate.0.is_blocked.store(false, SeqCst);
+    // A new node, because the long command has shrunk the batches of the first.
+    let (places, machine) = (Places::new(), Commits::default());
+    let node = places.sole_founder().start(machine.clone());
+    let node = node.expect("it starts");
+    assert!(node.try_read_guard().is_some());
+    commit(&node, b"x");
     let gate = machine.gate.shut();
-    assert!(!is_answered_early(&node, &gate, &plain));
+    assert!(!is_answered_early(&node, &gate, &[]));
     assert!(node.try_read_guard().is_some());
     gate.open();
 

@@ -79,7 +79,8 @@ fn loses_its_leaders(threads: &Threads) {
             let addr = &places.members[1].addr;
             until("the summary names the slow host", || {
                 let text = admin(addr, &["status", "--summary"]);
-                let is_named = |line: &str| line.starts_with("1 ") && line.contains(" slow ");
+                let is_named =
+                    |line: &str| line.trim().starts_with("1 ") && line.contains(" slow ");
                 text.contains("HOST_LAG") && text.lines().any(is_named)
             });
             until("the tool gives it no leader", || {
