@@ -64,8 +64,8 @@ pub struct GroupReport {
     pub flushes: u64,
     /// The entries of all flushes in [`Status::flush_sizes`].
     pub flushed_entries: u64,
-    /// [`Status::host_lag`], in milliseconds; 0 from a version that does not report it.
-    pub host_lag_ms: u64,
+    /// [`Status::host_lag`], in milliseconds; `None` from a version that does not report it.
+    pub host_lag_ms: Option<u64>,
     /// [`Status::is_host_slow`]
     pub is_host_slow: bool,
     /// [`Status::pending`]
@@ -295,7 +295,7 @@ impl GroupReport {
             applied: status.applied,
             flushes: status.flush_times.count(),
             flushed_entries: status.flush_sizes.sum,
-            host_lag_ms: status.host_lag.as_millis() as u64,
+            host_lag_ms: Some(status.host_lag.as_millis() as u64),
             is_host_slow: status.is_host_slow,
             pending: status.pending as u64,
             members: MembersReport::from(&status.members),

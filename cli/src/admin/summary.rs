@@ -24,7 +24,8 @@ struct HostRow {
     /// The groups that have a problem on this host.
     troubled: BTreeSet<u32>,
     max_lag: u64,
-    host_lag_ms: u64,
+    /// `None` for a host that does not answer, or does not report its lag.
+    host_lag_ms: Option<u64>,
     is_slow: bool,
     log_bytes: u64,
 }
@@ -110,7 +111,7 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
             row.troubled.len().to_string(),
             row.max_lag.to_string(),
             out::bytes(row.log_bytes),
-            format!("{:.1}s", row.host_lag_ms as f64 / 1000.0),
+            (row.host_lag_ms).map_or("-".into(), |ms| format!("{:.1}s", ms as f64 / 1000.0)),
         ]);
     }
     table.print(out)

@@ -177,10 +177,11 @@ impl HostHeartbeats {
         }
     }
 
-    /// The longer of this host's lag and wait, and whether that makes the host slow.
-    pub(crate) fn own(&self) -> (u64, bool) {
+    /// The longer of this host's lag and wait, and whether that makes the host slow. A host that
+    /// `was_slow` has to become twice as quick, so that the verdict does not flap.
+    pub(crate) fn own(&self, was_slow: bool) -> (u64, bool) {
         let own_us = self.notable(self.lag_us.max(self.wait_us));
-        (own_us, self.is_slow(own_us))
+        (own_us, self.is_slow(own_us << u8::from(was_slow)))
     }
 
     /// Whether a host is much slower than half of all hosts: by twice, and half an election timeout.
@@ -381,7 +382,10 @@ mod tests {
                     },
                 );
             }
-            (host.own().1, host.lags().map_or(Vec::new(), |it| it.slow))
+            (
+                host.own(false).1,
+                host.lags().map_or(Vec::new(), |it| it.slow),
+            )
         };
         assert_eq!(judge(2, 0, 500, 500), (false, vec![]));
         assert_eq!(judge(2, 0, 501, 0), (false, vec![2]));
@@ -390,5 +394,17 @@ mod tests {
         assert_eq!(judge(2, 2_000, 0, 2_000), (false, vec![]));
         assert_eq!(judge(2, 2_500, 1_000, 2_500), (false, vec![]));
         assert_eq!(judge(1, 2_500, 0, 0), (false, vec![]));
+    }
+
+    #[test]
+    fn a_slow_host_stays_slow_until_its_lag_has_halved() {
+        let mut host = HostHeartbeats::default();
+        host.open(1, 1_000);
+        host.connected(2);
+        for (lag_us, verdicts) in [(250, [false; 2]), (400, [false, true]), (600, [true; 2])] {
+            host.note_lag(lag_us);
+            host.next(host.deadline_us(), || 0);
+            assert_eq!([false, true].map(|was_slow| host.own(was_slow).1), verdicts);
+        }
     }
 }

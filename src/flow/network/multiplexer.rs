@@ -401,7 +401,7 @@ impl Multiplexer {
             }
         }
         self.lags.set(self.heartbeats.lags());
-        let (host_lag_us, is_slow) = self.heartbeats.own();
+        let (host_lag_us, is_slow) = self.heartbeats.own(self.lags.is_slow());
         if is_slow != self.lags.is_slow() {
             let (node, lag_ms) = (self.presence.node(), host_lag_us / 1_000);
             if is_slow {
