@@ -6,8 +6,8 @@
 //!
 //! Hosts therefore announce their lag (`flow/network/host_heartbeats.rs`). A node that waits for a
 //! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A follower or a
-//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces such
-//! a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
+//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces
+//! such a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
 //!
 //! # Invariants
 //!

@@ -184,8 +184,8 @@ impl HostHeartbeats {
         (own_us, self.is_slow(own_us << u8::from(was_slow)))
     }
 
-    /// Whether a host is much slower than half of all hosts: by twice, and half an election timeout.
-    /// So a single idle host does not make the others slow.
+    /// Whether a host is much slower than half of all hosts: by twice, and half an election
+    /// timeout. So a single idle host does not make the others slow.
     fn is_slow(&self, host_lag_us: u64) -> bool {
         let excess_us = host_lag_us.saturating_sub(PER_TIMEOUT * self.interval_us / 2);
         let peers = self.alive().map(|(_, peer)| peer.host_lag_us());

@@ -148,7 +148,8 @@ impl Testbed<'_> {
         self.require(COMMITS, served as u64 == sent, facts)
     }
 
-    /// Each leader, also of an idle group, chooses a successor. That has to be the other sound host.
+    /// Each leader, also of an idle group, chooses a successor. That has to be the other sound
+    /// host.
     fn check_is_passed_over(&mut self) -> CheckResult {
         let mut leaders = self.plan.nodes_of(&SOUND);
         leaders.retain(|at| self.leads(*at));
