@@ -28,7 +28,7 @@ BUILD = ("tools", "build")
 # These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes.
 LOCKING = (
     *("build", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
-    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo", "quick-test"),
+    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo", "core-test", "quick-test"),
 )
 TESTS = (*LOCKING, "tests")
 
@@ -55,6 +55,7 @@ STEPS = [
     Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
     Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
     Step("demo", "the README's first command", after=BUILD),
+    Step("core-test", "the Raft core, compiled alone", after=BUILD),
     Step("quick-test", "the README's short test command", after=BUILD),
     Step("tests", "the README's full test command", BUILD),
     # While this runs, `tests` takes the lock and releases it.

@@ -48,7 +48,7 @@ use std::path::Path;
 use super::cluster::{Cluster, Envelope, Members, config};
 use crate::raft::Membership;
 
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/raft/testdata");
+const DATA: &str = "src/raft/testdata";
 
 #[derive(Default)]
 struct Script {
@@ -443,7 +443,10 @@ fn replay(text: &str) -> String {
 #[test]
 fn scenarios_happen_as_recorded() {
     let update = std::env::var_os("UPDATE").is_some();
-    let mut files: Vec<_> = std::fs::read_dir(Path::new(DATA))
+    // The package is the library, or `tests/core` below the library.
+    let roots = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let folder = roots.map(|root| root.join(DATA)).find(|it| it.is_dir());
+    let mut files: Vec<_> = std::fs::read_dir(folder.expect("the folder of the scripts"))
         .expect("the directory of the scenarios")
         .map(|entry| entry.expect("a directory entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
