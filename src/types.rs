@@ -22,6 +22,14 @@ pub struct StateDigest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
+impl NodeId {
+    /// Converts an id of the wire or of the log, which have 64 bits for one. A larger id belongs to
+    /// no member, and is shown by its lower half.
+    pub(crate) fn from_wide(id: u64) -> Self {
+        Self(id as u32)
+    }
+}
+
 impl std::fmt::Display for NodeId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)

@@ -37,7 +37,7 @@ impl Client {
                 Ok((connection, greeting)) => {
                     return Ok(Self {
                         connection,
-                        node: NodeId(greeting.node as u32),
+                        node: NodeId::from_wide(greeting.node),
                         cluster: greeting.cluster,
                     });
                 }

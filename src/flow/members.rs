@@ -12,7 +12,7 @@ use storage::{Author, Member, Membership, MembershipError, Recovered};
 
 use crate::config::group::is_restored;
 use crate::life_cycle::Seat;
-use crate::raft;
+use crate::raft::{self, Id};
 
 /// The membership in force, for other threads than the consensus stage's.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Own {
         if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
             ids
         } else {
-            ids.with_namesake(self.id)
+            ids.with_namesake(Id(self.id))
         }
     }
 }
@@ -104,7 +104,9 @@ pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = u64> {
 pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
     let with = |has_role: fn(&Member) -> bool| {
         let members = membership.members().iter();
-        members.filter(move |one| has_role(one)).map(|one| one.id)
+        members
+            .filter(move |one| has_role(one))
+            .map(|one| Id(one.id))
     };
     raft::Membership {
         voters: with(|one| one.voter).collect(),
@@ -113,7 +115,7 @@ pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
         priorities: membership
             .members()
             .iter()
-            .filter_map(|one| Some((one.id, one.priority?)))
+            .filter_map(|one| Some((Id(one.id), one.priority?)))
             .collect(),
     }
 }
@@ -196,9 +198,9 @@ pub(crate) fn with_roles(
     // Only the first members show that a group was restored, so its open seats record that.
     let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
-        let versions = || known().filter(move |member| member.id == id);
+        let versions = || known().filter(move |member| member.id == id.0);
         let named = versions().map(|one| one.incarnation).find(|one| *one != 0);
-        let incarnation = named.or_else(|| met.get(id).filter(|_| ids.is_voter(id)));
+        let incarnation = named.or_else(|| met.get(id.0).filter(|_| ids.is_voter(id)));
         let mut member = Member {
             incarnation: incarnation.unwrap_or(0),
             voter: ids.voters.contains(&id),
@@ -235,10 +237,10 @@ mod tests {
         moved.priority = Some(7);
         let target = Membership::new(0, 3, vec![moved, voter(4)]).expect("two members");
         let ids = raft::Membership {
-            voters: vec![2, 4],
-            outgoing: vec![1, 2],
-            learners: vec![1],
-            priorities: vec![(2, 7)],
+            voters: [2, 4].map(Id).into(),
+            outgoing: [1, 2].map(Id).into(),
+            learners: [1].map(Id).into(),
+            priorities: vec![(Id(2), 7)],
         };
         let met = MetNodes::new(vec![(2, 20), (4, 40), (5, 50)]);
         let joint = with_roles(&ids, 9, (&target, &before), &met, None).expect("they fit");
@@ -261,9 +263,9 @@ mod tests {
         let first = first.expect("two members");
         let with = |voters: &[u64], learners: &[u64], before: &Membership, met| {
             let ids = raft::Membership {
-                voters: voters.to_vec(),
+                voters: voters.iter().copied().map(Id).collect(),
                 outgoing: Vec::new(),
-                learners: learners.to_vec(),
+                learners: learners.iter().copied().map(Id).collect(),
                 ..raft::Membership::default()
             };
             let met = MetNodes::new(vec![(1, 10), (3, met)]);
@@ -288,9 +290,9 @@ mod tests {
         let first = Membership::new(7, 3, vec![Member::voter(1, "n1:1"), returning]);
         let with = |[voters, outgoing, learners]: [&[u64]; 3], before: &Membership| {
             let ids = raft::Membership {
-                voters: voters.to_vec(),
-                outgoing: outgoing.to_vec(),
-                learners: learners.to_vec(),
+                voters: voters.iter().copied().map(Id).collect(),
+                outgoing: outgoing.iter().copied().map(Id).collect(),
+                learners: learners.iter().copied().map(Id).collect(),
                 ..raft::Membership::default()
             };
             let met = MetNodes::new(vec![(1, 10), (3, 30)]);
@@ -326,7 +328,7 @@ mod tests {
                 has_joined,
             };
             let ids = own.ids_of(&membership.expect("one member"));
-            assert_eq!(ids.has(3), means_it, "{own:?} in {written}, {votes}");
+            assert_eq!(ids.has(Id(3)), means_it, "{own:?} in {written}, {votes}");
             assert_eq!(ids.members().count(), 1, "it still counts");
         }
     }

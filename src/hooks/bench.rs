@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::{Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Output};
+use crate::raft::{Core, CoreConfig, EntrySizes, Id, InitialState, Membership, Message, Output};
 
 struct Fixed;
 
@@ -29,7 +29,7 @@ impl Trio {
     pub fn with_leader() -> Self {
         let core = |id| {
             let config = CoreConfig {
-                id,
+                id: Id(id),
                 election_timeout_us: 1_000_000,
                 heartbeat_us: 100_000,
                 fail_back_us: 60_000_000,
@@ -54,7 +54,7 @@ impl Trio {
                 data_loss: None,
                 excluded: false,
                 has_met_nobody: false,
-                memberships: vec![(0, Membership::of_voters(vec![1, 2, 3]))],
+                memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
             };
             Core::new(config, initial, 0)
         };
@@ -102,7 +102,7 @@ impl Trio {
                         | Output::AppendReceived { write, .. }
                         | Output::AppendTermStart { write, .. } => self.disk(at, write),
                         Output::Send { to, message } => {
-                            self.messages.push_back((at, to, message));
+                            self.messages.push_back((at, to.0, message));
                         }
                         Output::Commit { index } if at == self.leader => self.committed = index,
                         _ => {}
@@ -114,7 +114,7 @@ impl Trio {
             };
             self.cores[to as usize - 1].receive(
                 self.now_us,
-                from as u64 + 1,
+                Id(from as u64 + 1),
                 &message,
                 &[],
                 &Fixed,

@@ -4,7 +4,7 @@ use storage::SnapshotPayload;
 use storage::scrub::record_repair::NotFetched;
 
 use crate::raft::{
-    Append, Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Outcome, Output,
+    Append, Core, CoreConfig, EntrySizes, Id, InitialState, Membership, Message, Outcome, Output,
 };
 use crate::state_machine::Checkpoint;
 use crate::state_machine::preamble::Preamble;
@@ -265,7 +265,7 @@ impl Lone {
     /// A core with six entries of the terms 1 and 3, and a small send window.
     pub fn new() -> Self {
         let config = CoreConfig {
-            id: 1,
+            id: Id(1),
             election_timeout_us: 1000,
             heartbeat_us: 100,
             fail_back_us: 10_000,
@@ -290,7 +290,7 @@ impl Lone {
             data_loss: None,
             excluded: false,
             has_met_nobody: false,
-            memberships: vec![(0, Membership::of_voters(vec![1, 2, 3]))],
+            memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
         };
         Self {
             core: Core::new(config, initial, 0),
@@ -321,7 +321,8 @@ impl Lone {
                 append.spans.push(term, first);
             }
         }
-        self.core.receive(self.now_us, from, &message, &[], &Fixed);
+        self.core
+            .receive(self.now_us, Id(from), &message, &[], &Fixed);
         true
     }
 
@@ -344,9 +345,9 @@ impl Lone {
     /// Reports a connection as up or down.
     pub fn connection(&mut self, peer: u64, up: bool) {
         if up {
-            self.core.peer_up(self.now_us, peer, &Fixed);
+            self.core.peer_up(self.now_us, Id(peer), &Fixed);
         } else {
-            self.core.peer_down(self.now_us, peer);
+            self.core.peer_down(self.now_us, Id(peer));
         }
     }
 
@@ -354,7 +355,9 @@ impl Lone {
     pub fn next_output(&mut self) -> Option<CoreOutput> {
         loop {
             return Some(match self.core.pop_output()? {
-                Output::SaveVote { term, vote, .. } => CoreOutput::SaveVote(term, vote),
+                Output::SaveVote { term, vote, .. } => {
+                    CoreOutput::SaveVote(term, vote.map(|id| id.0))
+                }
                 Output::Truncate { after, .. } => CoreOutput::Truncate(after),
                 Output::AppendReceived { first, last, .. } => CoreOutput::Append(first, last),
                 Output::AppendTermStart { index, .. } => CoreOutput::Append(index, index),
@@ -364,7 +367,7 @@ impl Lone {
                         term,
                         pre: false,
                         granted: true,
-                    } => CoreOutput::Grant(term, to),
+                    } => CoreOutput::Grant(term, to.0),
                     Message::Vote {
                         term, pre: false, ..
                     } => CoreOutput::RequestVotes(term),

@@ -32,7 +32,7 @@
 
 use crate::raft::quorum::contains_all;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Membership, Proposed, Role};
+use crate::raft::{Core, EntrySizes, Id, Membership, Proposed, Role};
 
 /// Why a change was not begun. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) enum ChangeRefused {
     /// This node must be a learner, and have caught up, before it votes. Or the new voters cannot
     /// commit without it, and it lags.
     NotCaughtUp {
-        id: u64,
+        id: Id,
     },
     /// No change of the voters is in progress that this leader has begun, or it is committed.
     NothingToTakeBack,

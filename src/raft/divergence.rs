@@ -26,7 +26,7 @@
 //! Tests: `tests/divergence.rs`.
 
 use crate::raft::message::Append;
-use crate::raft::{Core, DataLoss, EntrySizes, MAX_INDEX, Output};
+use crate::raft::{Core, DataLoss, EntrySizes, Id, MAX_INDEX, Output};
 
 impl Core {
     /// The last entry that this process or an earlier one knew to be committed.
@@ -50,7 +50,7 @@ impl Core {
 
     /// Whether a valid append of the leader contradicts an entry that is committed here. If the
     /// leader has committed its own, this node excludes itself.
-    pub(super) fn rejects_as_diverged(&mut self, from: u64, append: &Append) -> bool {
+    pub(super) fn rejects_as_diverged(&mut self, from: Id, append: &Append) -> bool {
         let commit = self.ever_committed();
         if append.prev_index > commit {
             return false;
@@ -87,7 +87,7 @@ impl Core {
     /// excludes itself.
     pub(super) fn rejects_cut_record(
         &mut self,
-        from: u64,
+        from: Id,
         append: &Append,
         sizes: &impl EntrySizes,
     ) -> bool {
@@ -105,13 +105,13 @@ impl Core {
     /// Another node leads this node's term, so a voter has forgotten its vote. If the other one is
     /// no voter here, the members have changed since this log ends: this is the earlier copy.
     /// Otherwise nothing tells which of the two is.
-    pub(super) fn meet_second_leader(&mut self, other: u64) {
+    pub(super) fn meet_second_leader(&mut self, other: Id) {
         if !self.memberships.current().is_voter(other) {
             self.diverge(other, self.commit);
         }
     }
 
-    fn diverge(&mut self, leader: u64, index: u64) {
+    fn diverge(&mut self, leader: Id, index: u64) {
         self.exclude(self.now_us);
         self.outputs.push_back(Output::Diverged { leader, index });
     }

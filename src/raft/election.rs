@@ -16,7 +16,7 @@
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
 use crate::raft::writes::Action;
-use crate::raft::{Core, EntrySizes, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, Message, Output, Role};
 
 /// The timeout of an election doubles this often at most: to half a minute, by default.
 const MAX_DOUBLINGS: u32 = 5;
@@ -77,7 +77,7 @@ impl Core {
     }
 
     /// Follows `leader` in `term`, which must not be below the node's own.
-    pub(super) fn become_follower(&mut self, term: u64, leader: Option<u64>) {
+    pub(super) fn become_follower(&mut self, term: u64, leader: Option<Id>) {
         assert!(self.term <= term, "from term {} back to {term}", self.term);
         let before = (self.role, self.term, self.leader);
         let was_leader = self.role == Role::Leader;
@@ -107,7 +107,7 @@ impl Core {
     }
 
     /// Adopts a term and a vote in it. Within a term the vote is never changed or cleared.
-    pub(super) fn save_vote(&mut self, term: u64, vote: Option<u64>) {
+    pub(super) fn save_vote(&mut self, term: u64, vote: Option<Id>) {
         assert!(
             term > self.term || self.vote.is_none() || self.vote == vote,
             "a second vote in term {term}: for {vote:?} after {:?}",
@@ -203,7 +203,7 @@ impl Core {
     /// Ends this node's pre-vote in favour of a rival to which it has granted one, if that has a
     /// later log or else a lower id. On a far link two pre-votes often cross, and both nodes would
     /// go on to split the votes.
-    pub(super) fn yield_to_rival(&mut self, rival: u64, last: (u64, u64)) {
+    pub(super) fn yield_to_rival(&mut self, rival: Id, last: (u64, u64)) {
         let is_better = (self.log.last_term(), self.log.last()) < last || rival < self.id();
         if self.role == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
             self.become_follower(self.term, None);
@@ -256,7 +256,7 @@ impl Core {
 
     pub(super) fn on_vote_reply(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         pre: bool,
         granted: bool,
@@ -288,7 +288,7 @@ impl Core {
     pub(crate) fn set_empty_voter(
         &mut self,
         now_us: u64,
-        id: u64,
+        id: Id,
         is_empty_voter: bool,
         is_new: bool,
     ) {
@@ -301,13 +301,13 @@ impl Core {
         }
     }
 
-    pub(crate) fn empty_voters(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn empty_voters(&self) -> impl Iterator<Item = Id> {
         let peers = self.peers.iter().filter(|_| self.memberships.index() == 0);
         let ids = peers.filter(|peer| peer.is_empty_voter).map(|peer| peer.id);
         ids.filter(|id| self.memberships.current().is_voter(*id))
     }
 
-    fn count_vote(&mut self, from: u64, granted: bool) {
+    fn count_vote(&mut self, from: Id, granted: bool) {
         if !self.votes.iter().any(|vote| vote.0 == from) {
             self.votes.push((from, granted));
         }

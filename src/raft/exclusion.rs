@@ -32,7 +32,7 @@
 
 use crate::raft::membership::Memberships;
 use crate::raft::quiesce::Quiescence;
-use crate::raft::{Core, Membership, Role};
+use crate::raft::{Core, Id, Membership, Role};
 
 impl Core {
     /// A peer knows this node with another directory.
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// Notes since when a peer is connected; `u64::MAX` when it is not.
-    pub(super) fn note_connection(&mut self, peer: u64, since_us: u64) {
+    pub(super) fn note_connection(&mut self, peer: Id, since_us: u64) {
         if let Some(connection) = self.connections.iter_mut().find(|(id, _)| *id == peer) {
             connection.1 = since_us;
         }

@@ -16,7 +16,7 @@
 //! append, as after a snapshot that ends with its last entry. So a follower that has none within an
 //! election timeout asks for a read index, which leaders of all releases give.
 
-use crate::raft::{Core, Role};
+use crate::raft::{Core, Id, Role};
 use crate::unfit::Unfit;
 
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
@@ -164,7 +164,7 @@ pub(super) struct Fitness {
     waits: Option<Box<Waits>>,
     applied: u64,
     /// The leader and the commit index that it has last told, which may be beyond this node's log.
-    pub(super) leader_commit: Option<(u64, u64)>,
+    pub(super) leader_commit: Option<(Id, u64)>,
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
     has_caught_up: bool,
@@ -190,7 +190,7 @@ impl Fitness {
     }
 
     /// A read index of the leader stands for an append that has not come.
-    pub(super) fn on_read_index(&mut self, leader: u64, index: u64) {
+    pub(super) fn on_read_index(&mut self, leader: Id, index: u64) {
         if self.lacks_leader_commit {
             self.leader_commit.get_or_insert((leader, index));
         }
@@ -408,7 +408,7 @@ impl Core {
     }
 
     /// Returns the leader and the delays to send to it, if a report is due. Called after a sample.
-    pub(crate) fn due_report(&mut self) -> Option<(u64, Delays)> {
+    pub(crate) fn due_report(&mut self) -> Option<(Id, Delays)> {
         let leader = self
             .leader
             .filter(|id| *id != self.id() && !self.is_quiescent())?;

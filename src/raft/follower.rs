@@ -11,12 +11,12 @@
 //! logs.
 
 use crate::raft::message::{Append, Outcome};
-use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output, Role};
 
 impl Core {
     /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if
     /// the sender cannot lead it.
-    pub(super) fn accept_leader(&mut self, from: u64, term: u64) -> bool {
+    pub(super) fn accept_leader(&mut self, from: Id, term: u64) -> bool {
         if term < self.term {
             return false;
         }
@@ -47,7 +47,7 @@ impl Core {
     /// Takes the entries of an append if the entry before them matches, and replies.
     pub(super) fn on_append(
         &mut self,
-        from: u64,
+        from: Id,
         append: &Append,
         memberships: &[(u64, Membership)],
         sizes: &impl EntrySizes,
@@ -151,7 +151,7 @@ impl Core {
 
     /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader
     /// sends a new commit index to those that have just acknowledged the entries.
-    pub(super) fn on_heartbeat(&mut self, from: u64, term: u64, commit: u64, round: u64) {
+    pub(super) fn on_heartbeat(&mut self, from: Id, term: u64, commit: u64, round: u64) {
         let before = self.commit;
         if self.accept_leader(from, term) {
             // The leader sends no more than this node has acknowledged to it.
@@ -165,7 +165,7 @@ impl Core {
         }
     }
 
-    pub(super) fn reply_to_heartbeat(&mut self, to: u64, round: u64) {
+    pub(super) fn reply_to_heartbeat(&mut self, to: Id, round: u64) {
         let term = self.term;
         self.answered_round = (term, round);
         let reply = Message::HeartbeatReply { term, round };

@@ -87,7 +87,7 @@ use crate::raft::progress::Mode;
 use crate::raft::quorum::Tally;
 use crate::raft::read::Reader;
 use crate::raft::rng::Rng;
-use crate::raft::{Core, InitialState, Message, Output, Role};
+use crate::raft::{Core, Id, InitialState, Message, Output, Role};
 
 /// The durable data that a node has lost and must refetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub(crate) struct DataLoss {
 /// The terms of the other members, collected to settle a lost vote.
 #[derive(Debug)]
 pub(super) struct LostVote {
-    reports: Vec<(u64, Report)>,
+    reports: Vec<(Id, Report)>,
     highest_term: u64,
 }
 
@@ -119,10 +119,10 @@ enum Report {
 
 impl LostVote {
     /// `None` when the vote of node `id` is not lost.
-    pub(super) fn new(initial: &InitialState, id: u64) -> Option<Self> {
+    pub(super) fn new(initial: &InitialState, id: Id) -> Option<Self> {
         let loss = initial.data_loss.filter(|loss| loss.vote_lost)?;
         let (_, membership) = initial.memberships.last()?;
-        let is_asked = |peer: &u64| membership.is_voter(*peer) || loss.has_new_directory;
+        let is_asked = |peer: &Id| membership.is_voter(*peer) || loss.has_new_directory;
         let others = membership.members().filter(|peer| *peer != id);
         Some(Self {
             reports: others
@@ -218,7 +218,7 @@ impl Core {
 
     /// Takes the term of another member from its message, and settles the lost vote when all have
     /// reported.
-    pub(super) fn settle_lost_vote(&mut self, from: u64, message: &Message) {
+    pub(super) fn settle_lost_vote(&mut self, from: Id, message: &Message) {
         let Some(lost) = &mut self.lost_vote else {
             return;
         };
@@ -263,7 +263,7 @@ impl Core {
     /// leader replies with the index that the peer must reach, other nodes with their term only.
     pub(super) fn on_heal_request(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         request_id: u64,
         membership: u64,

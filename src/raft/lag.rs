@@ -22,7 +22,7 @@
 
 use std::sync::Arc;
 
-use crate::raft::{Core, Role};
+use crate::raft::{Core, Id, Role};
 
 /// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
 /// so may the timer or the flush that precedes it.
@@ -45,14 +45,14 @@ impl Core {
     }
 
     /// The lag of a peer's host, if any host lags and this one is alive.
-    fn lag_of(&self, id: u64) -> Option<u64> {
+    fn lag_of(&self, id: Id) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
-        let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
+        let at = peers.binary_search_by_key(&id.0, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
     /// How much longer than usual a message of the peer may take.
-    fn allowance_us(&self, id: u64) -> u64 {
+    fn allowance_us(&self, id: Id) -> u64 {
         let Some((lags, peer_us)) = self.lags.as_ref().zip(self.lag_of(id)) else {
             return 0;
         };
@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// How long a peer counts as heard after its last message.
-    pub(super) fn timeout_of(&self, id: u64) -> u64 {
+    pub(super) fn timeout_of(&self, id: Id) -> u64 {
         self.config.election_timeout_us + self.allowance_us(id)
     }
 
@@ -83,7 +83,7 @@ impl Core {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
         // If all live voters have answered, the vote is split, and no message is late.
-        let is_awaited = |id: &u64| {
+        let is_awaited = |id: &Id| {
             self.role != Role::Candidate
                 || self.memberships.current().is_voter(*id)
                     && self.votes.iter().all(|vote| vote.0 != *id)

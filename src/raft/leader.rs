@@ -13,7 +13,7 @@ use crate::raft::commit::Uncommitted;
 use crate::raft::message::{Append, Outcome};
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output, Role};
 
 /// Limit on the appends to one peer per input. The next reply allows as many again, so the window
 /// still fills up, and the ring to the network needs room for only this many.
@@ -209,7 +209,7 @@ impl Core {
     }
 
     /// Continues to send to a peer whose entries were not [in memory](EntrySizes::in_memory).
-    pub(crate) fn entries_loaded(&mut self, now_us: u64, id: u64, sizes: &impl EntrySizes) {
+    pub(crate) fn entries_loaded(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         if self.role == Role::Leader
             && let Some(at) = self.peers.iter().position(|peer| peer.id == id)
@@ -270,7 +270,7 @@ impl Core {
 impl Core {
     /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the
     /// reply is not for the current leadership; a later term ends it.
-    pub(super) fn accept_reply(&mut self, from: u64, term: u64, round: u64) -> Option<usize> {
+    pub(super) fn accept_reply(&mut self, from: Id, term: u64, round: u64) -> Option<usize> {
         if term > self.term {
             self.become_follower(term, None);
             return None;
@@ -288,7 +288,7 @@ impl Core {
 
     pub(super) fn on_heartbeat_reply(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         round: u64,
         sizes: &impl EntrySizes,
@@ -303,7 +303,7 @@ impl Core {
 
     pub(super) fn on_append_reply(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         round: u64,
         outcome: Outcome,

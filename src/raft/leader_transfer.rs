@@ -36,7 +36,7 @@
 use std::cmp::Reverse;
 
 use crate::raft::lease::LeaseRequestId;
-use crate::raft::{Core, Message, Role};
+use crate::raft::{Core, Id, Message, Role};
 use crate::types::rank;
 
 /// Why a transfer was not begun. Nothing has changed then.
@@ -56,11 +56,11 @@ pub(crate) enum TransferRefused {
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     /// The node that is to lead; `None`: any voter.
-    to: Option<u64>,
+    to: Option<Id>,
     /// The voters that the leader has ruled out.
-    passed_over: Vec<u64>,
+    passed_over: Vec<Id>,
     /// The peers that have confirmed the pause, each with the time.
-    confirmed: Vec<(u64, u64)>,
+    confirmed: Vec<(Id, u64)>,
     /// The time until which the leader waits for one of the best voters to have the log.
     choosing_until_us: u64,
     /// The time at which the leader abandons the transfer, and continues to lead.
@@ -68,9 +68,9 @@ pub(super) struct Transfer {
     /// The time until which the leader waits for the peers in `forwarding`.
     forwarding_until_us: u64,
     /// The peers that may still have forwarded proposals.
-    forwarding: Vec<u64>,
+    forwarding: Vec<Id>,
     /// The node that was asked to campaign.
-    successor: Option<u64>,
+    successor: Option<Id>,
     /// A caller has asked for it, so the next leader's host leaves the leadership where it is.
     by_request: bool,
 }
@@ -86,7 +86,7 @@ pub(super) struct Pause {
 /// The leader's side.
 impl Core {
     /// Begins to transfer the leadership to a voter, or to the one that can serve soonest.
-    pub(crate) fn transfer(&mut self, now_us: u64, to: Option<u64>) -> Result<(), TransferRefused> {
+    pub(crate) fn transfer(&mut self, now_us: u64, to: Option<Id>) -> Result<(), TransferRefused> {
         self.now_us = now_us;
         if self.role != Role::Leader {
             return Err(TransferRefused::NotLeader);
@@ -127,7 +127,7 @@ impl Core {
     }
 
     /// Begins a transfer to one of these voters, and returns whether that was possible.
-    pub(super) fn transfer_among(&mut self, voters: Vec<u64>) -> bool {
+    pub(super) fn transfer_among(&mut self, voters: Vec<Id>) -> bool {
         let only = voters.first().copied().filter(|_| voters.len() == 1);
         if self.transfer(self.now_us, only).is_err() {
             return false;
@@ -161,7 +161,7 @@ impl Core {
     }
 
     /// The node that is to lead, during a transfer; `None` in it for any voter.
-    pub(crate) fn transfer_target(&self) -> Option<Option<u64>> {
+    pub(crate) fn transfer_target(&self) -> Option<Option<Id>> {
         self.transfer.as_ref().map(|transfer| transfer.to)
     }
 
@@ -173,12 +173,12 @@ impl Core {
     }
 
     /// Whether a node that may lead next is connected and answers.
-    fn has_successor(&self, to: Option<u64>) -> bool {
+    fn has_successor(&self, to: Option<Id>) -> bool {
         let mut peers = self.peers();
         peers.any(|peer| peer.4 && self.may_succeed(to, peer.0))
     }
 
-    fn may_succeed(&self, to: Option<u64>, id: u64) -> bool {
+    fn may_succeed(&self, to: Option<Id>, id: Id) -> bool {
         let is_passed_over = self
             .transfer
             .as_ref()
@@ -204,7 +204,7 @@ impl Core {
     }
 
     /// A peer has forwarded its last proposals.
-    pub(super) fn on_paused(&mut self, from: u64, term: u64) {
+    pub(super) fn on_paused(&mut self, from: Id, term: u64) {
         if let Some(transfer) = self.transfer.as_mut().filter(|_| term == self.term) {
             if transfer.forwarding.contains(&from) {
                 transfer.confirmed.push((from, self.now_us));
@@ -260,13 +260,13 @@ impl Core {
 
     /// Whether there is a connection to the peer. It is assumed for one that was added since the
     /// start.
-    pub(super) fn is_connected(&self, id: u64) -> bool {
+    pub(super) fn is_connected(&self, id: Id) -> bool {
         let mut connections = self.connections.iter();
         let since_us = connections.find(|peer| peer.0 == id).map(|peer| peer.1);
         since_us.is_none_or(|since_us| since_us != u64::MAX)
     }
 
-    fn is_long_connected(&self, id: u64) -> bool {
+    fn is_long_connected(&self, id: Id) -> bool {
         let since_us = self.connections.iter().find(|peer| peer.0 == id);
         since_us.is_none_or(|peer| {
             peer.1.saturating_add(self.config.election_timeout_us) <= self.now_us
@@ -318,7 +318,7 @@ impl Core {
     }
 
     /// The connection to a peer was lost.
-    pub(super) fn on_successor_lost(&mut self, id: u64) {
+    pub(super) fn on_successor_lost(&mut self, id: Id) {
         let Some(transfer) = &mut self.transfer else {
             return;
         };
@@ -342,7 +342,7 @@ impl Core {
     }
 
     /// Whether this node leads, and has asked `id` to lead the term after its own.
-    pub(super) fn transfers_to(&self, id: u64, term: u64) -> bool {
+    pub(super) fn transfers_to(&self, id: Id, term: u64) -> bool {
         let transfer = self.transfer.as_ref();
         term == self.term + 1 && transfer.is_some_and(|transfer| transfer.successor == Some(id))
     }
@@ -383,7 +383,7 @@ impl Core {
         self.pause = self.pause.filter(|pause| now_us < pause.until_us);
     }
 
-    pub(super) fn on_pause(&mut self, from: u64, term: u64, duration_us: u64) {
+    pub(super) fn on_pause(&mut self, from: Id, term: u64, duration_us: u64) {
         if !self.accept_leader(from, term) {
             return;
         }
@@ -397,7 +397,7 @@ impl Core {
     /// The leader asks this node to replace it.
     pub(super) fn on_timeout_now(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         lease_request: u64,
         by_request: bool,

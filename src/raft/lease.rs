@@ -46,7 +46,7 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::{Core, CoreConfig, Message, Role};
+use crate::raft::{Core, CoreConfig, Id, Message, Role};
 
 /// Lease requests whose send time is remembered. Grants of older ones no longer count.
 const MAX_REQUESTS: usize = 64;
@@ -85,7 +85,7 @@ struct SentRequest {
 
 #[derive(Debug)]
 struct Grant {
-    peer: u64,
+    peer: Id,
     /// The number of the latest request that the peer has granted.
     number: u64,
 }
@@ -164,7 +164,7 @@ impl Core {
         self.extend_lease(); // A sole voter needs no grant.
     }
 
-    pub(super) fn on_lease_grant(&mut self, from: u64, term: u64, number: u64) {
+    pub(super) fn on_lease_grant(&mut self, from: Id, term: u64, number: u64) {
         if term != self.term || self.role != Role::Leader || number > self.lease.last_request {
             return;
         }
@@ -218,7 +218,7 @@ impl Core {
         self.lease.observed_us = now_us;
     }
 
-    pub(super) fn on_lease_request(&mut self, from: u64, term: u64, number: u64, duration_us: u64) {
+    pub(super) fn on_lease_request(&mut self, from: Id, term: u64, number: u64, duration_us: u64) {
         if !self.accept_leader(from, term)
             || self.config.lease_us.is_none()
             || duration_us > self.config.election_timeout_us

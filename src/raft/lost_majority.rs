@@ -14,13 +14,13 @@
 //! `testdata/members_reset.txt`
 
 use crate::raft::trace::Step;
-use crate::raft::{Core, Membership, Proposed, Role};
+use crate::raft::{Core, Id, Membership, Proposed, Role};
 
 /// Why a node does not go on alone. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResetRefused {
     /// The node leads, or has heard from this leader within an election timeout.
-    HasLeader { leader: u64 },
+    HasLeader { leader: Id },
     /// The node is no member, or was removed.
     NotMember,
     /// The node may lack entries that it had acknowledged, or that its state machine has applied.

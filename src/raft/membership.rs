@@ -37,7 +37,7 @@
 
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
-use crate::raft::{Core, MAX_INDEX, Membership, Message, Role};
+use crate::raft::{Core, Id, MAX_INDEX, Membership, Message, Role};
 
 /// For how many election timeouts a leader still sends the log to a node that is no longer a
 /// member, so that it learns that.
@@ -105,12 +105,12 @@ impl Memberships {
     }
 
     /// Whether `id` votes in a membership that may still be in force on some node.
-    pub(super) fn may_campaign(&self, id: u64) -> bool {
+    pub(super) fn may_campaign(&self, id: Id) -> bool {
         self.0.iter().any(|(_, membership)| membership.is_voter(id))
     }
 
     /// Whether no node but `id` votes in any of them.
-    pub(super) fn is_sole_voter(&self, id: u64) -> bool {
+    pub(super) fn is_sole_voter(&self, id: Id) -> bool {
         let is_sole =
             |one: &Membership| one.voters == [id] && one.outgoing.iter().all(|&o| o == id);
         self.0.iter().all(|(_, membership)| is_sole(membership))
@@ -134,7 +134,7 @@ impl Core {
     }
 
     /// A peer has another directory than before: what it had acknowledged does not count any more.
-    pub(crate) fn peer_replaced(&mut self, id: u64) {
+    pub(crate) fn peer_replaced(&mut self, id: Id) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.forget_acknowledged();
         }
@@ -200,7 +200,7 @@ impl Core {
 
     /// A node campaigns. If it was removed, it does not know that: a follower tells it too, because
     /// the node may not know the leader.
-    pub(super) fn inform_former_member(&mut self, id: u64) {
+    pub(super) fn inform_former_member(&mut self, id: Id) {
         let (membership, current) = self.membership();
         if membership > 0 && membership <= self.commit && !current.has(id) {
             let (term, index) = (self.term, self.commit);

@@ -13,6 +13,7 @@
 //!
 //! | file | contents | thesis |
 //! |---|---|---|
+//! | `id.rs` | the id of a node | |
 //! | `message.rs` | the messages between nodes | figure 3.1 |
 //! | `output.rs` | what the core asks its caller to do | |
 //! | `mod.rs` | the entry points, the state, the dispatch of messages | |
@@ -54,6 +55,7 @@ mod exclusion;
 mod fitness;
 mod follower;
 mod heal;
+mod id;
 mod lag;
 mod leader;
 mod leader_transfer;
@@ -85,6 +87,7 @@ use std::sync::Arc;
 pub(crate) use self::change::ChangeRefused;
 pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
+pub(crate) use self::id::Id;
 pub(crate) use self::lag::Lags;
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
@@ -124,7 +127,7 @@ pub(crate) trait EntrySizes {
 
     /// The last of the entries `first ..= last` that can be sent to `peer` without waiting for the
     /// disk. After `None`, the caller reads them and calls [`Core::entries_loaded`].
-    fn in_memory(&self, _peer: u64, _first: u64, last: u64) -> Option<u64> {
+    fn in_memory(&self, _peer: Id, _first: u64, last: u64) -> Option<u64> {
         Some(last)
     }
 
@@ -137,7 +140,7 @@ pub(crate) trait EntrySizes {
 /// The core's limits and times.
 #[derive(Clone, Debug)]
 pub(crate) struct CoreConfig {
-    pub(crate) id: u64,
+    pub(crate) id: Id,
     pub(crate) election_timeout_us: u64,
     pub(crate) heartbeat_us: u64,
     /// The least time between a transfer of the leadership and one to a voter with a higher
@@ -170,7 +173,7 @@ impl CoreConfig {
 #[derive(Clone, Debug)]
 pub(crate) struct InitialState {
     pub(crate) term: u64,
-    pub(crate) vote: Option<u64>,
+    pub(crate) vote: Option<Id>,
     /// The last compacted entry and its term; zeros if there is none.
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
@@ -232,9 +235,9 @@ pub(crate) struct Core {
     removed_by: u64,
     log: TermSpans,
     term: u64,
-    vote: Option<u64>,
+    vote: Option<Id>,
     role: Role,
-    leader: Option<u64>,
+    leader: Option<Id>,
     commit: u64,
     /// The last entry known to be committed at the start; the log may end before it. Every leader
     /// has it, so a node that lacks it, this one included, is no candidate.
@@ -257,13 +260,13 @@ pub(crate) struct Core {
     committed_bytes: u64,
 
     /// As a candidate: `(voter, granted)`.
-    votes: Vec<(u64, bool)>,
+    votes: Vec<(Id, bool)>,
     /// The terms that this node has adopted since it last knew a leader.
     leaderless_terms: u32,
     /// When this node last heard from its leader.
     leader_contact_us: Option<u64>,
     /// The peer whose connection broke last, until it is made again.
-    lost_peer: Option<u64>,
+    lost_peer: Option<Id>,
     /// When to campaign; for a leader, when to check that it still hears from a quorum.
     election_due_us: u64,
     /// When the last election in which this node took part should have ended, without lag.
@@ -299,7 +302,7 @@ pub(crate) struct Core {
     /// See [`Core::set_undecided`].
     undecided_until_us: u64,
     /// `(peer, since when it is connected)`; `u64::MAX` if it is not.
-    connections: Vec<(u64, u64)>,
+    connections: Vec<(Id, u64)>,
 
     data_loss: Option<DataLoss>,
     lost_vote: Option<Box<LostVote>>,
@@ -321,7 +324,7 @@ impl Core {
         let memberships = Memberships::new(initial.memberships, commit);
         let is_sole_voter = memberships.is_sole_voter(config.id);
         let members = memberships.current().members();
-        let peer_ids: Vec<u64> = members.filter(|&id| id != config.id).collect();
+        let peer_ids: Vec<Id> = members.filter(|&id| id != config.id).collect();
 
         let log = TermSpans::new(
             base_index,
@@ -443,7 +446,7 @@ impl Core {
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
-        from: u64,
+        from: Id,
         message: &Message,
         memberships: &[(u64, Membership)],
         sizes: &impl EntrySizes,
@@ -573,7 +576,7 @@ impl Core {
     }
 
     /// A connection to a peer was made.
-    pub(crate) fn peer_up(&mut self, now_us: u64, id: u64, sizes: &impl EntrySizes) {
+    pub(crate) fn peer_up(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         // Also for a node that is no member yet: one that waits to join knows none.
         self.note_connection(id, now_us);
@@ -596,7 +599,7 @@ impl Core {
     }
 
     /// The connection to a peer was lost, and the messages in flight with it.
-    pub(crate) fn peer_down(&mut self, now_us: u64, id: u64) {
+    pub(crate) fn peer_down(&mut self, now_us: u64, id: Id) {
         self.now_us = now_us;
         if self.role == Role::Leader {
             self.wake(now_us); // There may be no quorum left.
@@ -662,7 +665,7 @@ impl Core {
         self.role == Role::Leader
     }
 
-    pub(crate) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<Id> {
         self.leader
     }
 
@@ -712,14 +715,14 @@ impl Core {
 
     /// The connected peers, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn connected(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn connected(&self) -> impl Iterator<Item = Id> {
         let connected = self.connections.iter().filter(|peer| peer.1 != u64::MAX);
         connected.map(|peer| peer.0)
     }
 
     /// The leader's view of the peers: `(id, matched, next, bytes in flight, has replied within an
     /// election timeout)`.
-    pub(crate) fn peers(&self) -> impl Iterator<Item = (u64, u64, u64, u64, bool)> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = (Id, u64, u64, u64, bool)> {
         self.peers.iter().map(|peer| {
             let is_active = peer.connected && self.is_heard(peer);
             let inflight_bytes = peer.window.bytes();
@@ -730,17 +733,17 @@ impl Core {
 
 /// Output.
 impl Core {
-    fn id(&self) -> u64 {
+    fn id(&self) -> Id {
         self.config.id
     }
 
-    fn send(&mut self, to: u64, message: Message) {
+    fn send(&mut self, to: Id, message: Message) {
         self.record(Step::Send { to, message });
         self.outputs.push_back(Output::Send { to, message });
     }
 
     /// Sends a message that depends on `write`: now, or when that write is durable.
-    fn send_when_durable(&mut self, write: u64, to: u64, message: Message) {
+    fn send_when_durable(&mut self, write: u64, to: Id, message: Message) {
         if self.writes.is_durable(write) {
             self.send(to, message);
         } else {
@@ -763,7 +766,7 @@ impl Core {
 
     /// Sends a message, in place of the one before it if that became superfluous: acknowledgements
     /// are cumulative, so of those that one flush releases only the last is needed.
-    fn send_or_replace(&mut self, to: u64, message: Message) {
+    fn send_or_replace(&mut self, to: Id, message: Message) {
         if let Some(Output::Send {
             to: last_to,
             message: last,

@@ -18,7 +18,7 @@
 //!
 //! `tests/priority.rs` has the rules as tables.
 
-use crate::raft::{Core, Role};
+use crate::raft::{Core, Id, Role};
 use crate::types::rank;
 
 /// How often a node with priority 0 lets its election timer pass.
@@ -34,7 +34,7 @@ pub(super) struct Preference {
     /// How often the election timer has expired without a campaign since there was a leader.
     passes: u32,
     /// As a leader: the voter that should lead, and since when it is ready.
-    ready: Option<(u64, u64)>,
+    ready: Option<(Id, u64)>,
     /// No transfer to such a voter before this time.
     not_before_us: u64,
     /// Attempts to transfer that have failed in a row.
@@ -65,7 +65,7 @@ pub(super) fn yields_after(own: Option<u16>, other: Option<u16>) -> Option<u64> 
 }
 
 impl Core {
-    fn priority(&self, id: u64) -> Option<u16> {
+    fn priority(&self, id: Id) -> Option<u16> {
         self.memberships.current().priority(id)
     }
 

@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 
+use crate::raft::Id;
+
 /// The appends in flight: sent, and not yet acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
@@ -100,7 +102,7 @@ pub(crate) struct SlowLink {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    pub(crate) id: u64,
+    pub(crate) id: Id,
     /// Last entry that the peer has acknowledged as durable in this term. Used by the commit rule.
     /// Never falls within a term, unless the peer's disk has lost entries.
     pub(crate) matched: u64,
@@ -142,7 +144,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(id: u64) -> Self {
+    pub(crate) fn new(id: Id) -> Self {
         Self {
             id,
             matched: 0,

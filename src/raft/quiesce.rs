@@ -32,7 +32,7 @@
 //! `testdata/rest*.txt`
 
 use crate::raft::progress::{Mode, Progress};
-use crate::raft::{Core, Message, Role};
+use crate::raft::{Core, Id, Message, Role};
 
 /// A follower stays quiescent for this many election timeouts at most: a minute, with the default
 /// timeout.
@@ -78,7 +78,7 @@ impl Core {
     }
 
     /// A message other than an offer or an acceptance has arrived.
-    pub(super) fn disturb_quiescence(&mut self, from: u64, message: &Message) {
+    pub(super) fn disturb_quiescence(&mut self, from: Id, message: &Message) {
         if let Message::Rest { .. } | Message::Resting { .. } = message {
             return;
         }
@@ -101,7 +101,7 @@ impl Core {
 
     /// The host of a connected peer has shown no sign of life for `silent_us`: heartbeats and
     /// timers have to show whether the peer is there.
-    pub(crate) fn peer_silent(&mut self, now_us: u64, id: u64, silent_us: u64) {
+    pub(crate) fn peer_silent(&mut self, now_us: u64, id: Id, silent_us: u64) {
         self.now_us = now_us;
         if !self.quiescence.is_quiescent {
             return;
@@ -174,7 +174,7 @@ impl Core {
         true
     }
 
-    pub(super) fn on_quiescence_accepted(&mut self, from: u64, term: u64, number: u64) {
+    pub(super) fn on_quiescence_accepted(&mut self, from: Id, term: u64, number: u64) {
         let Some(at) = self.accept_reply(from, term, 0) else {
             return;
         };
@@ -278,7 +278,7 @@ impl Core {
 /// As a follower.
 impl Core {
     /// The leader has nothing to do, and its log ends with the committed entry `commit`.
-    pub(super) fn on_quiescence_offer(&mut self, from: u64, term: u64, commit: u64, number: u64) {
+    pub(super) fn on_quiescence_offer(&mut self, from: Id, term: u64, commit: u64, number: u64) {
         if !self.accept_leader(from, term) {
             if term < self.term {
                 self.reply_to_heartbeat(from, 0);

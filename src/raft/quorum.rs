@@ -3,6 +3,8 @@
 //!
 //! Elections, commits, read rounds, leases and check-quorum all decide through [`Membership`].
 
+use crate::raft::Id;
+
 /// Marks the id of a node that had another directory. No node has such an id.
 pub(crate) const NAMESAKE: u64 = 1 << 63;
 
@@ -19,24 +21,24 @@ pub(crate) enum Tally {
 /// never count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
-    pub(crate) voters: Vec<u64>,
-    pub(crate) outgoing: Vec<u64>,
-    pub(crate) learners: Vec<u64>,
+    pub(crate) voters: Vec<Id>,
+    pub(crate) outgoing: Vec<Id>,
+    pub(crate) learners: Vec<Id>,
     /// `(member, priority)`, for those that have one (`priority.rs`).
-    pub(crate) priorities: Vec<(u64, u16)>,
+    pub(crate) priorities: Vec<(Id, u16)>,
 }
 
 /// Whether `ids` contains all of `others`.
-pub(super) fn contains_all(ids: &[u64], others: &[u64]) -> bool {
+pub(super) fn contains_all(ids: &[Id], others: &[Id]) -> bool {
     others.iter().all(|id| ids.contains(id))
 }
 
-fn majority(voters: &[u64]) -> usize {
+fn majority(voters: &[Id]) -> usize {
     voters.len() / 2 + 1
 }
 
 /// The highest index that a majority has reached; `u64::MAX`, no restriction, without voters.
-fn majority_index(voters: &[u64], index_of: &impl Fn(u64) -> u64) -> u64 {
+fn majority_index(voters: &[Id], index_of: &impl Fn(Id) -> u64) -> u64 {
     if voters.is_empty() {
         return u64::MAX;
     }
@@ -50,7 +52,7 @@ fn majority_index(voters: &[u64], index_of: &impl Fn(u64) -> u64) -> u64 {
         .unwrap_or(0)
 }
 
-fn tally(voters: &[u64], vote: &impl Fn(u64) -> Option<bool>) -> Tally {
+fn tally(voters: &[Id], vote: &impl Fn(Id) -> Option<bool>) -> Tally {
     let count = |granted| {
         let votes = voters.iter().map(|&id| vote(id));
         votes.filter(|&vote| vote == Some(granted)).count()
@@ -65,7 +67,7 @@ fn tally(voters: &[u64], vote: &impl Fn(u64) -> Option<bool>) -> Tally {
 }
 
 impl Membership {
-    pub(crate) fn of_voters(voters: Vec<u64>) -> Self {
+    pub(crate) fn of_voters(voters: Vec<Id>) -> Self {
         Self {
             voters,
             ..Self::default()
@@ -74,12 +76,12 @@ impl Membership {
 
     /// The highest index that a quorum has reached; `index_of` returns the index of each voter.
     /// Rounds and other numbers that only rise are counted in the same way.
-    pub(crate) fn quorum_index(&self, index_of: impl Fn(u64) -> u64) -> u64 {
+    pub(crate) fn quorum_index(&self, index_of: impl Fn(Id) -> u64) -> u64 {
         majority_index(&self.voters, &index_of).min(majority_index(&self.outgoing, &index_of))
     }
 
     /// Counts votes: `vote` returns `None` for a voter that has not replied.
-    pub(crate) fn tally(&self, vote: impl Fn(u64) -> Option<bool>) -> Tally {
+    pub(crate) fn tally(&self, vote: impl Fn(Id) -> Option<bool>) -> Tally {
         match (tally(&self.voters, &vote), tally(&self.outgoing, &vote)) {
             (Tally::Won, Tally::Won) => Tally::Won,
             (Tally::Lost, _) | (_, Tally::Lost) => Tally::Lost,
@@ -87,24 +89,24 @@ impl Membership {
         }
     }
 
-    pub(crate) fn is_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_voter(&self, id: Id) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    pub(super) fn priority(&self, id: u64) -> Option<u16> {
+    pub(super) fn priority(&self, id: Id) -> Option<u16> {
         let mut priorities = self.priorities.iter();
         priorities.find(|one| one.0 == id).map(|one| one.1)
     }
 
-    pub(crate) fn has(&self, id: u64) -> bool {
+    pub(crate) fn has(&self, id: Id) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
     /// Returns these members with `id` renamed, because it means an earlier node with the same id
     /// and another directory.
-    pub(crate) fn with_namesake(&self, id: u64) -> Self {
-        let renamed = |ids: &[u64]| -> Vec<u64> {
-            let name = |&one: &u64| if one == id { one | NAMESAKE } else { one };
+    pub(crate) fn with_namesake(&self, id: Id) -> Self {
+        let renamed = |ids: &[Id]| -> Vec<Id> {
+            let name = |&one: &Id| if one == id { Id(id.0 | NAMESAKE) } else { one };
             ids.iter().map(name).collect()
         };
         Self {
@@ -143,7 +145,7 @@ impl Membership {
     }
 
     /// All members, each once: they all get the log.
-    pub(crate) fn members(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = Id> {
         let outgoing = self.outgoing.iter().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().filter(|id| !self.is_voter(**id));
         self.voters.iter().chain(outgoing).chain(learners).copied()
@@ -154,18 +156,19 @@ impl Membership {
 mod tests {
     use super::*;
     use crate::raft::rng::Rng;
+    use crate::raft::tests::ids;
 
     #[test]
     fn the_quorum_index_matches_a_sorted_list() {
         let mut rng = Rng::new(3);
         for _ in 0..5000 {
             let size = 1 + rng.below(8);
-            let voters: Vec<u64> = (1..=size).collect();
+            let voters = ids(1..=size);
             let values: Vec<u64> = (0..size).map(|_| rng.below(6)).collect();
             let mut sorted = values.clone();
             sorted.sort_unstable_by(|a, b| b.cmp(a));
             let slow = sorted[voters.len() / 2];
-            let fast = Membership::of_voters(voters).quorum_index(|id| values[id as usize - 1]);
+            let fast = Membership::of_voters(voters).quorum_index(|id| values[id.0 as usize - 1]);
             assert_eq!(fast, slow, "{values:?}");
         }
     }
@@ -173,31 +176,40 @@ mod tests {
     #[test]
     fn a_joint_membership_needs_both_majorities() {
         let joint = Membership {
-            voters: vec![1, 2, 3],
-            outgoing: vec![3, 4, 5],
-            learners: vec![6],
+            voters: ids([1, 2, 3]),
+            outgoing: ids([3, 4, 5]),
+            learners: ids([6]),
             priorities: Vec::new(),
         };
         let reached =
-            |ids: &'static [u64]| joint.quorum_index(move |id| u64::from(ids.contains(&id)));
+            |ids: &'static [u64]| joint.quorum_index(move |id| u64::from(ids.contains(&id.0)));
         assert_eq!(reached(&[1, 2]), 0, "no majority of the outgoing voters");
         assert_eq!(reached(&[4, 5]), 0, "no majority of the incoming voters");
         assert_eq!(reached(&[1, 3, 4]), 1);
         assert_eq!(reached(&[1, 2, 6]), 0, "a learner never counts");
-        assert_eq!(joint.tally(|id| (id <= 2).then_some(true)), Tally::Pending);
-        assert_eq!(joint.tally(|id| (id >= 4).then_some(false)), Tally::Lost);
-        assert_eq!(joint.members().collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(
+            joint.tally(|id| (id <= Id(2)).then_some(true)),
+            Tally::Pending
+        );
+        assert_eq!(
+            joint.tally(|id| (id >= Id(4)).then_some(false)),
+            Tally::Lost
+        );
+        assert_eq!(joint.members().collect::<Vec<_>>(), ids(1..=6));
     }
 
     #[test]
     fn half_of_an_even_group_decides_nothing() {
-        let four = Membership::of_voters(vec![1, 2, 3, 4]);
-        assert_eq!(four.tally(|id| (id <= 2).then_some(true)), Tally::Pending);
+        let four = Membership::of_voters(ids([1, 2, 3, 4]));
         assert_eq!(
-            four.tally(|id| (id <= 2).then_some(false)),
+            four.tally(|id| (id <= Id(2)).then_some(true)),
+            Tally::Pending
+        );
+        assert_eq!(
+            four.tally(|id| (id <= Id(2)).then_some(false)),
             Tally::Lost,
             "three votes are out of reach"
         );
-        assert_eq!(four.tally(|id| (id <= 3).then_some(true)), Tally::Won);
+        assert_eq!(four.tally(|id| (id <= Id(3)).then_some(true)), Tally::Won);
     }
 }

@@ -26,7 +26,7 @@
 
 use crate::lazy_deque::LazyDeque;
 use crate::raft::progress::Mode;
-use crate::raft::{Core, Message, Output, Role};
+use crate::raft::{Core, Id, Message, Output, Role};
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
@@ -57,9 +57,9 @@ pub(super) enum Reader {
     /// This node.
     Own,
     /// A follower or learner that asked for its own reads.
-    Peer(u64),
+    Peer(Id),
     /// A peer that asks how far it must heal.
-    HealingPeer(u64),
+    HealingPeer(Id),
 }
 
 /// A read that waits for its leader's round.
@@ -219,7 +219,7 @@ impl Core {
         }
     }
 
-    fn ask_for_read_index(&mut self, leader: u64, request_id: u64) {
+    fn ask_for_read_index(&mut self, leader: Id, request_id: u64) {
         self.reads.asked_us = self.now_us;
         let term = self.term;
         self.send(leader, Message::ReadIndex { term, request_id });
@@ -227,7 +227,7 @@ impl Core {
 
     pub(super) fn on_read_index_reply(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         request_id: u64,
         index: Option<u64>,
@@ -287,7 +287,7 @@ impl Core {
 
 /// The leader's side of reads.
 impl Core {
-    pub(super) fn on_read_index(&mut self, from: u64, term: u64, request_id: u64) {
+    pub(super) fn on_read_index(&mut self, from: Id, term: u64, request_id: u64) {
         let knows_commit = self.is_leader() && term == self.term && self.has_committed_in_term();
         let peer = self.peers.iter().position(|peer| peer.id == from);
         match peer.filter(|at| knows_commit && self.is_quorum_with(*at)) {
@@ -302,7 +302,7 @@ impl Core {
 
     /// Takes the request of a peer whose promises do not count, even if they did earlier on its
     /// connection.
-    pub(crate) fn read_by_round(&mut self, now_us: u64, from: u64, term: u64, request_id: u64) {
+    pub(crate) fn read_by_round(&mut self, now_us: u64, from: Id, term: u64, request_id: u64) {
         self.wake(now_us);
         self.lead_peer_read(Reader::Peer(from), term, request_id);
     }

@@ -10,7 +10,7 @@
 //! Tests: `tests/slow.rs`, `testdata/lost_appends.txt`.
 
 use crate::raft::progress::{LongFrames, Mode, Progress};
-use crate::raft::{Core, Message, Role};
+use crate::raft::{Core, Id, Message, Role};
 
 /// A small message overtakes the frames that the kernel has not taken, so it waits for this many at
 /// most. A peer that sends more of them, for other groups, has nothing to say to this one.
@@ -75,7 +75,7 @@ impl Core {
 impl Core {
     /// A long frame of the peer is arriving, and its heartbeats or replies wait behind it. The
     /// arriving bytes stand for them, but confirm no read and no lease.
-    pub(crate) fn peer_sending(&mut self, now_us: u64, id: u64, frame: u64) {
+    pub(crate) fn peer_sending(&mut self, now_us: u64, id: Id, frame: u64) {
         self.now_us = now_us;
         if self.is_quiescent() || self.excluded || !self.excuses_silence(id, frame) {
             return;
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Counts a long frame of the peer, and returns whether a message may still wait behind it.
-    fn excuses_silence(&mut self, id: u64, frame: u64) -> bool {
+    fn excuses_silence(&mut self, id: Id, frame: u64) -> bool {
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else {
             return false;
         };
@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// Frames wait for the link to the peer. The caller repeats this while it lasts.
-    pub(crate) fn peer_congested(&mut self, now_us: u64, id: u64) {
+    pub(crate) fn peer_congested(&mut self, now_us: u64, id: Id) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.congested_until_us = now_us + self.config.election_timeout_us;
         }

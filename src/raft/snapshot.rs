@@ -12,7 +12,7 @@ use crate::raft::membership::Memberships;
 use crate::raft::message::Outcome;
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output, Role};
 
 /// On any node.
 impl Core {
@@ -100,7 +100,7 @@ impl Core {
     pub(crate) fn snapshot_sent(
         &mut self,
         now_us: u64,
-        to: u64,
+        to: Id,
         index: u64,
         sizes: &impl EntrySizes,
     ) {
@@ -115,7 +115,7 @@ impl Core {
 
     /// A snapshot could not be sent. The next attempt follows a heartbeat reply of the peer after
     /// an election timeout.
-    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: u64) {
+    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: Id) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {
             let peer = &mut self.peers[at];
@@ -124,7 +124,7 @@ impl Core {
         }
     }
 
-    fn peer_awaiting_snapshot(&self, id: u64) -> Option<usize> {
+    fn peer_awaiting_snapshot(&self, id: Id) -> Option<usize> {
         let at = self.peers.iter().position(|peer| peer.id == id)?;
         let is_awaiting = matches!(self.peers[at].mode, Mode::Snapshot { .. });
         (self.role == Role::Leader && is_awaiting).then_some(at)

@@ -6,7 +6,7 @@
 
 use crate::raft::fitness::Delays;
 use crate::raft::progress::Progress;
-use crate::raft::{Core, Membership};
+use crate::raft::{Core, Id, Membership};
 use crate::unfit::Unfit;
 
 /// One write can take this many times as long as another on the same disk: a vote or a new segment
@@ -30,7 +30,7 @@ pub(super) struct Comparison {
     period_commit: u64,
     period_start_us: u64,
     /// A voter that could replace this leader and its stalled state machine, and since when.
-    relief: Option<(u64, u64)>,
+    relief: Option<(Id, u64)>,
     /// No further transfer for a stall before this time: each attempt pauses the proposals.
     retry_us: u64,
     /// The reason of a hand-over, until the caller has taken it.
@@ -39,7 +39,7 @@ pub(super) struct Comparison {
 
 #[derive(Debug)]
 struct Report {
-    from: u64,
+    from: Id,
     at_us: u64,
     delays: Delays,
 }
@@ -47,7 +47,7 @@ struct Report {
 /// The facts.
 impl Core {
     /// Takes a follower's report.
-    pub(crate) fn peer_delays(&mut self, now_us: u64, from: u64, delays: Delays) {
+    pub(crate) fn peer_delays(&mut self, now_us: u64, from: Id, delays: Delays) {
         let (reports, peers) = (&mut self.comparison.reports, &self.peers);
         let is_peer = |id| peers.iter().any(|peer| peer.id == id);
         reports.retain(|report| report.from != from && is_peer(report.from));
@@ -61,7 +61,7 @@ impl Core {
     }
 
     /// Says for each peer whether its release reports delays, so that its silence is a good sign.
-    pub(crate) fn set_reporting(&mut self, reports: impl Fn(u64) -> bool) {
+    pub(crate) fn set_reporting(&mut self, reports: impl Fn(Id) -> bool) {
         for peer in &mut self.peers {
             peer.reports_delays = reports(peer.id);
         }
@@ -76,12 +76,12 @@ impl Core {
         };
     }
 
-    pub(super) fn peer(&self, id: u64) -> Option<&Progress> {
+    pub(super) fn peer(&self, id: Id) -> Option<&Progress> {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
     /// The delays of this node or of a peer.
-    pub(super) fn delays_of(&self, id: u64) -> Delays {
+    pub(super) fn delays_of(&self, id: Id) -> Delays {
         if id == self.id() {
             return self.own_delays();
         }
@@ -110,7 +110,7 @@ impl Core {
 
     /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks
     /// that it needs count: those of this node, of the successor `to`, and of the fastest quorum.
-    pub(super) fn transfer_time_us(&self, to: Option<u64>) -> u64 {
+    pub(super) fn transfer_time_us(&self, to: Option<Id>) -> u64 {
         let write_us = |id| match self.comparison.reports.iter().find(|it| it.from == id) {
             _ if id == self.id() => self.own_delays().write_us,
             _ if !self.is_active(id) => u64::MAX,
@@ -143,7 +143,7 @@ impl Core {
 
 /// The questions.
 impl Core {
-    fn is_active(&self, id: u64) -> bool {
+    fn is_active(&self, id: Id) -> bool {
         self.peer(id)
             .is_some_and(|peer| peer.connected && self.is_heard(peer))
     }
@@ -155,7 +155,7 @@ impl Core {
     }
 
     /// Whether a peer's disk or state machine is stalled, beside those of this leader.
-    pub(super) fn is_stalled(&self, id: u64) -> bool {
+    pub(super) fn is_stalled(&self, id: Id) -> bool {
         self.is_stall(
             self.delays_of(id).waiting_us(),
             self.own_delays().expected_us(),
@@ -163,7 +163,7 @@ impl Core {
     }
 
     /// Whether a peer has the log, up to what was committed within about an election timeout.
-    pub(crate) fn has_caught_up(&self, id: u64) -> bool {
+    pub(crate) fn has_caught_up(&self, id: Id) -> bool {
         self.peer(id).is_some_and(|peer| {
             let goal = peer.backlog_end.max(self.comparison.aged_commit);
             self.is_heard(peer) && peer.matched >= goal.max(1)
@@ -171,7 +171,7 @@ impl Core {
     }
 
     /// Whether a peer could serve as the leader right away, about as well as this node.
-    pub(crate) fn is_fit_to_lead(&self, id: u64) -> bool {
+    pub(crate) fn is_fit_to_lead(&self, id: Id) -> bool {
         let (own_us, other) = (self.own_delays().expected_us(), self.delays_of(id));
         self.is_active(id)
             && self.has_caught_up(id)
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// Whether a node would acknowledge the next entry about as soon as this leader's disk.
-    fn can_commit(&self, id: u64) -> bool {
+    fn can_commit(&self, id: Id) -> bool {
         let own = self.own_delays();
         let is_stalled = self.is_stall(self.delays_of(id).disk_us, own.disk_us.max(own.write_us));
         id == self.id() || self.has_caught_up(id) && !is_stalled
@@ -194,7 +194,7 @@ impl Core {
 
     /// A voter of `members` that the commands would have to wait for; one that answers, if
     /// possible.
-    pub(super) fn awaited_voter(&self, members: &Membership) -> Option<u64> {
+    pub(super) fn awaited_voter(&self, members: &Membership) -> Option<Id> {
         let mut voters = members.voters.iter().copied();
         if voters.clone().all(|id| self.is_stalled(id)) {
             return voters.next();
@@ -208,19 +208,19 @@ impl Core {
     }
 
     /// Whether this leader is too new to know a connected peer's position.
-    pub(super) fn awaits_position_of(&self, id: u64) -> bool {
+    pub(super) fn awaits_position_of(&self, id: Id) -> bool {
         let is_unknown = self.peer(id).is_some_and(|peer| peer.matched == 0);
         is_unknown && self.is_connected(id) && self.comparison.aged_commit == 0
     }
 
     /// The other voters that answer.
-    pub(super) fn active_voters(&self) -> impl Iterator<Item = u64> + Clone {
+    pub(super) fn active_voters(&self) -> impl Iterator<Item = Id> + Clone {
         let ids = self.peers.iter().map(|peer| peer.id);
         ids.filter(|id| self.is_active(*id) && self.memberships.current().is_voter(*id))
     }
 
     /// A stalled voter that would lead after a transfer to `to`, because there is no other choice.
-    pub(crate) fn stalled_successor(&self, to: Option<u64>) -> Option<u64> {
+    pub(crate) fn stalled_successor(&self, to: Option<Id>) -> Option<Id> {
         let mut choices = self
             .active_voters()
             .filter(|id| to.is_none_or(|to| to == *id));
@@ -272,8 +272,8 @@ impl Core {
     }
 
     /// A voter has to be better for an election timeout: its first report may be on its way.
-    fn relieve_state_machine(&mut self, own: Delays, relief: Option<(u64, u64)>) {
-        let is_better = |id: &u64| {
+    fn relieve_state_machine(&mut self, own: Delays, relief: Option<(Id, u64)>) {
+        let is_better = |id: &Id| {
             let other = self.delays_of(*id);
             // A node that has started later has waited less, although it has more to apply.
             let is_ahead = other.apply_us == 0 || other.applied > own.applied;
@@ -284,7 +284,7 @@ impl Core {
                 && is_ahead
                 && self.is_stall(own.apply_us, other.expected_us())
         };
-        let successors: Vec<u64> = self.active_voters().filter(is_better).collect();
+        let successors: Vec<Id> = self.active_voters().filter(is_better).collect();
         let relief = relief.filter(|(id, _)| successors.contains(id));
         self.comparison.relief = relief.or(successors.first().map(|id| (*id, self.now_us)));
         let is_due = |(_, since_us)| self.now_us >= since_us + self.config.election_timeout_us;
@@ -293,7 +293,7 @@ impl Core {
         }
     }
 
-    fn try_hand_over(&mut self, successors: Vec<u64>) -> bool {
+    fn try_hand_over(&mut self, successors: Vec<Id>) -> bool {
         let has_begun = self.now_us >= self.comparison.retry_us && self.transfer_among(successors);
         if has_begun {
             self.comparison.retry_us =

@@ -29,3 +29,10 @@ mod priority;
 mod random;
 mod slow;
 mod votes;
+
+use crate::raft::Id;
+
+/// The ids of the nodes with these numbers.
+pub(super) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<Id> {
+    numbers.into_iter().map(Id).collect()
+}

@@ -6,7 +6,7 @@
 
 #[cfg(feature = "sim")]
 use crate::raft::Role;
-use crate::raft::{Core, Membership, Message};
+use crate::raft::{Core, Id, Membership, Message};
 
 /// A step of a node.
 #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "nobody reads it"))]
@@ -25,11 +25,11 @@ pub(crate) enum Step {
     /// A leader commits.
     Commit,
     Send {
-        to: u64,
+        to: Id,
         message: Message,
     },
     Receive {
-        from: u64,
+        from: Id,
         message: Message,
     },
     /// A candidate saves its vote for itself.
@@ -46,7 +46,7 @@ pub(crate) enum Step {
     },
     /// A peer needs a snapshot, which ends with entry `index` or a later one.
     SendSnapshot {
-        to: u64,
+        to: Id,
         index: u64,
     },
     ReceiveSnapshot {
@@ -61,11 +61,11 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Transition {
     pub(crate) step: Step,
-    pub(crate) id: u64,
+    pub(crate) id: Id,
     pub(crate) role: Role,
-    pub(crate) leader: Option<u64>,
+    pub(crate) leader: Option<Id>,
     pub(crate) term: u64,
-    pub(crate) vote: Option<u64>,
+    pub(crate) vote: Option<Id>,
     pub(crate) commit: u64,
     pub(crate) last: u64,
     pub(crate) members: Membership,

@@ -13,7 +13,7 @@
 
 use crate::raft::lease::LeaseRequestId;
 use crate::raft::trace::Step;
-use crate::raft::{Core, Message, Role};
+use crate::raft::{Core, Id, Message, Role};
 
 impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent
@@ -35,7 +35,7 @@ impl Core {
 
     /// The vote rule: whether the candidate `from`, whose log ends with the term and index `last`,
     /// may get the vote in `term`.
-    fn may_vote_for(&self, from: u64, term: u64, last: (u64, u64)) -> bool {
+    fn may_vote_for(&self, from: Id, term: u64, last: (u64, u64)) -> bool {
         let has_vote = match self.vote {
             _ if term > self.term => true,
             Some(candidate) => candidate == from,
@@ -46,7 +46,7 @@ impl Core {
 
     /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term
     /// before, with this last request for a lease, has asked for the election.
-    fn ignores_candidate(&self, from: u64, term: u64, ended: Option<LeaseRequestId>) -> bool {
+    fn ignores_candidate(&self, from: Id, term: u64, ended: Option<LeaseRequestId>) -> bool {
         let has_live_leader = match (self.role, ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
@@ -61,7 +61,7 @@ impl Core {
     /// a lease.
     pub(super) fn on_vote(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         pre: bool,
         last: (u64, u64),
@@ -124,7 +124,7 @@ impl Core {
     }
 
     /// Replies once the term and vote that the reply depends on are durable.
-    fn reply_to_vote(&mut self, to: u64, term: u64, pre: bool, granted: bool) {
+    fn reply_to_vote(&mut self, to: Id, term: u64, pre: bool, granted: bool) {
         let reply = Message::VoteReply { term, pre, granted };
         self.send_when_durable(self.writes.vote(), to, reply);
     }

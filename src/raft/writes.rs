@@ -18,7 +18,7 @@
 //! ended. `testdata/async_append_aba.txt` replays this.
 
 use crate::lazy_deque::LazyDeque;
-use crate::raft::Message;
+use crate::raft::{Id, Message};
 
 /// Limit on deferred messages. Further ones are dropped, as the network may drop any message: a
 /// peer that keeps sending requests while the disk is stalled costs no memory.
@@ -32,7 +32,7 @@ const MAX_DEFERRED: usize = 1024;
 )]
 pub(crate) enum Action {
     Send {
-        to: u64,
+        to: Id,
         message: Message,
     },
     /// Count the candidate's own vote and request the others.

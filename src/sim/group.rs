@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::raft::Id;
 use crate::sim::clients::Clients;
 use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::EntryRegistry;
@@ -51,9 +52,9 @@ impl SimGroup {
     /// Whether every list of voters that may be in force now, or soon, has a majority for which
     /// `counts` holds. `with`: only the lists that contain this node.
     pub(crate) fn all_quorums(&self, with: Option<u64>, counts: impl Fn(u64) -> bool) -> bool {
-        let has_majority = |voters: &[u64]| {
-            let is_concerned = with.is_none_or(|id| voters.contains(&id));
-            let count = voters.iter().filter(|id| counts(**id)).count();
+        let has_majority = |voters: &[Id]| {
+            let is_concerned = with.is_none_or(|id| voters.contains(&Id(id)));
+            let count = voters.iter().filter(|id| counts(id.0)).count();
             !is_concerned || voters.is_empty() || 2 * count > voters.len()
         };
         let members = &self.members;
@@ -64,7 +65,7 @@ impl SimGroup {
     }
 
     /// The voters in lists that the operator has sent, and that may still come into force.
-    fn sent_voters(&self) -> impl Iterator<Item = &[u64]> {
+    fn sent_voters(&self) -> impl Iterator<Item = &[Id]> {
         let (index, _) = self.members.committed(&self.leadership);
         let sent = self.operator.iter().flat_map(|operator| &operator.sent);
         let current = sent.filter(move |(expected, _)| *expected >= index);
@@ -74,6 +75,7 @@ impl SimGroup {
     /// Whether a node is a member now, or may be soon.
     pub(crate) fn may_be_member(&self, id: u64) -> bool {
         let mut known = self.members.possible(&self.leadership);
-        known.any(|one| one.has(id)) || self.sent_voters().any(|voters| voters.contains(&id))
+        known.any(|one| one.has(Id(id)))
+            || self.sent_voters().any(|voters| voters.contains(&Id(id)))
     }
 }

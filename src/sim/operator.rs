@@ -11,6 +11,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::error::{ChangeError, ResetError, TransferError};
+use crate::raft::Id;
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::sim::plan::OperatorPlan;
@@ -183,7 +184,7 @@ pub(crate) struct Operator {
     /// Voters of lists that were sent, each with the index of the members that it was to replace.
     /// The list may come into force as long as these are the members, also if the operator has no
     /// answer any more.
-    pub(crate) sent: Vec<(Index, Vec<u64>)>,
+    pub(crate) sent: Vec<(Index, Vec<Id>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,
     /// A survivor has lacked the seats, and so all data of its group.

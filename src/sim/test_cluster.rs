@@ -15,6 +15,7 @@ use storage::medium::memory::Loss;
 use crate::config::group::GroupConfig;
 use crate::error::ChangeError;
 use crate::node::Node;
+use crate::raft::Id;
 use crate::request::own_thread::{Current, Entered};
 use crate::sim::MAX_GROUPS;
 use crate::sim::invariants::Violation;
@@ -230,12 +231,12 @@ impl TestCluster {
                 let Some(process) = connected(*id).filter(|_| role == Role::Leader) else {
                     return false;
                 };
-                let follows = |voter: &&u64| {
-                    let is_linked = !cut_links.contains(&(*id, **voter))
-                        && !cut_links.contains(&(**voter, *id));
+                let follows = |&&Id(voter): &&Id| {
+                    let is_linked =
+                        !cut_links.contains(&(*id, voter)) && !cut_links.contains(&(voter, *id));
                     is_linked
-                        && connected(**voter).and_then(|it| it.shared.leader())
-                            == Some(NodeId(*id as u32))
+                        && connected(voter).and_then(|it| it.shared.leader())
+                            == Some(NodeId::from_wide(*id))
                 };
                 let voters = &process.stages.consensus.core().membership().1.voters;
                 let has_seats = !process.shared.life_cycle.flags().is_tentative;
@@ -243,7 +244,7 @@ impl TestCluster {
             };
             (1..=is_cut.len() as u64)
                 .find(leads)
-                .map(|id| NodeId(id as u32))
+                .map(|id| NodeId::from_wide(id))
         })
     }
 

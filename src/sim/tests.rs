@@ -13,7 +13,7 @@ use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::shared::Shared;
 use crate::life_cycle::Directory;
-use crate::raft::{Membership, Message};
+use crate::raft::{Id, Membership, Message};
 use crate::sim::driver::Embedder;
 use crate::sim::invariants::bounds;
 use crate::sim::invariants::leadership::{Leadership, LogCopy};
@@ -209,7 +209,7 @@ fn a_commit_needs_a_quorum_of_durable_logs_and_the_leaders_own_term() {
             log(model, follower_durable),
             log(&empty, 0),
         ];
-        let members = Membership::of_voters(vec![1, 2, 3]);
+        let members = Membership::of_voters([1, 2, 3].map(Id).into());
         check_of(Leadership::default().on_commit((0, term), last, &logs, &[&members]))
     };
     assert_eq!(commit(last, last, term), "nothing");

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::raft::{Append, Membership, Message, Outcome, Role, Step, Transition};
+use crate::raft::{Append, Id, Membership, Message, Outcome, Role, Step, Transition};
 
 /// Simulated time begins at this second. All time stamps are equally long, so lines can be sorted
 /// as text.
@@ -45,7 +45,7 @@ pub(super) fn line(stamp: Stamp, group: usize, transition: &Transition) -> Optio
         Role::Candidate => "StateCandidate",
         Role::Follower | Role::PreCandidate | Role::Learner => "StateFollower",
     };
-    let (vote, conf) = (vote.unwrap_or(0), Ids(&members.voters));
+    let (vote, conf) = (vote.unwrap_or(Id(0)), Ids(&members.voters));
     let outgoing = Ids(&members.outgoing);
     let Event { name, details } = event;
     Some(format!(
@@ -85,7 +85,7 @@ impl Event {
             let votes = members.voters.contains(&id);
             (votes, members.learners.contains(&id))
         };
-        let all: BTreeSet<u64> = now.members().chain(next.members()).collect();
+        let all: BTreeSet<Id> = now.members().chain(next.members()).collect();
         let changes = all.into_iter().filter_map(|id| {
             let next = kind(next, id);
             let action = match next {
@@ -133,7 +133,7 @@ struct TracedMessage {
 
 impl TracedMessage {
     fn of(transition: &Transition) -> Option<Self> {
-        let (own, term) = (transition.id, transition.term);
+        let (own, term) = (transition.id.0, transition.term);
         // What a node saves counts like the reply of a peer, once it is durable.
         let to_itself = |is_sent, kind, index| Self {
             is_sent,
@@ -148,11 +148,11 @@ impl TracedMessage {
             Step::Send { to, message } => Self {
                 is_sent: true,
                 from: own,
-                to,
+                to: to.0,
                 ..Self::of_message(&message)?
             },
             Step::Receive { from, message } => Self {
-                from,
+                from: from.0,
                 to: own,
                 ..Self::of_message(&message)?
             },
@@ -161,12 +161,12 @@ impl TracedMessage {
             Step::SaveOwnEntries { last } => to_itself(true, "MsgAppResp", last),
             Step::CountOwnEntries { last } => to_itself(false, "MsgAppResp", last),
             Step::SendSnapshot { to, index } => Self {
-                to,
+                to: to.0,
                 entries: index,
                 ..to_itself(true, "MsgSnap", 0)
             },
             Step::ReceiveSnapshot { index } => Self {
-                from: transition.leader.unwrap_or(0),
+                from: transition.leader.map_or(0, |id| id.0),
                 entries: index,
                 ..to_itself(false, "MsgSnap", 0)
             },
@@ -281,7 +281,7 @@ impl TracedMessage {
 }
 
 /// Ids as a list of strings.
-struct Ids<'a>(&'a [u64]);
+struct Ids<'a>(&'a [Id]);
 
 impl fmt::Display for Ids<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

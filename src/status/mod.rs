@@ -457,7 +457,7 @@ impl Exclusion {
             _ => (ExclusionCause::FoundedOver, 0),
         };
         Self {
-            by: (exclusion.by != 0).then_some(NodeId(exclusion.by as u32)),
+            by: (exclusion.by != 0).then_some(NodeId::from_wide(exclusion.by)),
             known_incarnation,
             incarnation: exclusion.incarnation,
             cause,

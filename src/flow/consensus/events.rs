@@ -8,6 +8,7 @@
 use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
 use crate::flow::life_cycle::controller::Event;
+use crate::raft::Id;
 use crate::types::NodeId;
 
 /// The leader that the node follows, or its own leadership.
@@ -21,7 +22,7 @@ pub(super) struct EventRecorder {
     writer: EventWriter,
     leadership: Option<Leadership>,
     /// The target of the transfer in progress, as of `Core::transfer_target`.
-    transfer: Option<Option<u64>>,
+    transfer: Option<Option<Id>>,
     /// Committed members are reported up to this index. Whether the last ones include this node.
     members: u64,
     is_member: bool,
@@ -124,7 +125,7 @@ impl Engine {
         let leadership = match (self.core.is_leader(), self.core.leader()) {
             (true, _) => Some(Leadership::Own { term }),
             (false, Some(leader)) => Some(Leadership::Of {
-                leader: NodeId(leader as u32),
+                leader: leader.node_id(),
                 term,
             }),
             (false, None) => None,
@@ -138,7 +139,7 @@ impl Engine {
         if transfer != self.events.transfer {
             self.events.transfer = transfer;
             if let Some(to) = transfer {
-                let (term, to) = (self.core.term(), to.map(|to| NodeId(to as u32)));
+                let (term, to) = (self.core.term(), to.map(Id::node_id));
                 let (is_named, to) = (to.is_some(), to.unwrap_or(self.shared.id));
                 let record = Record::TransfersLeadership { term, to, is_named };
                 self.events.record(record);
@@ -200,7 +201,7 @@ impl Engine {
         } = self;
         let (writer, members) = (&mut events.writer, core.membership().1);
         events.peers.retain_mut(|peer| {
-            let id = NodeId(peer.id as u32);
+            let id = NodeId::from_wide(peer.id);
             let is_up = met.is_up(peer.id);
             if std::mem::take(&mut peer.was_lost) && peer.is_reported {
                 (peer.is_reported, peer.has_caught_up) = (false, false);
@@ -210,8 +211,8 @@ impl Engine {
                 peer.is_reported = true;
                 writer.publish(Record::PeerUp { peer: id });
             }
-            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(peer.id);
-            if is_behind && is_up && core.has_caught_up(peer.id) {
+            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(Id(peer.id));
+            if is_behind && is_up && core.has_caught_up(Id(peer.id)) {
                 peer.has_caught_up = true;
                 writer.publish(Record::CaughtUp { peer: id });
             }

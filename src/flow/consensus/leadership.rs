@@ -10,7 +10,7 @@ use crate::error::TransferError;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
-use crate::raft::TransferRefused;
+use crate::raft::{Id, TransferRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
@@ -42,7 +42,7 @@ impl Engine {
         }
         let to = self.with_payload(slot, |bytes| bytes.try_into().map(u64::from_le_bytes));
         let to = to.expect("this process has encoded it");
-        let to = Some(NodeId(to as u32)).filter(|to| to.0 > 0);
+        let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
         let token = Token(slot.token);
         if self.core.is_leader() && to == Some(self.shared.id) {
             self.core.keep_leadership(); // It leads already.
@@ -51,12 +51,12 @@ impl Engine {
             return Take::Taken;
         }
         self.finish_transfer(); // Of an earlier request.
-        if let Some(id) = self.core.stalled_successor(to.map(|to| to.0.into())) {
-            let node = NodeId(id as u32);
+        if let Some(id) = self.core.stalled_successor(to.map(Id::from)) {
+            let node = id.node_id();
             self.answer_transfer(token, Err(TransferError::Stalled { node }));
             return Take::Taken;
         }
-        match self.core.transfer(now_us, to.map(|to| to.0.into())) {
+        match self.core.transfer(now_us, to.map(Id::from)) {
             Ok(()) => {
                 if by_request {
                     self.core.mark_transfer_as_requested();
@@ -75,7 +75,7 @@ impl Engine {
     fn why_not(&self, refused: TransferRefused, to: Option<NodeId>) -> TransferError {
         match refused {
             TransferRefused::NotLeader => TransferError::NotLeader {
-                leader: self.core.leader().map(|leader| NodeId(leader as u32)),
+                leader: self.core.leader().map(Id::node_id),
             },
             TransferRefused::InProgress => TransferError::InProgress,
             TransferRefused::NotVoter => TransferError::NotVoter {
@@ -91,7 +91,7 @@ impl Engine {
             return;
         };
         let outcome = match self.core.leader() {
-            Some(leader) if self.core.term() > term => Ok(NodeId(leader as u32)),
+            Some(leader) if self.core.term() > term => Ok(leader.node_id()),
             Some(_) if self.core.is_leader() && !self.core.is_transferring() => {
                 Err(TransferError::NotElected)
             }

@@ -17,6 +17,7 @@ use crate::flow::life_cycle::controller::{
 use crate::flow::members::{Own, ids_of, open_seats};
 use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
+use crate::raft::Id;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::level::Level;
@@ -61,7 +62,7 @@ impl Engine {
         call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T,
     ) -> T {
         let (core, shared) = (&self.core, &self.shared);
-        let is_in_force = core.membership().1.has(self.life_cycle.own().id);
+        let is_in_force = core.membership().1.has(Id(self.life_cycle.own().id));
         let facts = Facts {
             ids: shared.ids(),
             timeouts: Timeouts {
@@ -72,7 +73,7 @@ impl Engine {
             members: self.membership(),
             last_index: core.last_index(),
             commit: core.commit(),
-            leader: core.leader(),
+            leader: core.leader().map(|id| id.0),
             leads: core.is_leader(),
             votes: core.votes(),
             is_member: is_in_force && !core.is_excluded() && !shared.is_removed(),
@@ -82,8 +83,8 @@ impl Engine {
             met: &self.met,
             levels: &shared.levels,
             published: &shared.life_cycle,
-            has_caught_up: &|id| core.has_caught_up(id),
-            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == id),
+            has_caught_up: &|id| core.has_caught_up(Id(id)),
+            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == Id(id)),
             is_refused: &|id| {
                 let shown = shared.report.refusals.shown(shared.clock.now_us());
                 shown.iter().any(|one| u64::from(one.peer.0) == id)
@@ -135,7 +136,7 @@ impl Engine {
                 changed.err().map(Outcome::ChangeImpossible)
             }
             Some(Action::TransferLeadership { to }) => {
-                let has_begun = self.core.transfer(now_us, Some(to)).is_ok();
+                let has_begun = self.core.transfer(now_us, Some(Id(to))).is_ok();
                 self.act(now_us, None);
                 has_begun.then_some(Outcome::TransferBegun)
             }

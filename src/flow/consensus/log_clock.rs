@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::BulkMessage;
-use crate::raft::Message;
+use crate::raft::{Id, Message};
 use crate::types::NodeId;
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
@@ -106,7 +106,7 @@ impl Engine {
     pub(super) fn first_stamp(&mut self) -> u64 {
         let wall_us = self.shared.clock.unix_us();
         let (_, members) = self.core.membership();
-        let is_voter = |peer| members.is_voter(peer);
+        let is_voter = |peer| members.is_voter(Id(peer));
         self.log_clock
             .lead(self.shared.clock.now_us(), wall_us, is_voter);
         self.steer(wall_us)
@@ -132,7 +132,7 @@ impl Engine {
         if !self.log_clock.observe(now_us, stamp_us)
             && let Some(leader) = self.core.leader()
         {
-            self.ask_for_time_again(now_us, leader);
+            self.ask_for_time_again(now_us, leader.0);
         }
     }
 
@@ -153,7 +153,7 @@ impl Engine {
             // This node may be about to lead. The answer takes one round trip, and the votes take
             // flushes too.
             self.ask_for_time(now_us, peer);
-        } else if self.log_clock.reference.is_none() || self.core.leader() == Some(peer) {
+        } else if self.log_clock.reference.is_none() || self.core.leader() == Some(Id(peer)) {
             self.ask_for_time_again(now_us, peer);
         }
     }
@@ -200,19 +200,19 @@ impl Engine {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
                 let counts = match (reference, self.core.leader()) {
                     (None, _) => true,
-                    (Some(_), Some(leader)) => leader == peer,
+                    (Some(_), Some(leader)) => leader == Id(peer),
                     // A clock that has missed a pause is behind, so the later of two references is
                     // the better one.
                     (Some(own), None) => own.at(now_us).saturating_add(TOLERANCE_US) < log_us,
                 };
                 if counts && round_trip_us <= now_us {
                     self.log_clock.set(now_us, wall_us, log_us, round_trip_us);
-                    self.log_clock.is_confirmed |= self.core.leader() == Some(peer);
+                    self.log_clock.is_confirmed |= self.core.leader() == Some(Id(peer));
                 }
             }
             (TimeMessage::WallClock { token, wall_us }, None) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
-                if self.core.membership().1.is_voter(peer) && round_trip_us <= now_us {
+                if self.core.membership().1.is_voter(Id(peer)) && round_trip_us <= now_us {
                     self.log_clock
                         .note_wall_clock(now_us, peer, wall_us, round_trip_us);
                 }

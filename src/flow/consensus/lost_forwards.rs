@@ -4,6 +4,7 @@
 //! their callers learn that the outcome is unknown, long before their own timeout.
 
 use crate::flow::consensus::Engine;
+use crate::raft::Id;
 
 /// The proposals that were forwarded in `term` before `before_us`. They are given up unless
 /// answered by `due_us`.
@@ -17,7 +18,7 @@ pub(super) struct LostForwards {
 impl Engine {
     /// The connection to a peer has ended.
     pub(super) fn note_lost_forwards(&mut self, now_us: u64, peer: u64) {
-        if self.core.is_leader() || self.core.leader() != Some(peer) {
+        if self.core.is_leader() || self.core.leader() != Some(Id(peer)) {
             return;
         }
         let term = self.core.term();

@@ -14,7 +14,7 @@ use crate::flow::consensus::Engine;
 use crate::flow::life_cycle::controller::Event;
 use crate::flow::members::{ids_of, open_seats, with_roles};
 use crate::flow::rings::{ApplyEvent, Proposal};
-use crate::raft::{self, ChangeRefused};
+use crate::raft::{self, ChangeRefused, Id};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
@@ -158,10 +158,10 @@ impl Engine {
         let next = planned.map_err(|refused| self.refusal(refused))?;
         self.check_versions(target)?;
         // The log has to tell which directory votes.
-        if let Some(&id) = next.voters.iter().find(|id| self.met.get(**id).is_none()) {
+        if let Some(&id) = next.voters.iter().find(|id| self.met.get(id.0).is_none()) {
             let (_, current) = self.core.membership();
             if !current.is_voter(id) {
-                let node = NodeId(id as u32);
+                let node = id.node_id();
                 return Err(ChangeError::NotCaughtUp { node });
             }
         }
@@ -171,9 +171,10 @@ impl Engine {
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
         // If this leader failed in the joint step, such voters could elect no other, and so never
         // fill their open seats.
-        let open = Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(id)));
+        let open =
+            Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(&Id(*id))));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
-            let node = NodeId(open[0] as u32);
+            let node = NodeId::from_wide(open[0]);
             return Err(ChangeError::NotCaughtUp { node });
         }
         let term = self.core.term();
@@ -190,16 +191,14 @@ impl Engine {
     fn refusal(&self, refused: ChangeRefused) -> ChangeError {
         match refused {
             ChangeRefused::NotLeader => ChangeError::NotLeader {
-                leader: self.core.leader().map(|leader| NodeId(leader as u32)),
+                leader: self.core.leader().map(Id::node_id),
             },
             ChangeRefused::InProgress => ChangeError::InProgress,
             ChangeRefused::Unexpected { .. } => ChangeError::Outdated {
                 current: public_index(&self.membership()),
             },
             ChangeRefused::NoVoter => ChangeError::Invalid("no member would vote".into()),
-            ChangeRefused::NotCaughtUp { id } => ChangeError::NotCaughtUp {
-                node: NodeId(id as u32),
-            },
+            ChangeRefused::NotCaughtUp { id } => ChangeError::NotCaughtUp { node: id.node_id() },
             ChangeRefused::NothingToTakeBack => ChangeError::NothingToTakeBack,
         }
     }

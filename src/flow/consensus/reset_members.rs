@@ -31,7 +31,6 @@ use crate::flow::rings::{BulkMessage, Order};
 use crate::raft::ResetRefused;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
-use crate::types::NodeId;
 
 impl Engine {
     /// Takes the request to go on alone.
@@ -88,7 +87,7 @@ impl Engine {
         let checked = self.core.check_reset(now_us);
         checked.map_err(|refused| match refused {
             ResetRefused::HasLeader { leader } => ResetError::HasLeader {
-                leader: NodeId(leader as u32),
+                leader: leader.node_id(),
             },
             ResetRefused::NotMember => ResetError::NotMember,
             ResetRefused::DataLoss => ResetError::DataLoss,

@@ -15,6 +15,7 @@
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::LogOperation;
+use crate::raft::Id;
 use crate::types::Index;
 
 /// How often a log that is held back is compacted further.
@@ -177,8 +178,8 @@ impl Engine {
         let stuck_us = STUCK_TIMEOUTS * self.limits.election_timeout_us;
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
-            let peer = core.peers().find(|peer| peer.0 == follower.id);
-            let Some((peer, matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
+            let peer = core.peers().find(|peer| peer.0 == Id(follower.id));
+            let Some((Id(peer), matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
                 return false;
             };
             if follower.after < matched {

@@ -8,7 +8,7 @@ use storage::{Dir, Membership, Recovered};
 use crate::config::Config;
 use crate::flow::context::Context;
 use crate::flow::members::Own;
-use crate::raft::{self, Core};
+use crate::raft::{self, Core, Id};
 use crate::util::clock::micros;
 
 /// The minimum time for which a new cluster waits for all of its members before a majority elects a
@@ -56,7 +56,7 @@ fn founding_wait(config: &Config) -> Duration {
 
 fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::CoreConfig {
     raft::CoreConfig {
-        id: u64::from(config.host.id.0),
+        id: config.host.id.into(),
         election_timeout_us: micros(config.group.election_timeout),
         fail_back_us: micros(config.group.fail_back),
         heartbeat_us: micros(config.group.heartbeat_interval()),
@@ -86,7 +86,7 @@ fn initial_state(
     let own = Own::of(recovered);
     raft::InitialState {
         term: recovered.vote.term,
-        vote: recovered.vote.voted_for,
+        vote: recovered.vote.voted_for.map(Id),
         base_index: recovered.first_index - 1,
         base_term: recovered.prev_term,
         term_spans: recovered.term_runs.clone(),
@@ -171,7 +171,7 @@ mod tests {
         };
         assert!(append.spans.push(2, 2), "there is room for one");
         let sizes = LogSizes::new(log.reader(), Watermarks::default(), 2);
-        core.receive(0, 1, &Message::Append(append), &[], &sizes);
+        core.receive(0, Id(1), &Message::Append(append), &[], &sizes);
         assert_eq!(core.membership(), (0, &raft::Membership::default()));
     }
 }

@@ -47,7 +47,7 @@ impl Engine {
         let newest = announced
             .map(|(version, _)| version)
             .fold(own.newest, u16::max);
-        own.set_lacking((common < newest).then_some((NodeId(member as u32), newest)));
+        own.set_lacking((common < newest).then_some((NodeId::from_wide(member), newest)));
         let in_log = self.version_in_log();
         self.versions = LeaderVersions { common, in_log };
     }
@@ -91,7 +91,7 @@ impl Engine {
         let Some(refused) = target.members().iter().find(is_refused) else {
             return Ok(());
         };
-        let node = NodeId(refused.id as u32);
+        let node = NodeId::from_wide(refused.id);
         Err(ChangeError::TooOld { node, version })
     }
 

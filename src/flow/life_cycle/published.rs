@@ -151,7 +151,7 @@ impl PublishedLifeCycle {
     }
 
     pub(crate) fn listed(&self) -> Vec<Member> {
-        let member = |(id, addr): &(u64, String)| Member::voter(NodeId(*id as u32), addr);
+        let member = |(id, addr): &(u64, String)| Member::voter(NodeId::from_wide(*id), addr);
         self.listed.lock().iter().map(member).collect()
     }
 

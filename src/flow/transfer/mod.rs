@@ -345,7 +345,7 @@ impl<D: Dir> Tools<D> {
 fn status(peer: u64, id: SnapshotId, (from, to): (u64, u64), took_us: u64) -> TransferStatus {
     let moved = u128::from(to.saturating_sub(from)) * 1_000_000;
     TransferStatus {
-        peer: NodeId(peer as u32),
+        peer: NodeId::from_wide(peer),
         index: id.index,
         bytes: to,
         of_bytes: id.bytes,

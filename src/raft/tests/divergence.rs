@@ -3,7 +3,8 @@
 
 use super::exact::NoSizes;
 use super::heal::{initial, outputs, started};
-use crate::raft::{Append, Core, InitialState, Membership, Message, Outcome, Output, Role};
+use crate::raft::tests::ids;
+use crate::raft::{Append, Core, Id, InitialState, Membership, Message, Outcome, Output, Role};
 
 /// Node 1 of three, with the entries 1 to `last` of term 1.
 fn with_log(last: u64, committed: u64) -> Core {
@@ -17,7 +18,7 @@ fn with_log(last: u64, committed: u64) -> Core {
 }
 
 fn receive(core: &mut Core, message: Message) -> Vec<Output> {
-    core.receive(1, 2, &message, &[], &NoSizes);
+    core.receive(1, Id(2), &message, &[], &NoSizes);
     outputs(core)
 }
 
@@ -58,7 +59,10 @@ fn a_node_stops_whose_committed_entry_conflicts_with_its_leaders() {
         let mut core = with_log(5, 5);
         let outputs = receive(&mut core, message);
         assert!(
-            outputs.contains(&Output::Diverged { leader: 2, index }),
+            outputs.contains(&Output::Diverged {
+                leader: Id(2),
+                index
+            }),
             "{outputs:?}"
         );
         assert!(core.is_excluded() && !replies(&outputs));
@@ -96,7 +100,7 @@ fn a_restarted_node_compares_a_snapshot_with_its_stored_commit_index() {
     for (term, is_excluded, commit) in [(3, true, 0), (1, false, 3)] {
         let mut core = restarted();
         receive(&mut core, heartbeat(3, 0));
-        core.snapshot_received(1, 3, term, (0, Membership::of_voters(vec![1, 2, 3])));
+        core.snapshot_received(1, 3, term, (0, Membership::of_voters(ids([1, 2, 3]))));
         assert_eq!((core.is_excluded(), core.commit()), (is_excluded, commit));
         assert_eq!(core.last_index(), 5);
     }
@@ -116,7 +120,7 @@ fn a_node_stops_whose_leader_has_only_the_front_of_a_record() {
     }
     for (prev, stops) in [(2, false), (3, true), (4, true), (5, false)] {
         let mut core = with_log(5, 1);
-        core.receive(1, 2, &append((prev, 1), 9, 1), &[], &WithRun);
+        core.receive(1, Id(2), &append((prev, 1), 9, 1), &[], &WithRun);
         assert_eq!(
             (core.is_excluded(), core.last_index()),
             (stops, if stops { 5 } else { 9 })
@@ -136,7 +140,7 @@ fn a_compacted_entry_conflicts_with_one_of_a_later_term() {
 fn a_snapshot_can_conflict_too() {
     let mut core = with_log(5, 5);
     receive(&mut core, heartbeat(3, 0));
-    core.snapshot_received(1, 4, 3, (0, Membership::of_voters(vec![1, 2, 3])));
+    core.snapshot_received(1, 4, 3, (0, Membership::of_voters(ids([1, 2, 3]))));
     assert!(core.is_excluded());
 }
 
@@ -145,7 +149,7 @@ fn a_snapshot_replaces_a_longer_log_only_if_the_terms_differ() {
     for (term, last_index) in [(3, 4), (1, 5)] {
         let mut core = with_log(5, 2);
         receive(&mut core, heartbeat(3, 0));
-        core.snapshot_received(1, 4, term, (0, Membership::of_voters(vec![1, 2, 3])));
+        core.snapshot_received(1, 4, term, (0, Membership::of_voters(ids([1, 2, 3]))));
         assert_eq!((core.is_excluded(), core.last_index()), (false, last_index));
     }
 }
@@ -198,7 +202,7 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
         outcome,
     };
     receive(&mut core, reply(Outcome::Matched { index: 6 }));
-    core.peer_up(1, 2, &NoSizes);
+    core.peer_up(1, Id(2), &NoSizes);
     let conflict = Outcome::Conflict {
         prev: 6,
         hint_index: 3,
@@ -206,7 +210,10 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
     };
     let (id, acknowledged) = (2, 6);
     assert!(
-        receive(&mut core, reply(conflict)).contains(&Output::FollowerLost { id, acknowledged })
+        receive(&mut core, reply(conflict)).contains(&Output::FollowerLost {
+            id: Id(id),
+            acknowledged
+        })
     );
     let matched = core.peers().next().map(|peer| peer.1);
     assert_eq!(matched, Some(0), "nothing that it had acknowledged counts");
@@ -258,6 +265,6 @@ fn a_leader_stops_whose_term_is_led_by_a_voter_that_it_does_not_know() {
             round,
         },
     );
-    let is_verdict = |output: &Output| matches!(output, Output::Diverged { leader: 2, .. });
+    let is_verdict = |output: &Output| matches!(output, Output::Diverged { leader: Id(2), .. });
     assert!(core.is_excluded() && found.iter().any(is_verdict));
 }

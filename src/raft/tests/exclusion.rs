@@ -3,7 +3,8 @@
 use super::cluster::config;
 use super::exact::NoSizes;
 use crate::raft::message::Spans;
-use crate::raft::{Append, Core, InitialState, Membership, Message, Output, Role};
+use crate::raft::tests::ids;
+use crate::raft::{Append, Core, Id, InitialState, Membership, Message, Output, Role};
 
 fn initial(term: u64, excluded: bool) -> InitialState {
     InitialState {
@@ -18,14 +19,14 @@ fn initial(term: u64, excluded: bool) -> InitialState {
         data_loss: None,
         excluded,
         has_met_nobody: false,
-        memberships: vec![(0, Membership::of_voters(vec![1, 2, 3]))],
+        memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     }
 }
 
 /// Node 1 of three.
 fn started(initial: InitialState, founding_wait_us: u64) -> Core {
     let mut config = config();
-    (config.id, config.founding_wait_us) = (1, founding_wait_us);
+    (config.id, config.founding_wait_us) = (Id(1), founding_wait_us);
     Core::new(config, initial, 0)
 }
 
@@ -34,7 +35,7 @@ fn sent(core: &mut Core, now_us: u64) -> Vec<(u64, Message)> {
     let mut sent = Vec::new();
     while let Some(output) = core.pop_output() {
         match output {
-            Output::Send { to, message } => sent.push((to, message)),
+            Output::Send { to, message } => sent.push((to.0, message)),
             Output::SaveVote { write, .. } | Output::AppendTermStart { write, .. } => {
                 core.persisted(now_us, write, &NoSizes);
             }
@@ -45,7 +46,7 @@ fn sent(core: &mut Core, now_us: u64) -> Vec<(u64, Message)> {
 }
 
 fn receive(core: &mut Core, now_us: u64, from: u64, message: Message) -> Vec<(u64, Message)> {
-    core.receive(now_us, from, &message, &[], &NoSizes);
+    core.receive(now_us, Id(from), &message, &[], &NoSizes);
     sent(core, now_us)
 }
 
@@ -78,7 +79,7 @@ fn heartbeat(term: u64) -> Message {
 /// Elects node 1 with the vote of node 2.
 fn elect(core: &mut Core, now_us: u64) {
     for id in [2, 3] {
-        core.peer_up(1, id, &NoSizes);
+        core.peer_up(1, Id(id), &NoSizes);
     }
     core.tick(now_us, &NoSizes);
     sent(core, now_us);
@@ -119,10 +120,10 @@ fn takes_no_part(core: &mut Core, from_us: u64) {
         assert_eq!(receive(core, now_us, 2, message), [], "to {message}");
     }
     for id in [2, 3] {
-        core.peer_up(now_us, id, &NoSizes);
-        core.peer_down(now_us, id);
+        core.peer_up(now_us, Id(id), &NoSizes);
+        core.peer_down(now_us, Id(id));
     }
-    core.snapshot_received(now_us, 100, 8, (0, Membership::of_voters(vec![1, 2, 3])));
+    core.snapshot_received(now_us, 100, 8, (0, Membership::of_voters(ids([1, 2, 3]))));
     assert_eq!(sent(core, now_us), []);
     assert_eq!((core.role(), core.leader()), (Role::Follower, None));
     assert_eq!((core.term(), core.commit()), (term, 0));
@@ -159,16 +160,16 @@ fn a_directory_made_from_a_backup_may_be_the_wrong_one() {
 #[test]
 fn the_vote_of_an_empty_voter_counts_only_if_all_voters_agree() {
     let (mut core, now_us) = (started(initial(0, false), 0), 1_000_000);
-    core.set_empty_voter(0, 2, true, true);
+    core.set_empty_voter(0, Id(2), true, true);
     core.tick(now_us, &NoSizes);
     for (pre, before) in [(true, Role::PreCandidate), (false, Role::Candidate)] {
         receive(&mut core, now_us, 2, grant(1, pre));
         assert_eq!(core.role(), before);
         receive(&mut core, now_us, 3, grant(1, pre));
     }
-    core.set_empty_voter(now_us, 2, true, false);
+    core.set_empty_voter(now_us, Id(2), true, false);
     assert_eq!(core.role(), Role::Leader);
-    core.set_empty_voter(now_us, 2, true, true);
+    core.set_empty_voter(now_us, Id(2), true, true);
     assert_eq!(
         core.role(),
         Role::Follower,
@@ -179,7 +180,7 @@ fn the_vote_of_an_empty_voter_counts_only_if_all_voters_agree() {
 /// Otherwise former members would claim a leader, and could stop a group that has their seats.
 #[test]
 fn a_learner_forgets_a_leader_that_it_hears_no_more() {
-    let memberships = vec![(0, Membership::of_voters(vec![2, 3]))];
+    let memberships = vec![(0, Membership::of_voters(ids([2, 3])))];
     let mut core = started(
         InitialState {
             memberships,
@@ -188,7 +189,7 @@ fn a_learner_forgets_a_leader_that_it_hears_no_more() {
         0,
     );
     receive(&mut core, 1, 2, heartbeat(1));
-    assert_eq!((core.role(), core.leader()), (Role::Learner, Some(2)));
+    assert_eq!((core.role(), core.leader()), (Role::Learner, Some(Id(2))));
     core.tick(core.next_deadline(), &NoSizes);
     assert_eq!(core.leader(), None);
 }
@@ -212,7 +213,7 @@ fn an_excluded_leader_steps_down_and_takes_no_part() {
 fn an_excluded_follower_or_candidate_takes_no_part() {
     let mut core = started(initial(0, false), 0);
     receive(&mut core, 10, 2, heartbeat(5));
-    assert_eq!(core.leader(), Some(2));
+    assert_eq!(core.leader(), Some(Id(2)));
     core.exclude(20);
     sent(&mut core, 20);
     takes_no_part(&mut core, 20);
@@ -228,7 +229,7 @@ fn an_excluded_follower_or_candidate_takes_no_part() {
 #[test]
 fn an_excluded_node_drops_messages_that_wait_for_its_disk() {
     let mut core = started(initial(0, false), 0);
-    core.receive(10, 2, &vote(3, false), &[], &NoSizes);
+    core.receive(10, Id(2), &vote(3, false), &[], &NoSizes);
     let write = match core.pop_output() {
         Some(Output::SaveVote { write, .. }) => write,
         other => panic!("{other:?} before the vote is saved"),
@@ -248,14 +249,14 @@ fn a_node_without_a_term_waits_for_its_peers() {
     const WAIT: u64 = 5_000_000;
     // It waits for a connection to all of them.
     let mut core = started(initial(0, false), WAIT);
-    core.peer_up(1, 2, &NoSizes);
+    core.peer_up(1, Id(2), &NoSizes);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(sent(&mut core, 1_000_000), []);
     for pre in [true, false] {
         assert_eq!(receive(&mut core, 1_000_000, 2, vote(1, pre)), []);
     }
     assert_eq!((core.role(), core.term()), (Role::Follower, 0));
-    core.peer_up(1_000_000, 3, &NoSizes);
+    core.peer_up(1_000_000, Id(3), &NoSizes);
     assert_eq!(receive(&mut core, 1_000_000, 2, vote(1, true)), []);
     assert_ne!(receive(&mut core, 1_025_000, 2, vote(1, true)), []);
     elect(&mut core, 2_000_000);
@@ -276,7 +277,7 @@ fn a_node_without_a_term_waits_for_its_peers() {
     // It follows a leader at once.
     let mut core = started(initial(0, false), WAIT);
     assert_ne!(receive(&mut core, 10, 3, heartbeat(2)), []);
-    assert_eq!((core.leader(), core.term()), (Some(3), 2));
+    assert_eq!((core.leader(), core.term()), (Some(Id(3)), 2));
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(3, true)), []);
 }
 
@@ -285,9 +286,9 @@ fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
     let mut core = started(initial(0, false), 0);
     core.exclude(1);
     core.wait_to_join(2);
-    core.peer_down(3, 2);
-    core.peer_up(4, 2, &NoSizes);
-    assert!(core.is_connected(2));
+    core.peer_down(3, Id(2));
+    core.peer_up(4, Id(2), &NoSizes);
+    assert!(core.is_connected(Id(2)));
     receive(&mut core, 5, 2, heartbeat(1));
     assert!(core.has_live_leader(), "its heartbeats are signs of life");
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, Envelope, config};
-use crate::raft::{ChangeRefused, CoreConfig, Membership, Sample};
+use crate::raft::tests::ids;
+use crate::raft::{ChangeRefused, CoreConfig, Id, Membership, Sample};
 use crate::unfit::Unfit;
 
 /// The election timeout of [`config`].
@@ -40,8 +41,8 @@ impl Group {
     /// Three voters under load, of which the first leads.
     fn new(priorities: &[(u64, u16)]) -> Self {
         let members = Membership {
-            priorities: priorities.to_vec(),
-            ..Membership::of_voters(vec![1, 2, 3])
+            priorities: priorities.iter().map(|&(id, it)| (Id(id), it)).collect(),
+            ..Membership::of_voters(ids([1, 2, 3]))
         };
         let config = CoreConfig {
             quiesce_after_us: 2 * TIMEOUT_US,
@@ -87,8 +88,11 @@ impl Group {
     }
 
     fn keep_voters(&mut self, ids: &[u64]) -> Result<(), ChangeRefused> {
-        self.cluster
-            .change(1, &Membership::of_voters(ids.to_vec()), None)
+        self.cluster.change(
+            1,
+            &Membership::of_voters(ids.iter().copied().map(Id).collect()),
+            None,
+        )
     }
 
     /// Transfers the leadership of node 1 to any voter, and returns the next leader.
@@ -174,8 +178,8 @@ impl Machine {
         }
         if let Some((leader, delays)) = cluster.input(id).0.due_report() {
             self.reports += 1;
-            cluster.call(leader, |core, now_us, _| {
-                core.peer_delays(now_us, id, delays)
+            cluster.call(leader.0, |core, now_us, _| {
+                core.peer_delays(now_us, Id(id), delays)
             });
         }
     }
@@ -269,7 +273,7 @@ fn slow_disks_and_far_links_hold_back_no_transfer_and_no_removal() {
         first.run(15);
         assert_eq!(
             first.cluster.membership_of(3).1,
-            Membership::of_voters(vec![1, 3])
+            Membership::of_voters(ids([1, 3]))
         );
         assert_ne!(second.successor(), 1);
     }
@@ -415,7 +419,7 @@ fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead_for_a_while() {
     }
     group.run(1);
     let core = group.cluster.node(1).core();
-    assert!(!core.is_fit_to_lead(2) && core.is_fit_to_lead(3));
+    assert!(!core.is_fit_to_lead(Id(2)) && core.is_fit_to_lead(Id(3)));
     group.set(&[2], |it| it.flush_us = 0);
     group.run(25);
     assert_eq!(
@@ -467,7 +471,7 @@ fn a_removal_waits_until_the_remaining_voters_can_commit() {
     let mut group = lagging();
     assert_eq!(
         group.keep_voters(&[1, 3]),
-        Err(ChangeRefused::NotCaughtUp { id: 3 })
+        Err(ChangeRefused::NotCaughtUp { id: Id(3) })
     );
     group.set(&[3], |it| it.flush_us = 0);
     group.run(1);
@@ -478,7 +482,11 @@ fn a_removal_waits_until_the_remaining_voters_can_commit() {
 fn a_stalled_state_machine_hands_over_only_to_a_voter_that_would_report_its_own() {
     for reporting in [2, 3] {
         let mut group = Group::new(&[]);
-        group.cluster.input(1).0.set_reporting(|id| id == reporting);
+        group
+            .cluster
+            .input(1)
+            .0
+            .set_reporting(|id| id == Id(reporting));
         group.set(&[1], |it| it.apply_us = HUNG);
         group.run(7);
         assert_eq!(group.leadership(), Some((reporting, 2)));
@@ -491,8 +499,8 @@ fn a_slow_disk_that_a_transfer_does_not_need_does_not_lengthen_its_pause() {
     group.set(&[3], |it| it.flush_us = 2 * TIMEOUT_US);
     group.run(5);
     let core = group.cluster.node(1).core();
-    assert!(core.transfer_time_us(Some(2)) < 2 * TIMEOUT_US);
-    assert!(core.transfer_time_us(Some(3)) > 10 * TIMEOUT_US);
+    assert!(core.transfer_time_us(Some(Id(2))) < 2 * TIMEOUT_US);
+    assert!(core.transfer_time_us(Some(Id(3))) > 10 * TIMEOUT_US);
 }
 
 #[test]
@@ -506,7 +514,7 @@ fn a_node_that_was_suspended_has_to_catch_up() {
     let (core, now_us, _) = group.cluster.input(3);
     let now_us = now_us + 20 * TIMEOUT_US;
     core.check_fitness(now_us, Sample::default());
-    assert!(core.accept_leader(1, 1));
+    assert!(core.accept_leader(Id(1), 1));
     assert_eq!(
         core.check_fitness(now_us, Sample::default()),
         Some(Unfit::CatchingUp)

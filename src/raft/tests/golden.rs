@@ -47,6 +47,7 @@ use std::path::Path;
 
 use super::cluster::{Cluster, Envelope, Members, config};
 use crate::raft::Membership;
+use crate::raft::tests::ids;
 
 const DATA: &str = "src/raft/testdata";
 
@@ -137,9 +138,9 @@ impl Script {
         config.lease_us = words.get("lease").map(|ms| 1000 * ms);
         config.quiesce_after_us = words.get("rest").map_or(u64::MAX, |ms| 1000 * ms);
         let membership = Membership {
-            voters: (1..=words.number(0)).collect(),
-            outgoing: words.list("outgoing"),
-            learners: words.list("learners"),
+            voters: ids(1..=words.number(0)),
+            outgoing: ids(words.list("outgoing")),
+            learners: ids(words.list("learners")),
             ..Membership::default()
         };
         self.cluster = Some(Cluster::new(membership, &words.list("joining"), config));
@@ -199,9 +200,9 @@ impl Script {
             }
             "change" => {
                 let target = Membership {
-                    voters: words.list("voters"),
+                    voters: ids(words.list("voters")),
                     outgoing: Vec::new(),
-                    learners: words.list("learners"),
+                    learners: ids(words.list("learners")),
                     ..Membership::default()
                 };
                 let id = words.number(0);
@@ -376,8 +377,8 @@ fn status(cluster: &mut Cluster, id: u64) {
         "{id} {} term={} vote={} leader={} commit={} last={}",
         core.role(),
         core.term(),
-        none(core.vote),
-        none(core.leader()),
+        none(core.vote.map(|id| id.0)),
+        none(core.leader().map(|id| id.0)),
         core.commit,
         core.last_index()
     );

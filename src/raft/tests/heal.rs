@@ -2,8 +2,9 @@
 
 use super::cluster::config;
 use super::exact::NoSizes;
+use crate::raft::tests::ids;
 use crate::raft::{
-    Append, Core, DataLoss, InitialState, Membership, Message, Outcome, Output, Role,
+    Append, Core, DataLoss, Id, InitialState, Membership, Message, Outcome, Output, Role,
 };
 
 pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialState {
@@ -19,13 +20,13 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
         data_loss,
         excluded: false,
         has_met_nobody: false,
-        memberships: vec![(0, Membership::of_voters(voters.to_vec()))],
+        memberships: vec![(0, Membership::of_voters(ids(voters.to_vec())))],
     }
 }
 
 pub(super) fn started(initial: InitialState) -> Core {
     let mut config = config();
-    config.id = 1;
+    config.id = Id(1);
     Core::new(config, initial, 0)
 }
 
@@ -56,7 +57,7 @@ pub(super) fn outputs(core: &mut Core) -> Vec<Output> {
 
 fn sent(core: &mut Core) -> Vec<(u64, Message)> {
     let sends = outputs(core).into_iter().filter_map(|output| match output {
-        Output::Send { to, message } => Some((to, message)),
+        Output::Send { to, message } => Some((to.0, message)),
         _ => None,
     });
     sends.collect()
@@ -64,7 +65,7 @@ fn sent(core: &mut Core) -> Vec<(u64, Message)> {
 
 /// Delivers a message and returns the replies.
 fn receive(core: &mut Core, from: u64, message: Message) -> Vec<(u64, Message)> {
-    core.receive(1, from, &message, &[], &NoSizes);
+    core.receive(1, Id(from), &message, &[], &NoSizes);
     sent(core)
 }
 
@@ -174,7 +175,7 @@ fn learners_meet_a_new_directory_before_the_node_takes_part() {
             ..EVERYTHING
         };
         let mut initial = initial(&[1, 2, 3], Some(loss));
-        initial.memberships[0].1.learners = vec![4];
+        initial.memberships[0].1.learners = ids([4]);
         let mut core = started(initial);
         let (request_id, _) = first_requests(&mut core);
         receive(&mut core, 2, report(5, request_id));
@@ -201,7 +202,7 @@ fn leader() -> (Core, u64) {
             pre,
             granted: true,
         };
-        core.receive(1 << 30, 2, &grant, &[], &NoSizes);
+        core.receive(1 << 30, Id(2), &grant, &[], &NoSizes);
     }
     assert!(core.is_leader());
     let first = outputs(&mut core)
@@ -225,7 +226,7 @@ fn acknowledge(core: &mut Core, from: u64, index: u64) {
         round: 0,
         outcome: Outcome::Matched { index },
     };
-    core.receive(1 << 30, from, &message, &[], &NoSizes);
+    core.receive(1 << 30, Id(from), &message, &[], &NoSizes);
     outputs(core);
 }
 
@@ -242,7 +243,7 @@ fn acknowledgements_of_a_lost_directory_no_longer_count() {
         request_id: 7,
         membership: 0,
     };
-    core.receive(1 << 30, 2, &request, &[], &NoSizes);
+    core.receive(1 << 30, Id(2), &request, &[], &NoSizes);
     core.persisted(1 << 30, write, &NoSizes);
     assert_eq!(core.commit(), 1, "only the leader has 2 and 3");
     acknowledge(&mut core, 3, 3);
@@ -256,7 +257,7 @@ fn a_read_request_with_any_id_leaves_acknowledgements_alone() {
         let (mut core, write) = leader();
         let term = 1;
         let read = Message::ReadIndex { term, request_id };
-        core.receive(1 << 30, 2, &read, &[], &NoSizes);
+        core.receive(1 << 30, Id(2), &read, &[], &NoSizes);
         core.persisted(1 << 30, write, &NoSizes);
         assert_eq!(core.commit(), 3, "2 has the entries");
         let round = 1;
@@ -316,7 +317,7 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
         spans: Default::default(),
     };
     assert!(append.spans.push(1, 1));
-    core.receive(1, 2, &Message::Append(append), &[], &NoSizes);
+    core.receive(1, Id(2), &Message::Append(append), &[], &NoSizes);
     let is_healed = |core: &mut Core| {
         let healed = |output: &Output| matches!(output, Output::Healed { .. });
         outputs(core).iter().any(healed)
@@ -333,14 +334,14 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
         request_id,
         index,
     };
-    core.receive(1, 2, &reply, &[], &NoSizes);
+    core.receive(1, Id(2), &reply, &[], &NoSizes);
     assert!(!is_healed(&mut core), "its commit index is 2");
     let heartbeat = Message::Heartbeat {
         term: 1,
         commit: 3,
         round: 0,
     };
-    core.receive(1, 2, &heartbeat, &[], &NoSizes);
+    core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
     assert!(is_healed(&mut core));
 }
 
@@ -350,7 +351,7 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
 fn a_node_that_does_not_know_the_members_gets_no_reply() {
     let mut initial = initial(&[1, 2, 3], None);
     (initial.term, initial.last_index, initial.term_spans) = (1, 4, vec![(1, 1)]);
-    let changed = Membership::of_voters(vec![1, 2, 4]);
+    let changed = Membership::of_voters(ids([1, 2, 4]));
     initial.memberships.push((3, changed));
     let mut core = started(initial);
     let request = |membership| Message::HealRequest {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::{Cluster, Envelope, config};
 use crate::raft::lag::MAX_ALLOWED_TIMEOUTS;
-use crate::raft::{Core, CoreConfig, Lags, Membership, Message};
+use crate::raft::{Core, CoreConfig, Id, Lags, Membership, Message};
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -22,7 +22,7 @@ struct Lagging {
 impl Lagging {
     fn new(config: CoreConfig, round_ms: [u64; 3]) -> Self {
         let membership = Membership {
-            voters: IDS.into(),
+            voters: IDS.map(Id).into(),
             ..Membership::default()
         };
         let mut group = Self {

@@ -1,8 +1,8 @@
 //! The rules of `priority.rs`, as tables and as they work in a group.
 
 use super::cluster::{Cluster, config};
-use crate::raft::Membership;
 use crate::raft::priority::{campaigns, yields_after};
+use crate::raft::{Id, Membership};
 
 #[test]
 fn a_node_campaigns_if_no_connected_voter_should_lead_instead() {
@@ -53,8 +53,12 @@ fn a_leader_yields_to_a_higher_priority() {
 fn group(priorities: &[u16]) -> Cluster {
     let ids = 1..=priorities.len() as u64;
     let membership = Membership {
-        voters: ids.clone().collect(),
-        priorities: ids.clone().zip(priorities.iter().copied()).collect(),
+        voters: ids.clone().map(Id).collect(),
+        priorities: ids
+            .clone()
+            .map(Id)
+            .zip(priorities.iter().copied())
+            .collect(),
         ..Membership::default()
     };
     let mut cluster = Cluster::new(membership, &[], config());

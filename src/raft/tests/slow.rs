@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, Envelope, config};
-use crate::raft::{CoreConfig, Membership, Message};
+use crate::raft::tests::ids;
+use crate::raft::{CoreConfig, Id, Membership, Message};
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -24,7 +25,7 @@ struct Timed {
 impl Timed {
     fn new(seed: u64, round_trip_ms: u64, flush_ms: &[u64]) -> Self {
         let membership = Membership {
-            voters: (1..=flush_ms.len() as u64).collect(),
+            voters: (1..=flush_ms.len() as u64).map(Id).collect(),
             ..Membership::default()
         };
         let mut group = Self {
@@ -178,7 +179,7 @@ fn a_leader_stays_while_its_heartbeats_wait_behind_a_long_frame() {
         for id in [2, 3].into_iter().filter(|_| ms % 20 == 0) {
             group
                 .cluster
-                .call(id, |core, now_us, _| core.peer_sending(now_us, 1, 7));
+                .call(id, |core, now_us, _| core.peer_sending(now_us, Id(1), 7));
         }
         group.step();
         assert_eq!(group.cluster.leader(), Some(1));
@@ -218,9 +219,9 @@ fn the_long_frames_of_other_groups_do_not_stand_for_a_silent_leader() {
     group.cluster.crash(1, 0);
     for frame in 0..20 {
         for id in [2, 3] {
-            group
-                .cluster
-                .call(id, |core, now_us, _| core.peer_sending(now_us, 1, frame));
+            group.cluster.call(id, |core, now_us, _| {
+                core.peer_sending(now_us, Id(1), frame)
+            });
         }
         group.run(20);
     }
@@ -248,7 +249,7 @@ fn the_read_of_an_open_seat_needs_a_round() {
     let mut group = Timed::new(1, 0, &[0; 3]);
     group
         .cluster
-        .call(1, |core, now_us, _| core.read_by_round(now_us, 2, 1, 7));
+        .call(1, |core, now_us, _| core.read_by_round(now_us, Id(2), 1, 7));
     let is_round = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
     assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_round));
 }
@@ -269,8 +270,8 @@ fn a_new_connection_ends_the_wait_for_a_grown_timeout() {
 #[test]
 fn a_follower_that_leaves_the_campaign_to_others_fails_its_reads() {
     let membership = Membership {
-        priorities: vec![(2, 0)],
-        ..Membership::of_voters(vec![1, 2, 3])
+        priorities: vec![(Id(2), 0)],
+        ..Membership::of_voters(ids([1, 2, 3]))
     };
     let mut group = Timed::new(1, 0, &[0, 0, 0]);
     group.cluster = Cluster::new(membership, &[], config());
@@ -283,5 +284,5 @@ fn a_follower_that_leaves_the_campaign_to_others_fails_its_reads() {
     group.cluster.now_us += 2 * TIMEOUT_MS * 1000;
     group.cluster.tick(2);
     let core = group.cluster.node(2).core();
-    assert_eq!((core.reads.len(), core.leader()), (0, Some(1)));
+    assert_eq!((core.reads.len(), core.leader()), (0, Some(Id(1))));
 }

@@ -56,7 +56,7 @@ impl StoredNode {
         let members = inspection.membership_in_force().map(members_of);
         let last = StartList::of_group(&path).unwrap_or_default();
         Some(Self {
-            id: NodeId(identity.node_id as u32),
+            id: NodeId::from_wide(identity.node_id),
             cluster: identity.cluster_id,
             has_entries: has_entries(&inspection),
             members: members.unwrap_or_default().list,

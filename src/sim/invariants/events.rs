@@ -30,7 +30,7 @@ impl Subscriber {
 
     /// Reads the events since the last call, and compares what they say with the core of node `id`.
     pub(crate) fn check(&mut self, id: u64, shared: &Shared, core: &Core) -> CheckResult {
-        let (own, events) = (NodeId(id as u32), &shared.events);
+        let (own, events) = (NodeId::from_wide(id), &shared.events);
         while let Some(kind) = events.read(&mut self.next) {
             let (begins, ends) = match kind {
                 EventKind::Leads { term } => (Some((own, term)), None),
@@ -59,9 +59,7 @@ impl Subscriber {
             }
             self.leader = begins;
         }
-        let leader = core
-            .leader()
-            .map(|leader| (NodeId(leader as u32), core.term()));
+        let leader = core.leader().map(|leader| (leader.node_id(), core.term()));
         if self.leader != leader {
             let facts = format!(
                 "node {id} follows {leader:?}, by its events {:?}",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::Membership;
+use crate::raft::{Id, Membership};
 use crate::sim::invariants::logs::LogModel;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 
@@ -243,8 +243,8 @@ impl Leadership {
 /// Whether a majority of the voters counts, and one of the outgoing voters during a change. The
 /// product's own function (`raft/quorum.rs`) is among what this checks.
 fn is_quorum(members: &Membership, counts: impl Fn(u64) -> bool) -> bool {
-    let has_majority = |voters: &[u64]| {
-        let count = voters.iter().filter(|id| counts(**id)).count();
+    let has_majority = |voters: &[Id]| {
+        let count = voters.iter().filter(|id| counts(id.0)).count();
         2 * count > voters.len()
     };
     has_majority(&members.voters)
@@ -258,12 +258,12 @@ mod tests {
     #[test]
     fn a_joint_quorum_has_both_majorities() {
         let members = Membership {
-            outgoing: vec![3, 4, 5],
-            ..Membership::of_voters(vec![1, 2, 3])
+            outgoing: [3, 4, 5].map(Id).into(),
+            ..Membership::of_voters([1, 2, 3].map(Id).into())
         };
         let has = |ids: &[u64]| is_quorum(&members, |id| ids.contains(&id));
         assert!(has(&[1, 3, 4]) && !has(&[1, 2]) && !has(&[4, 5]) && !has(&[1, 4]));
-        let four = Membership::of_voters(vec![1, 2, 3, 4]);
+        let four = Membership::of_voters([1, 2, 3, 4].map(Id).into());
         assert!(is_quorum(&four, |id| id > 1));
         assert!(!is_quorum(&four, |id| id > 2));
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use crate::event::public_index;
 use crate::flow::members::{ids_of, seat_of};
 use crate::life_cycle::Seat;
-use crate::raft::Membership;
+use crate::raft::{Id, Membership};
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::LogModel;
@@ -47,7 +47,7 @@ pub(crate) enum ChangeKind {
 impl KnownMembers {
     pub(crate) fn new(founders: usize) -> Self {
         Self {
-            founding: Membership::of_voters((1..=founders as u64).collect()),
+            founding: Membership::of_voters((1..=founders as u64).map(Id).collect()),
             by_entry: BTreeMap::new(),
             reset: None,
         }
@@ -223,12 +223,12 @@ mod tests {
     use super::*;
 
     fn voters(ids: &[u64]) -> Membership {
-        Membership::of_voters(ids.to_vec())
+        Membership::of_voters(ids.iter().copied().map(Id).collect())
     }
 
     fn joint(to: &[u64], from: &[u64]) -> Membership {
         Membership {
-            outgoing: from.to_vec(),
+            outgoing: from.iter().copied().map(Id).collect(),
             ..voters(to)
         }
     }

@@ -295,7 +295,8 @@ impl Site<'_> {
 fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<u64>> + use<> {
     let ids = crate::flow::members::ids_of(members);
     let both = [ids.voters, ids.outgoing].into_iter();
-    both.filter(|voters| !voters.is_empty())
+    let both = both.filter(|voters| !voters.is_empty());
+    both.map(|voters| voters.iter().map(|id| id.0).collect())
 }
 
 /// The members as a list has them. One that has lost its directory, and will vote again by itself,
@@ -307,7 +308,7 @@ pub(super) fn as_list(members: &Membership) -> Vec<Member> {
         .filter(|one| one.voter || one.learner);
     let lines = all.map(|one| Member {
         votes: one.voter || one.is_returning_voter(),
-        ..Member::voter(NodeId(one.id as u32), &one.address)
+        ..Member::voter(NodeId::from_wide(one.id), &one.address)
     });
     lines.collect()
 }

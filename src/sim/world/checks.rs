@@ -6,6 +6,7 @@
 
 use storage::Dir;
 
+use crate::raft::Id;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::{CheckResult, bounds, promises, violation};
 use crate::sim::node::task::Task;
@@ -133,7 +134,7 @@ impl World<'_> {
         let node = &self.nodes[at];
         let process = node.process.as_ref().expect("it runs");
         let mut heard = process.stages.consensus.core().connected();
-        match heard.find(|id| node.known_peers >> (id - 1) & 1 == 0) {
+        match heard.find(|id| node.known_peers >> (id.0 - 1) & 1 == 0) {
             None => Ok(()),
             Some(peer) => violation(
                 "peers are stored before they count",
@@ -288,7 +289,7 @@ impl World<'_> {
         let process = self.nodes[at].process.as_ref().expect("it leads");
         let members = process.stages.consensus.core().membership().1;
         let priority = |id| members.priorities.iter().find(|(one, _)| *one == id);
-        let own = priority(at.id()).map(|(_, own)| *own);
+        let own = priority(Id(at.id())).map(|(_, own)| *own);
         if own == Some(0) {
             self.counts.add("path: caretaker elected");
         }
@@ -296,7 +297,7 @@ impl World<'_> {
         let before = self.find(at.group, |other, node| {
             other != at && node.last_role.0 == Role::Leader && node.process.is_some()
         });
-        let other = before.and_then(|before| priority(before.id()));
+        let other = before.and_then(|before| priority(Id(before.id())));
         if other.is_some_and(|(_, other)| own > Some(*other)) {
             self.counts.add("path: preferred voter took over");
         }

@@ -95,7 +95,8 @@ impl World<'_> {
             .consensus
             .core()
             .connected();
-        match heard.find(|id| self.nodes[Replica::of(at.group, *id)].generation < node.generation) {
+        match heard.find(|id| self.nodes[Replica::of(at.group, id.0)].generation < node.generation)
+        {
             None => Ok(()),
             Some(old) => violation(
                 "old replicas are refused",

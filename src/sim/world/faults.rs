@@ -6,6 +6,7 @@ use storage::medium::Dir;
 use storage::medium::memory::{Fault, Loss, Memory};
 
 use crate::flow::shared::Stop;
+use crate::raft::Id;
 use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::logs::LogModel;
 use crate::sim::invariants::{CheckResult, Violation};
@@ -451,7 +452,7 @@ impl World<'_> {
         let members = &group.members;
         let counts_it = |host: usize, peer: &SimNode| {
             let (_, known) = members.in_force(&peer.model, peer.model.last());
-            group.may_be_member(host as u64 + 1) || peer.starts > 0 && known.has(at.id())
+            group.may_be_member(host as u64 + 1) || peer.starts > 0 && known.has(Id(at.id()))
         };
         let nodes = self.nodes.of_group(at.group).enumerate();
         let mut peers = nodes.filter(|(host, peer)| *host != at.host && counts_it(*host, peer));

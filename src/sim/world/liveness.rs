@@ -7,7 +7,7 @@
 use storage::ExclusionCause;
 use storage::inspect::{ReadOnly, inspect_in};
 
-use crate::raft::Membership;
+use crate::raft::{Id, Membership};
 use crate::sim::invariants::members::is_same;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::task::ALL_TASKS;
@@ -161,7 +161,7 @@ impl World<'_> {
         let first = clients.pick_node(count);
         let takes_part = |at: &Replica| {
             let is_wiped = self.nodes[*at].damaged == Some(Damage::Wiped);
-            let is_member = self.members(group).has(at.id());
+            let is_member = self.members(group).has(Id(at.id()));
             self.runs(*at) && (is_member && !is_wiped || *at == leader)
         };
         let at = (first..first + count)
@@ -192,7 +192,7 @@ impl World<'_> {
     fn intact(&self, group: usize) -> impl Iterator<Item = &SimNode> {
         let members = self.members(group);
         let nodes = self.nodes.of_group(group).enumerate();
-        let nodes = nodes.filter(|(host, _)| members.has(*host as u64 + 1));
+        let nodes = nodes.filter(|(host, _)| members.has(Id(*host as u64 + 1)));
         nodes
             .map(|(_, node)| node)
             .filter(|node| !node.retired && node.damaged.is_none())
@@ -239,12 +239,12 @@ impl World<'_> {
         };
         let mut voters = members.voters.iter();
         // As `Member::with_priority` promises, also if only some voters have a priority.
-        let should_lead = |id| match (priority(leader.id()), priority(id)) {
+        let should_lead = |id| match (priority(Id(leader.id())), priority(id)) {
             (Some(own), Some(other)) => other > own,
             (Some(own), None) => own == 0,
             (None, other) => other.is_some_and(|other| other > 0),
         };
-        !voters.any(|id| self.is_intact(group, *id) && should_lead(*id))
+        !voters.any(|id| self.is_intact(group, id.0) && should_lead(*id))
     }
 
     /// No change of the members is in progress, and nodes that were removed know it.
@@ -264,15 +264,15 @@ impl World<'_> {
         };
         let is_told = |(host, node): (usize, &SimNode)| {
             let id = host as u64 + 1;
-            let is_former = !members.has(id) && self.is_intact(group, id);
+            let is_former = !members.has(Id(id)) && self.is_intact(group, id);
             let Some(known) = core_of(node).filter(|_| is_former) else {
                 return true;
             };
             // It asks the voters that it knows; those that were removed too do not answer.
             let mut asked = known
                 .members()
-                .filter(|peer| *peer != id && known.is_voter(*peer));
-            let is_answered = asked.any(|peer| members.has(peer) && self.is_intact(group, peer));
+                .filter(|peer| *peer != Id(id) && known.is_voter(*peer));
+            let is_answered = asked.any(|peer| members.has(peer) && self.is_intact(group, peer.0));
             !is_answered || learns(node)
         };
         operator.request.is_none()

@@ -1,7 +1,7 @@
 //! Checks the members that nodes write and go by.
 
 use crate::flow::members::Own;
-use crate::raft::Membership;
+use crate::raft::{Id, Membership};
 use crate::sim::invariants::members::{ChangeKind, is_same};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
@@ -87,7 +87,7 @@ impl World<'_> {
             let (_, before) = members.in_force(log, entry.0 - 1);
             let (_, now) = members.in_force(log, entry.0);
             let mut added = now.members().filter(|id| !before.has(*id));
-            if added.any(|id| self.nodes[Replica::of(at.group, id)].model.last() > 0) {
+            if added.any(|id| self.nodes[Replica::of(at.group, id.0)].model.last() > 0) {
                 self.counts.add("path: removed node returned");
             }
             self.counts.add(match kind {
@@ -96,7 +96,9 @@ impl World<'_> {
                 ChangeKind::Finished { by_later: true } => {
                     "path: change finished by a later leader"
                 }
-                ChangeKind::Finished { .. } if !now.has(at.id()) => "path: leader removed itself",
+                ChangeKind::Finished { .. } if !now.has(Id(at.id())) => {
+                    "path: leader removed itself"
+                }
                 ChangeKind::Finished { .. } => "path: change finished",
                 ChangeKind::TakenBack => "path: change taken back",
                 ChangeKind::Reset => "path: only member appended",
@@ -116,12 +118,12 @@ impl World<'_> {
         let process = node.process.as_mut().expect("it runs");
         let has_more = process.stages.append.has_entries();
         let in_force = process.stages.consensus.core().membership().1;
-        if role == Role::Leader && !in_force.is_voter(at.id()) {
+        if role == Role::Leader && !in_force.is_voter(Id(at.id())) {
             self.counts.add("path: leaving node elected");
         }
         let known = group.members.since(&node.model, process.committed);
         let mut known = known.chain([in_force]);
-        if has_more || known.any(|members: &Membership| members.is_voter(at.id())) {
+        if has_more || known.any(|members: &Membership| members.is_voter(Id(at.id()))) {
             return Ok(());
         }
         violation(

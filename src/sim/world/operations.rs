@@ -82,8 +82,9 @@ impl World<'_> {
     fn draw_goals(&mut self, group: usize, action: Action) -> Option<Vec<(NodeId, Goal)>> {
         let state = &self.groups[group];
         let members = state.members.committed(&state.leadership).1;
-        let all: Vec<u64> = members.members().collect();
-        let (voters, learners) = (members.voters.clone(), members.learners.clone());
+        let all: Vec<u64> = members.members().map(|id| id.0).collect();
+        let voters: Vec<u64> = members.voters.iter().map(|id| id.0).collect();
+        let learners: Vec<u64> = members.learners.iter().map(|id| id.0).collect();
         let ids = 1..=self.hosts.len() as u64;
         let outside = ids.filter(|id| !all.contains(id) && self.is_intact(group, *id));
         let outside: Vec<u64> = outside.collect();
@@ -132,7 +133,7 @@ impl World<'_> {
         };
         let goals = goals
             .into_iter()
-            .map(|(id, goal)| (NodeId(id as u32), goal));
+            .map(|(id, goal)| (NodeId::from_wide(id), goal));
         Some(goals.collect())
     }
 
@@ -190,7 +191,7 @@ impl World<'_> {
             Err(error) => return self.counts.add(name(&error)),
         };
         let voters = target.iter().filter(|member| member.votes);
-        let voters = voters.map(|member| member.id.0.into()).collect();
+        let voters = voters.map(|member| member.id.into()).collect();
         let operator = self.operator(at.group);
         operator.sent.push((expected, voters));
         let asked = Asked::Members {
@@ -419,7 +420,7 @@ impl World<'_> {
                 } else {
                     Member::learner
                 };
-                let mut member = member(NodeId(one.id as u32), one.address.as_str());
+                let mut member = member(NodeId::from_wide(one.id), one.address.as_str());
                 member.priority = one.priority;
                 (!one.outgoing).then_some(member)
             };

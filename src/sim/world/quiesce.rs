@@ -84,11 +84,11 @@ impl World<'_> {
             return None;
         }
         let (leader, term) = (core.leader()?, core.term());
-        let other = self.nodes[Replica::of(at.group, leader)].process.as_ref();
+        let other = self.nodes[Replica::of(at.group, leader.0)].process.as_ref();
         let leads = other.is_some_and(|other| {
             let core = other.stages.consensus.core();
             core.is_leader() && core.term() == term
         });
-        (!leads).then_some((leader, term))
+        (!leads).then_some((leader.0, term))
     }
 }

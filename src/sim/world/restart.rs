@@ -654,7 +654,7 @@ impl SimNode {
     /// The node's term and leader, while it runs and has one.
     pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
         let core = self.process.as_ref()?.stages.consensus.core();
-        core.leader().map(|leader| (core.term(), leader))
+        core.leader().map(|leader| (core.term(), leader.0))
     }
 
     pub(crate) fn new(at: Replica, plan: &RunPlan, rng: &mut Rng) -> Self {

@@ -23,6 +23,7 @@ use crate::config::group::is_restored;
 use crate::flow::life_cycle::controller::{Facts, LifeCycle};
 use crate::flow::members::{ids_of, open_seats, with_roles};
 use crate::life_cycle::{History, names_empty_voters};
+use crate::raft::Id;
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
@@ -90,7 +91,7 @@ impl LifeCycle {
             // is still connecting: neither for that one's address, nor for the seat of another.
             let is_up = |id| id == self.own.id || facts.met.is_up(id);
             let voters = ids_of(members).voters;
-            let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(**id)).count();
+            let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(id.0)).count();
             has_quorum && open_seats(members).any(|id| facts.met.is_up(id))
         } else {
             self.has_unconfirmed_address(facts)
@@ -131,7 +132,7 @@ impl LifeCycle {
         let ids = ids_of(members);
         let mut with_data = facts.met.clone();
         with_data.retain(|id| !(facts.is_empty_voter)(id));
-        let has_data = |id: &&u64| **id == self.own.id || with_data.get(**id).is_some();
+        let has_data = |id: &&Id| id.0 == self.own.id || with_data.get(id.0).is_some();
         let count = ids.voters.iter().filter(has_data).count();
         let named = if names_empty_voters(count, ids.voters.len()) {
             facts.met

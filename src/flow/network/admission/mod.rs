@@ -405,7 +405,7 @@ impl Inbound {
 }
 
 fn refusal_status(peer: u64, by_peer: bool, reason: String) -> RefusalStatus {
-    let peer = NodeId(peer as u32);
+    let peer = NodeId::from_wide(peer);
     RefusalStatus {
         peer,
         by_peer,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::Cluster;
 use super::node::{Entry, Log, Node, spans_of};
-use crate::raft::{Append, Message, Outcome};
+use crate::raft::{Append, Id, Message, Outcome};
 
 /// The past events that the invariants refer to.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl Cluster {
         assert!(index <= log.last(), "{id} commits {index}, beyond its log");
         if self.has_led(id, term) {
             assert_eq!(log.term(index), term, "{id} commits an earlier term");
-            let holds = |peer| u64::from(self.node(peer).has_durable(log, index));
+            let holds = |peer: Id| u64::from(self.node(peer.0).has_durable(log, index));
             let on_quorum = self.membership_of(id).1.quorum_index(holds) == 1;
             assert!(on_quorum, "{id} commits {index} without a durable quorum");
         } else {
@@ -104,8 +104,8 @@ impl Cluster {
     pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();
         let (_, members) = self.membership_after(&self.committed);
-        let has = |id: &&u64| self.node(**id).has_durable(&self.committed, last);
-        let has_majority = |voters: &[u64]| 2 * voters.iter().filter(has).count() > voters.len();
+        let has = |id: &&Id| self.node(id.0).has_durable(&self.committed, last);
+        let has_majority = |voters: &[Id]| 2 * voters.iter().filter(has).count() > voters.len();
         let is_durable = has_majority(&members.voters) || has_majority(&members.outgoing);
         assert!(is_durable, "{last} is on no majority of {members:?}");
     }
@@ -150,7 +150,7 @@ impl Cluster {
         match *message {
             Message::Vote { pre, .. } => {
                 let possible = self.memberships_since(from, node.commit);
-                let votes = possible.iter().any(|(_, one)| one.is_voter(from));
+                let votes = possible.iter().any(|(_, one)| one.is_voter(Id(from)));
                 assert!(votes, "{from} does not vote, but campaigns");
                 if !pre {
                     self.on_vote(from, term, from);
@@ -252,7 +252,7 @@ impl Cluster {
             assert!(peer.matched < peer.next, "{peer:?}");
             assert!(peer.next <= log.last() + 1, "{peer:?}");
             // Entries that the latest leader counts as matched are not truncated.
-            let has = peer.matched == 0 || self.has_acknowledged(peer.id, log, peer.matched);
+            let has = peer.matched == 0 || self.has_acknowledged(peer.id.0, log, peer.matched);
             assert!(has || !is_latest, "{id} counts too much of {peer:?}");
         }
     }

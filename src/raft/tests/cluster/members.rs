@@ -5,7 +5,8 @@ use std::fmt;
 use super::Cluster;
 use super::node::{Entry, Log};
 use crate::raft::quorum::NAMESAKE;
-use crate::raft::{ChangeRefused, Core, Membership, Proposed, ResetRefused};
+use crate::raft::tests::ids;
+use crate::raft::{ChangeRefused, Core, Id, Membership, Proposed, ResetRefused};
 
 impl Cluster {
     /// The memberships in the entries after `prev`, each with its index, as node `id` reads them.
@@ -18,7 +19,7 @@ impl Cluster {
         let read = |(index, entry): (u64, &Entry)| {
             let membership = self.memberships.get(&(index, entry.id))?;
             if entry.id < self.node(id).since {
-                return Some((index, membership.with_namesake(id)));
+                return Some((index, membership.with_namesake(Id(id))));
             }
             Some((index, membership.clone()))
         };
@@ -95,7 +96,7 @@ impl Cluster {
         let (core, now_us, _) = self.input(id);
         core.check_reset(now_us)?;
         self.call(id, |core, now_us, _| core.begin_reset(now_us));
-        let alone = Membership::of_voters(vec![id]);
+        let alone = Membership::of_voters(ids([id]));
         self.write_membership(id, alone, |core, now_us, _| core.reset_members(now_us));
         Ok(())
     }
@@ -125,8 +126,8 @@ pub(crate) struct Members<'a>(pub &'a Membership);
 
 impl fmt::Display for Members<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |ids: &[u64]| {
-            let name = |id: &u64| match id & NAMESAKE {
+        let list = |ids: &[Id]| {
+            let name = |Id(id): &Id| match id & NAMESAKE {
                 0 => id.to_string(),
                 _ => format!("earlier {}", id ^ NAMESAKE),
             };

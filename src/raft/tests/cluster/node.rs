@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use crate::raft::message::Spans;
 use crate::raft::rng::Rng;
-use crate::raft::{Core, DataLoss, EntrySizes, InitialState, Membership};
+use crate::raft::{Core, DataLoss, EntrySizes, Id, InitialState, Membership};
 
 /// An entry, whose `chain` identifies all entries before it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -273,7 +273,7 @@ impl Node {
     ) -> InitialState {
         InitialState {
             term: self.disk.term,
-            vote: self.disk.vote,
+            vote: self.disk.vote.map(Id),
             base_index,
             base_term: self.log.term(base_index),
             term_spans: self.log.term_spans(base_index),

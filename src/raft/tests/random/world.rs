@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use super::ELECTION_US;
+use crate::raft::Id;
 use crate::raft::rng::Rng;
 use crate::raft::tests::cluster::{Cluster, Envelope, Log};
 
@@ -236,9 +237,9 @@ impl World {
             world.after(late, from, Kind::Other, move |world| {
                 world.cluster.call(from, |core, now_us, log| {
                     if is_sent {
-                        core.snapshot_sent(now_us, to, index, log);
+                        core.snapshot_sent(now_us, Id(to), index, log);
                     } else {
-                        core.snapshot_failed(now_us, to);
+                        core.snapshot_failed(now_us, Id(to));
                     }
                 });
             });
