@@ -5,7 +5,7 @@ use std::sync::Arc;
 use storage::SharedDisk;
 
 use crate::error::Fault;
-use crate::flow::append::Append;
+use crate::flow::append::{Append, Wait};
 use crate::flow::apply::Apply;
 use crate::flow::background::worker::BackgroundWorker;
 use crate::flow::consensus::Consensus;
@@ -17,7 +17,7 @@ use crate::request::time_limits::Limits;
 use crate::runtime::connections::{Connections, ConsensusPulse, HasNetwork};
 use crate::runtime::flushes::Flushes;
 use crate::runtime::loan::Lender;
-use crate::runtime::scheduler::Agent;
+use crate::runtime::scheduler::{Agent, LongTurns};
 use crate::runtime::watchdog::{TurnStart, Watchdog};
 
 /// All stages on one thread, which sleeps in the network's poll.
@@ -113,7 +113,7 @@ impl CoreAgent {
         self.at = "consensus";
         work += self.consensus.poll(now_us);
         self.at = "append";
-        Ok(work + self.append.write(now_us)?)
+        Ok(work + self.append.write_or_lend(now_us)?)
     }
 }
 
@@ -138,7 +138,7 @@ impl Agent for CoreAgent {
 
     fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
         self.at = "append";
-        self.append.flush(now_us)
+        self.append.flush_if_quick(now_us)
     }
 
     fn has_work(&mut self) -> bool {
@@ -198,42 +198,53 @@ impl Agent for Consensus {
     }
 }
 
-impl Agent for Append<SharedDisk> {
+/// The append stage on a thread of its own, which may wait for single requests of the disk.
+pub(super) struct AppendAgent {
+    pub(super) stage: Append<SharedDisk>,
+    /// What the stage's next write has to wait for.
+    pub(super) needed: Wait,
+}
+
+impl Agent for AppendAgent {
     const DELAYS_COMMITS: bool = true;
     const KNOWS_ITS_WORK: bool = true;
-    const HAS_DISK_WAITS: bool = true;
+    const LONG_TURNS: LongTurns = LongTurns::DiskWaits;
     type Common = Flushes;
 
     fn turn(&mut self, _: &mut Flushes, now_us: u64) -> Result<usize, Fault> {
-        Ok(self.finish(now_us)? + self.write_or_announce_wait(now_us)?)
+        let finished = self.stage.finish(now_us)?;
+        let (written, needed) = self.stage.write(now_us, Wait::Disk)?;
+        self.needed = needed;
+        Ok(finished + written)
     }
     fn has_long_turn(&self) -> bool {
-        self.is_wait_announced()
+        self.needed == Wait::Flushes
     }
-    fn long_turn(&mut self) {
-        self.write_or_fail();
+    fn long_turn(&mut self, now_us: u64) -> Result<(), Fault> {
+        (_, self.needed) = self.stage.write(now_us, Wait::Flushes)?;
+        Ok(())
     }
     fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
-        Append::flush(self, now_us)
+        self.stage.flush(now_us)
     }
     fn has_work(&mut self) -> bool {
-        Append::has_work(self)
+        self.stage.has_work()
     }
     fn deadline_us(&self) -> u64 {
-        Append::deadline_us(self)
+        self.stage.deadline_us()
     }
     fn drained(&mut self) -> bool {
-        self.consensus_has_ended() && !Append::has_work(self) && !self.flushing()
+        self.stage.consensus_has_ended() && !self.stage.has_work() && !self.stage.flushing()
     }
     fn release_memory(&mut self) {
-        Append::release_memory(self);
+        self.stage.release_memory();
     }
     fn close(&mut self) {}
     fn has_long_close(&self) -> bool {
         true
     }
     fn long_close(&mut self) {
-        self.close_or_fail();
+        self.stage.close_or_fail();
     }
     fn stage(&self) -> &'static str {
         "append"
@@ -355,7 +366,7 @@ impl Agent for Limits {
 
 impl Agent for BackgroundWorker<SharedDisk> {
     const RUNS_USER_CODE: bool = true;
-    const HAS_LONG_TURNS: bool = true;
+    const LONG_TURNS: LongTurns = LongTurns::Snapshots;
     type Common = ();
 
     fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
@@ -364,8 +375,9 @@ impl Agent for BackgroundWorker<SharedDisk> {
     fn has_long_turn(&self) -> bool {
         self.has_job(self.now_us())
     }
-    fn long_turn(&mut self) {
-        self.run_job(self.now_us());
+    fn long_turn(&mut self, now_us: u64) -> Result<(), Fault> {
+        self.run_job(now_us);
+        Ok(())
     }
     fn has_work(&mut self) -> bool {
         BackgroundWorker::has_work(self)
@@ -385,20 +397,21 @@ impl Agent for BackgroundWorker<SharedDisk> {
 }
 
 impl Agent for Transfer<SharedDisk> {
-    const HAS_DISK_WAITS: bool = true;
+    const LONG_TURNS: LongTurns = LongTurns::DiskWaits;
     type Common = ();
 
     fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
-        if self.peer_files.announce_wait() {
-            return Ok(1);
+        if self.has_long_turn() {
+            return Ok(1); // Counts as work, so that a draining group waits for the long turn.
         }
         Ok(self.poll(now_us))
     }
     fn has_long_turn(&self) -> bool {
         self.peer_files.has_work()
     }
-    fn long_turn(&mut self) {
+    fn long_turn(&mut self, _: u64) -> Result<(), Fault> {
         self.peer_files.poll();
+        Ok(())
     }
     fn has_work(&mut self) -> bool {
         Transfer::has_work(self)

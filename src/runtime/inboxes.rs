@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use storage::SharedDisk;
 
-use crate::flow::append::Append;
+use crate::flow::append::Wait;
 use crate::flow::apply::Apply;
 use crate::flow::background::worker::BackgroundWorker;
 use crate::flow::consensus::Consensus;
@@ -14,7 +14,7 @@ use crate::flow::shared::Shared;
 use crate::flow::transfer::Transfer;
 use crate::flow::wakers::Wakers;
 use crate::request::time_limits::Limits;
-use crate::runtime::agents::{CoreAgent, SharedAgent};
+use crate::runtime::agents::{AppendAgent, CoreAgent, SharedAgent};
 use crate::runtime::group::Group;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
@@ -38,7 +38,7 @@ pub(super) enum StageInboxes {
     },
     PerStage {
         consensus: Inbox<Consensus>,
-        append: Inbox<Append<SharedDisk>>,
+        append: Inbox<AppendAgent>,
         network: Inbox<Network>,
         apply: Inbox<Apply>,
         reply: Inbox<ReplyStage>,
@@ -215,6 +215,10 @@ impl GroupThreads<'_> {
                 reply: to_reply,
             } => {
                 let consensus = parts.register(&("consensus", false), consensus);
+                let append = AppendAgent {
+                    stage: append,
+                    needed: Wait::Never,
+                };
                 let append = parts.register(&("append", false), append);
                 let network = parts.register(&("network", false), network);
                 let apply = parts.register(&("apply", false), apply);

@@ -27,6 +27,16 @@ const MANY: usize = 4;
 /// A group that is draining is polled this often, whatever it waits for.
 const DRAIN_POLL_US: u64 = 1_000;
 
+/// The kind of an agent's long turns, which run on a pool (`offload.rs`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LongTurns {
+    Never,
+    /// A long turn waits for a few flushes.
+    DiskWaits,
+    /// A long turn writes, restores or verifies a snapshot, and may take minutes.
+    Snapshots,
+}
+
 /// One stage of a group, or several, as their thread sees them.
 pub(crate) trait Agent: Sized + Send + 'static {
     /// Whether user code may run on its thread.
@@ -39,11 +49,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const DELAYS_COMMITS: bool = false;
     /// Whether its thread frees the latency samples of a quiescent group. One thread does.
     const FREES_SAMPLES: bool = false;
-    /// Whether it has work that may take long ([`Agent::long_turn`]).
-    const HAS_LONG_TURNS: bool = false;
-    /// Whether its long turns are waits for the disk (`disk_waits.rs`). [`Agent::turn`] makes such
-    /// a turn itself if it was due before the call.
-    const HAS_DISK_WAITS: bool = false;
+    const LONG_TURNS: LongTurns = LongTurns::Never;
     /// Whether [`Agent::drained`] alone decides when it ends, and not the stop of its group.
     const ENDS_WHEN_DRAINED: bool = false;
     /// The longest sleep of its thread.
@@ -53,12 +59,14 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
     /// One turn. Returns how much was done.
     fn turn(&mut self, common: &mut Self::Common, now_us: u64) -> Result<usize, Fault>;
-    /// Whether a long turn is due.
+    /// Whether the next step may block. [`Agent::turn`] stops before such a step.
     fn has_long_turn(&self) -> bool {
         false
     }
-    /// Makes that turn, on another thread (`long_turns.rs`, `disk_waits.rs`).
-    fn long_turn(&mut self) {}
+    /// Takes the step that may block. [`Agent::flush`] follows, on the agent's own thread.
+    fn long_turn(&mut self, _now_us: u64) -> Result<(), Fault> {
+        Ok(())
+    }
     /// Starts the flush of what the turn has written, after the messages of all groups have left.
     fn flush(&mut self, _now_us: u64) -> Result<usize, Fault> {
         Ok(0)
@@ -81,7 +89,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn has_long_close(&self) -> bool {
         false
     }
-    /// Does that work, where it holds up no other group (`disk_waits.rs`).
+    /// Does the rest of the close, on a thread that holds up no other group (`offload.rs`).
     fn long_close(&mut self) {}
     /// The stage that is running, for the text of a fault.
     fn stage(&self) -> &'static str;
@@ -218,18 +226,39 @@ impl<A: Agent> Groups<A> {
         self.poll_next(number);
     }
 
-    /// Passes those groups of the next turn to `take` whose turn is a long one. They are gone until
-    /// they are added again.
+    /// Removes the groups of the next turn whose turn is long, and passes their parts to `take`.
     pub(super) fn take_long_turns(&mut self, mut take: impl FnMut(usize, Part<A>)) {
-        let is_long = |entry: &mut Box<Entry<A>>| {
-            entry.part.agent.has_long_turn() && entry.part.shared.stop() != Stop::Now
-        };
         for &number in &self.next {
-            if let Some(entry) = self.entries[number].take_if(is_long) {
+            if let Some(entry) = self.entries[number].take_if(|it| it.part.has_long_turn()) {
                 self.numbers.remove(&entry.part.shared.group);
                 take(number, entry.part);
             }
         }
+    }
+
+    /// Makes the long turns on this thread instead, and returns their number.
+    pub(super) fn run_long_turns(&mut self) -> usize {
+        let mut count = 0;
+        for at in 0..self.next.len() {
+            let number = self.next[at];
+            if let Some(entry) = &self.entries[number]
+                && entry.part.has_long_turn()
+            {
+                let now_us = entry.part.shared.clock.now_us();
+                if let Some(result) = self.with(number, |agent| agent.long_turn(now_us)) {
+                    self.end_long_turn(number, result);
+                }
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Starts the flush of what a long turn has written, or ends the group with the turn's fault.
+    pub(super) fn end_long_turn(&mut self, number: usize, result: Result<(), Fault>) {
+        let entry = self.entries[number].as_ref().expect("the group runs");
+        let now_us = entry.part.shared.clock.now_us();
+        self.run(number, |agent| result.and_then(|()| agent.flush(now_us)));
     }
 
     /// The number of the group with this id.
@@ -540,13 +569,22 @@ impl<A: Agent> Part<A> {
         }
     }
 
-    /// Returns the part, unless it has panicked and left its group.
-    pub(super) fn run_long_turn(mut self) -> Option<Self> {
-        if self.shared.stop() == Stop::Now || self.guarded(A::long_turn).is_some() {
-            return Some(self);
+    /// A group that has failed begins no further step.
+    fn has_long_turn(&self) -> bool {
+        self.agent.has_long_turn() && self.shared.stop() != Stop::Now
+    }
+
+    /// Returns the part and the turn's result. `None`: the part has panicked, and left its group.
+    pub(super) fn run_long_turn(mut self) -> Option<(Self, Result<(), Fault>)> {
+        if self.shared.stop() == Stop::Now {
+            return Some((self, Ok(())));
         }
-        self.leave();
-        None
+        let now_us = self.shared.clock.now_us();
+        let Some(result) = self.guarded(|agent| agent.long_turn(now_us)) else {
+            self.leave();
+            return None;
+        };
+        Some((self, result))
     }
 
     pub(super) fn run_long_close(mut self) {

@@ -8,6 +8,7 @@ use storage::Memory;
 use storage::medium::memory::Fault;
 
 use super::*;
+use crate::flow::append::Wait;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
@@ -536,7 +537,10 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         background.transfer.poll(now_us);
         stages.network.finish().expect("the files are written");
         stages.consensus.poll(now_us);
-        stages.append.write(now_us).expect("the disk is sound");
+        stages
+            .append
+            .write(now_us, Wait::Flushes)
+            .expect("the disk is sound");
         stages.append.flush(now_us).expect("the disk is sound");
         journal.submit();
         journal.end_direct_write(0);

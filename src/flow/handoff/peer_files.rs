@@ -112,7 +112,6 @@ pub(crate) struct PeerFiles<D: Dir> {
     request: Arc<UpdateRequest>,
     set_generation: Option<SetGeneration>,
     has_reset: bool,
-    is_wait_announced: bool,
 }
 
 /// For the transfer stage.
@@ -130,7 +129,6 @@ impl<D: Dir> PeerFiles<D> {
             request,
             set_generation,
             has_reset: false,
-            is_wait_announced: false,
         }
     }
 
@@ -138,15 +136,8 @@ impl<D: Dir> PeerFiles<D> {
         self.request.request.is_full() || self.request.list.is_full()
     }
 
-    /// Returns true once before each [`PeerFiles::poll`] with work, so that the caller can leave
-    /// that to another thread.
-    pub(crate) fn announce_wait(&mut self) -> bool {
-        self.has_work() && !std::mem::replace(&mut self.is_wait_announced, true)
-    }
-
     /// Carries out an update. Waits for the disk.
     pub(crate) fn poll(&mut self) -> usize {
-        self.is_wait_announced = false;
         let saved = self.save_list();
         let Some(update) = self.request.request.take() else {
             return saved;

@@ -15,6 +15,7 @@ use storage::{Log, Memory, Reader, Recovered, StorageError};
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::error::{Fault, RequestError, StartError};
+use crate::flow::append::Wait;
 use crate::flow::context::{Context, MemberStart};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
@@ -232,7 +233,7 @@ impl Process {
             Task::Receive => unreachable!("the host receives for all of its nodes"),
             Task::FinishFlush => append.finish(now_us)?,
             Task::Consensus => consensus.poll(now_us),
-            Task::Write => append.write(now_us)?,
+            Task::Write => append.write(now_us, Wait::Flushes)?.0,
             Task::Apply => apply.poll(now_us)?,
             Task::Reply => reply.poll(),
             Task::Send => network.send(connections) + network.finish()?,

@@ -5,6 +5,7 @@
 //! has one core, so none of its threads runs again until the simulation has reached that time.
 
 use crate::error::Fault;
+use crate::flow::append::Wait;
 use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::runtime::group::stages::Stages;
@@ -57,8 +58,8 @@ impl NodeThread<'_> {
         match task {
             Task::FinishFlush | Task::Write | Task::Flush if self.threads.is_lent[group] => Ok(0),
             Task::Write => {
-                let (work, has_more) = append.write_without_waiting(now_us)?;
-                if has_more && work == 0 {
+                let (work, needed) = append.write(now_us, Wait::Never)?;
+                if needed > Wait::Never && work == 0 {
                     self.threads.is_lent[group] = true;
                     self.threads.lent.push(group);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use storage::journal::Journaled;
 
 use crate::config::start::StartOptions;
+use crate::flow::append::Wait;
 use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
 use crate::sim::capacity::bulk_time::Waits;
@@ -155,8 +156,8 @@ impl Testbed<'_> {
         let threads = running.threads.as_mut().expect("they are shared");
         for group in std::mem::take(&mut threads.lent) {
             let Process { stages, shared, .. } = &mut nodes[group].process;
-            let written = stages.append.write_or_announce_wait(own_us);
-            if written.is_ok() && stages.append.is_wait_announced() {
+            let written = stages.append.write(own_us, Wait::Disk);
+            if matches!(written, Ok((_, Wait::Flushes))) {
                 threads.disk.waiting.push_back(group);
             } else if let Err(fault) = written.and_then(|_| stages.append.flush(own_us)) {
                 shared.fail(fault);
@@ -170,8 +171,13 @@ impl Testbed<'_> {
             threads.return_stage(group);
         }
         threads.disk.start(|&group| {
-            let append = &mut nodes[group].process.stages.append;
-            threads.queue.step(|| _ = append.write_or_fail())
+            let Process { stages, shared, .. } = &mut nodes[group].process;
+            threads.queue.step(|| {
+                let written = stages.append.write(own_us, Wait::Flushes);
+                if let Err(fault) = written.and_then(|_| stages.append.flush(own_us)) {
+                    shared.fail(fault);
+                }
+            })
         });
     }
 
