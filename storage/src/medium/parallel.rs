@@ -5,11 +5,8 @@ use std::sync::PoisonError;
 use std::thread;
 
 use crate::lock::Mutex;
+pub use crate::medium::pool::MAX_THREADS;
 use crate::medium::{Dir, job};
-
-/// The most threads that wait for the disk in one such step, or in one pool (`pool.rs`). It is the
-/// queue depth of a SATA disk.
-pub const MAX_THREADS: usize = 32;
 
 /// Calls `run` for each item on at most `threads` threads, one of which is the caller's. Returns
 /// when all calls have ended. With one thread it keeps the order, and does not allocate.

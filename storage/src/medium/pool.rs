@@ -1,8 +1,9 @@
-//! A bounded pool of threads for jobs that wait for the disk. It grows with its load, and shrinks
-//! when idle.
+//! A bounded pool of threads for jobs that wait for the disk. All pools of a host are of this kind,
+//! and docs/tuning.md has the sum of their threads. A pool grows with its load, and shrinks when
+//! idle.
 //!
-//! The thread that takes a job starts a spare one if no other is idle. So a caller starts at most
-//! the first thread, and all inherit the priority and the cores of that one.
+//! The thread that takes a job starts a spare thread if no other is idle. So a caller starts at
+//! most the first thread, and all threads inherit the caller's priority and cores.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
@@ -12,13 +13,16 @@ use std::{fmt, io};
 
 use crate::lock::Mutex;
 use crate::medium::job;
-use crate::medium::parallel::MAX_THREADS;
 
-/// A thread ends after this time without a job. By then its requests have left io_uring, which
-/// would cancel them.
+/// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
+/// disk.
+pub const MAX_THREADS: usize = 32;
+
+/// A thread ends after this time without a job. By then the thread's requests have left io_uring,
+/// which would cancel them.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Begins jobs in order. Dropping it waits for all of them.
+/// Begins jobs in order. Dropping the pool waits for all jobs.
 pub struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
@@ -32,7 +36,7 @@ struct Shared<T> {
 struct State<T> {
     jobs: VecDeque<T>,
     handles: Vec<JoinHandle<()>>,
-    /// The threads that run or are being started, and those of them that have a job.
+    /// The threads that run or are being started, and the threads that have a job.
     thread_count: usize,
     busy_count: usize,
     min_threads: usize,
@@ -60,6 +64,12 @@ impl<T: Send + 'static> Pool<T> {
             }),
             added: Condvar::new(),
         }))
+    }
+
+    /// Keeps the pool to a single thread.
+    pub(crate) fn serial(self) -> Self {
+        self.0.state().max_threads = 1;
+        self
     }
 
     /// Starts so many permanent threads. The pool gets no others before [`Pool::allow_growth`].

@@ -1,113 +1,65 @@
 //! Runs one job at a time on a thread of its own.
 
-use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::thread::{self, JoinHandle};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, Receiver};
+
+use crate::medium::pool::Pool;
 
 /// Runs a job while its owner continues. Dropping it waits for the running job.
 #[derive(Debug)]
 pub(super) struct Background<T> {
-    name: &'static str,
     work: fn(&mut T),
-    /// `false`: jobs run on the owner's thread.
-    has_thread: bool,
-    /// Started with the first job.
-    thread: Option<Thread<T>>,
+    /// `None`: jobs run on the owner's thread.
+    pool: Option<Pool<T>>,
+    /// `None` is the result of a job that has panicked.
+    results: Receiver<Option<T>>,
     /// The result of a job that ran on the owner's thread.
     done: Option<T>,
-}
-
-#[derive(Debug)]
-struct Thread<T> {
-    /// `None` once the thread has to end.
-    jobs: Option<SyncSender<T>>,
-    results: Receiver<T>,
-    handle: Option<JoinHandle<()>>,
-    is_busy: bool,
+    is_in_pool: bool,
 }
 
 impl<T: Send + 'static> Background<T> {
     pub(super) fn new(name: &'static str, has_thread: bool, work: fn(&mut T)) -> Self {
+        let (back, results) = mpsc::sync_channel(1);
+        let run = move |mut job| {
+            let ran = catch_unwind(AssertUnwindSafe(|| work(&mut job)));
+            let _ = back.send(ran.ok().map(|()| job)); // The receiver is dropped after the pool.
+        };
         Self {
-            name,
             work,
-            has_thread,
-            thread: None,
+            pool: has_thread.then(|| Pool::new(name.into(), run).serial()),
+            results,
             done: None,
+            is_in_pool: false,
         }
     }
 
-    /// Starts the next job. The result of the one before must have been taken.
+    /// Starts the next job. The result of the previous job must have been taken.
     pub(super) fn start(&mut self, mut job: T) {
-        assert!(!self.is_busy(), "{}: a job at a time", self.name);
-        if self.has_thread && self.thread.is_none() {
-            // If no thread can be started, run the jobs here: slower, with the same result.
-            self.thread = Thread::start(self.name, self.work);
-            self.has_thread = self.thread.is_some();
+        assert!(self.done.is_none() && !self.is_in_pool, "a job at a time");
+        if let Some(pool) = &self.pool {
+            self.is_in_pool = true;
+            pool.add(job);
+        } else {
+            (self.work)(&mut job);
+            self.done = Some(job);
         }
-        match &mut self.thread {
-            None => {
-                (self.work)(&mut job);
-                self.done = Some(job);
-            }
-            Some(thread) => {
-                let jobs = thread.jobs.as_ref().expect("it ends with its owner");
-                let given = jobs.send(job);
-                given.expect("the thread waits for this, or has panicked");
-                thread.is_busy = true;
-            }
-        }
-    }
-
-    fn is_busy(&self) -> bool {
-        self.done.is_some() || self.thread.as_ref().is_some_and(|thread| thread.is_busy)
     }
 
     /// Waits for the running job, and returns its result. `None` if there is no job.
     pub(super) fn wait(&mut self) -> Option<T> {
-        match &mut self.thread {
-            Some(thread) if thread.is_busy => {
-                thread.is_busy = false;
-                let job = thread.results.recv();
-                Some(job.expect("the thread gives it back, or has panicked"))
-            }
-            _ => self.done.take(),
+        if !std::mem::take(&mut self.is_in_pool) {
+            return self.done.take();
         }
-    }
-}
-
-impl<T: Send + 'static> Thread<T> {
-    fn start(name: &str, work: fn(&mut T)) -> Option<Self> {
-        let (jobs, queue) = mpsc::sync_channel::<T>(1);
-        let (back, results) = mpsc::sync_channel(1);
-        let handle = thread::Builder::new().name(name.into()).spawn(move || {
-            while let Ok(mut job) = queue.recv() {
-                work(&mut job);
-                if back.send(job).is_err() {
-                    break;
-                }
-            }
-        });
-        Some(Self {
-            jobs: Some(jobs),
-            results,
-            handle: Some(handle.ok()?),
-            is_busy: false,
-        })
-    }
-}
-
-impl<T> Drop for Thread<T> {
-    fn drop(&mut self) {
-        self.jobs = None;
-        if let Some(handle) = self.handle.take() {
-            // The owner has seen the panic when it asked for the result.
-            let _ = handle.join();
-        }
+        let result = self.results.recv().ok().flatten();
+        Some(result.expect("the job has not panicked"))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+
     use super::*;
 
     #[test]
