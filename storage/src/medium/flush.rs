@@ -62,7 +62,7 @@ impl FlushService {
     pub(crate) fn allow_growth(&self) {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
-            FlushService::Uring(_) => {}
+            FlushService::Uring(uring) => uring.expect_pools(),
             FlushService::Thread(thread) => thread.allow_growth(),
         }
     }

@@ -15,6 +15,11 @@ pub(super) fn is_any_running() -> bool {
     RUNNING.load(Ordering::Relaxed) > 0
 }
 
+#[cfg(all(target_os = "linux", feature = "io-uring"))]
+pub(super) fn is_this_thread() -> bool {
+    IS_COUNTED.get()
+}
+
 /// Counts this thread as a job during `work`.
 pub(super) fn run<T>(work: impl FnOnce() -> T) -> T {
     let _before = Restore(set_counted(true));
