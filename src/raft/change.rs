@@ -67,14 +67,14 @@ impl Core {
         expected: u64,
     ) -> Result<Membership, ChangeRefused> {
         self.now_us = now_us;
-        if self.role != Role::Leader {
+        if !self.is_leader() {
             return Err(ChangeRefused::NotLeader);
         }
         self.wake(now_us);
         let (index, current) = self.membership();
         // Before an entry of its own term is committed, two leaders could commit two changes of the
         // same membership (Ongaro, raft-dev, July 2015).
-        let is_changing = self.commit < index || current.is_joint();
+        let is_changing = self.commit() < index || current.is_joint();
         if !self.has_committed_in_term() || is_changing || self.is_transferring() {
             return Err(ChangeRefused::InProgress);
         }
@@ -108,10 +108,10 @@ impl Core {
     /// The membership that this leader must append now, to finish a change or to take it back.
     pub(crate) fn due_membership(&self) -> Option<Membership> {
         let (index, current) = self.membership();
-        if self.role != Role::Leader || !current.is_joint() {
+        if !self.is_leader() || !current.is_joint() {
             return None;
         }
-        if self.commit >= index {
+        if self.commit() >= index {
             return self.has_committed_in_term().then(|| current.after_joint());
         }
         let new_voters = Membership::of_voters(current.voters.clone());
@@ -122,7 +122,7 @@ impl Core {
     /// The membership to append now in order to take back a change, whether the new voters answer
     /// or not.
     pub(crate) fn take_back_change(&self) -> Result<Membership, ChangeRefused> {
-        match self.role {
+        match self.role() {
             Role::Leader => self.before_change().ok_or(ChangeRefused::NothingToTakeBack),
             _ => Err(ChangeRefused::NotLeader),
         }
@@ -131,7 +131,7 @@ impl Core {
     /// As a leader: the membership to which it may return from the joint one that it has appended.
     pub(super) fn before_change(&self) -> Option<Membership> {
         let (index, current) = self.membership();
-        let may_return = current.is_joint() && self.commit < index && self.term_start <= index;
+        let may_return = current.is_joint() && self.commit() < index && self.term_start() <= index;
         may_return.then(|| current.before_joint())
     }
 
@@ -144,7 +144,7 @@ impl Core {
         bytes: u64,
         sizes: &impl EntrySizes,
     ) -> Proposed {
-        assert_eq!(self.role, Role::Leader, "only a leader changes the members");
+        assert!(self.is_leader(), "only a leader changes the members");
         self.wake(now_us);
         self.record(Step::ChangeMembers(membership.clone()));
         let write = self.append_own(1, bytes);
@@ -162,15 +162,15 @@ impl Core {
     /// Whether this node does not vote any more, and that is committed.
     pub(super) fn is_removed(&self) -> bool {
         let (index, current) = self.membership();
-        self.commit >= index && !current.is_voter(self.id())
+        self.commit() >= index && !current.is_voter(self.id())
     }
 
     /// As a leader that does not vote any more: lets another node lead, once everybody else can
     /// know that.
     pub(super) fn step_down_if_removed(&mut self) {
         let is_due = self.is_removed() && self.has_committed_in_term() && !self.is_transferring();
-        if self.role == Role::Leader && is_due && self.transfer(self.now_us, None).is_err() {
-            self.become_follower(self.term, None);
+        if self.is_leader() && is_due && self.transfer(self.now_us, None).is_err() {
+            self.become_follower(self.term(), None);
         }
     }
 }

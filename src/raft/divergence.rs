@@ -29,16 +29,11 @@ use crate::raft::message::Append;
 use crate::raft::{Core, DataLoss, EntrySizes, Id, MAX_INDEX, Output};
 
 impl Core {
-    /// The last entry that this process or an earlier one knew to be committed.
-    fn ever_committed(&self) -> u64 {
-        self.commit.max(self.stored_commit)
-    }
-
     /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here.
     /// Terms never fall along a log, so a compacted entry was of the base term at most.
     fn contradicts_committed(&self, index: u64, term: u64) -> bool {
         let base = self.log.base_index();
-        index <= self.ever_committed()
+        index <= self.commit.highest_ever()
             && match self.log.term(index) {
                 Some(own) => own != term,
                 None => self
@@ -51,7 +46,7 @@ impl Core {
     /// Whether a valid append of the leader contradicts an entry that is committed here. If the
     /// leader has committed its own, this node excludes itself.
     pub(super) fn rejects_as_diverged(&mut self, from: Id, append: &Append) -> bool {
-        let commit = self.ever_committed();
+        let commit = self.commit.highest_ever();
         if append.prev_index > commit {
             return false;
         }
@@ -74,10 +69,10 @@ impl Core {
     /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so
     /// this node then excludes itself.
     pub(super) fn rejects_snapshot_as_diverged(&mut self, index: u64, term: u64) -> bool {
-        let commit = self.ever_committed();
+        let commit = self.commit.highest_ever();
         let is_older = index > commit && Some(term) < self.log.term(commit);
         let has_diverged = is_older || self.contradicts_committed(index, term);
-        if let Some(leader) = self.leader.filter(|_| has_diverged) {
+        if let Some(leader) = self.leader().filter(|_| has_diverged) {
             self.diverge(leader, index.min(commit));
         }
         has_diverged
@@ -92,7 +87,7 @@ impl Core {
         sizes: &impl EntrySizes,
     ) -> bool {
         let (first, last) = (
-            append.prev_index.max(self.commit) + 1,
+            append.prev_index.max(self.commit()) + 1,
             append.last.min(self.log.last()),
         );
         let differs = self
@@ -106,8 +101,8 @@ impl Core {
     /// no voter here, the members have changed since this log ends: this is the earlier copy.
     /// Otherwise nothing tells which of the two is.
     pub(super) fn meet_second_leader(&mut self, other: Id) {
-        if !self.memberships.current().is_voter(other) {
-            self.diverge(other, self.commit);
+        if !self.is_voter(other) {
+            self.diverge(other, self.commit());
         }
     }
 
@@ -120,7 +115,7 @@ impl Core {
     /// leader is certainly a part of the leader's: an earlier copy may end with entries that were
     /// replaced since.
     pub(super) fn follow_bare_commit(&mut self, commit: u64) {
-        if self.log.last_term() == self.term {
+        if self.log.last_term() == self.term() {
             self.follow_commit(commit.min(self.log.last()));
         }
     }
@@ -128,7 +123,7 @@ impl Core {
     /// As a leader: `peers[at]` lacks entries that it had acknowledged.
     pub(super) fn note_follower_loss(&mut self, at: usize) {
         let peer = &mut self.peers[at];
-        let (id, acknowledged) = (peer.id, peer.matched);
+        let (id, acknowledged) = (peer.id, peer.matched());
         peer.forget_acknowledged();
         self.outputs
             .push_back(Output::FollowerLost { id, acknowledged });
@@ -140,7 +135,7 @@ impl Core {
         if index <= self.log.last() || index >= MAX_INDEX || self.is_healing() || !self.votes() {
             return;
         }
-        let (upto, term) = (index, self.term);
+        let (upto, term) = (index, self.term());
         self.begin_healing(DataLoss {
             upto,
             term,

@@ -15,7 +15,6 @@
 
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
-use crate::raft::writes::Action;
 use crate::raft::{Core, EntrySizes, Id, Message, Output, Role};
 
 /// The timeout of an election doubles this often at most: to half a minute, by default.
@@ -24,40 +23,100 @@ const MAX_DOUBLINGS: u32 = 5;
 /// disk must not keep it waiting for long.
 const MAX_FLUSH_TIMEOUTS: u64 = 8;
 
-/// The election timer, and changes of role and term.
+/// The election timer of a node that does not lead.
+#[derive(Debug, Default)]
+pub(super) struct ElectionTimer {
+    /// When to campaign.
+    due_us: u64,
+    /// When the last election in which this node took part should have ended, without lag.
+    outcome_due_us: Option<u64>,
+}
+
+impl ElectionTimer {
+    pub(super) fn due_us(&self) -> u64 {
+        self.due_us
+    }
+
+    pub(super) fn outcome_due_us(&self) -> Option<u64> {
+        self.outcome_due_us
+    }
+}
+
+/// The votes of a candidate, or the pre-votes of a pre-candidate.
+#[derive(Debug)]
+pub(super) struct Votes {
+    /// `(voter, granted)`.
+    replies: Vec<(Id, bool)>,
+    transfer: Option<u64>,
+}
+
+impl Votes {
+    /// `transfer`: the previous leader has asked for the election, and has had no lease since its
+    /// lease request of this number.
+    pub(super) fn new(transfer: Option<u64>) -> Self {
+        let replies = Vec::new();
+        Self { replies, transfer }
+    }
+
+    /// Whether the voter has granted its vote; `None` until it replies.
+    pub(super) fn of(&self, voter: Id) -> Option<bool> {
+        let reply = self.replies.iter().find(|reply| reply.0 == voter);
+        reply.map(|reply| reply.1)
+    }
+}
+
+/// The election timer.
 impl Core {
+    /// Lets the timer expire at a random time within `spread_us` after `from_us`.
+    pub(super) fn set_election_timer(&mut self, from_us: u64, spread_us: u64) {
+        self.timer.due_us = from_us + self.rng.below(spread_us);
+    }
+
     /// Sets the timer to one to two election timeouts from now.
     pub(super) fn reset_election_timer(&mut self) {
         let timeout = self.config.election_timeout_us;
-        self.quiescence.is_quiescent = false;
-        self.election_due_us = self.now_us + timeout + self.rng.below(timeout);
+        self.quiescence.end();
+        self.set_election_timer(self.now_us + timeout, timeout);
+    }
+
+    pub(super) fn on_election_timeout(&mut self, sizes: &impl EntrySizes) {
+        if self.is_quiescent() {
+            self.wake(self.now_us);
+        } else if self.is_voting() {
+            self.reset_election_timer();
+        } else if self.is_late_by_lag() {
+            self.postpone_election();
+        } else {
+            self.campaign(sizes);
+        }
     }
 
     /// Whether the node takes part in an election, and its disk has not saved the vote yet.
     pub(super) fn is_voting(&self) -> bool {
-        self.leader.is_none() && self.vote.is_some() && !self.writes.is_durable(self.writes.vote())
+        self.leader().is_none()
+            && self.vote().is_some()
+            && !self.writes.is_durable(self.writes.vote())
     }
 
     /// The node's vote is durable: sets the timer to the time that the rest of the election may
     /// take.
     pub(super) fn await_outcome(&mut self) {
         let timeout = self.grown_timeout_us();
-        let wait_us = self.flush_allowance_us() + timeout + self.rng.below(timeout);
-        self.election_due_us = self.now_us + wait_us;
-        self.outcome_due_us = Some(self.election_due_us);
+        self.set_election_timer(self.now_us + self.flush_allowance_us() + timeout, timeout);
+        self.timer.outcome_due_us = Some(self.timer.due_us);
     }
 
     /// A peer has connected. The earlier terms may have failed for want of it, so the next one does
     /// not wait for a grown timeout.
     pub(super) fn cut_grown_timeout(&mut self) {
-        if self.leader.is_none() && self.leaderless_terms > 1 && !self.excluded {
+        if self.leader().is_none() && self.leaderless_terms() > 1 && !self.is_excluded() {
             let timeout = self.config.election_timeout_us;
             self.campaign_within(self.flush_allowance_us() + timeout, timeout);
         }
     }
 
     fn grown_timeout_us(&self) -> u64 {
-        let failed = self.leaderless_terms.saturating_sub(1);
+        let failed = self.leaderless_terms().saturating_sub(1);
         self.config.election_timeout_us << failed.min(MAX_DOUBLINGS)
     }
 
@@ -65,62 +124,6 @@ impl Core {
     /// running, and the next one.
     fn flush_allowance_us(&self) -> u64 {
         (2 * self.writes.vote_took_us()).min(MAX_FLUSH_TIMEOUTS * self.config.election_timeout_us)
-    }
-
-    /// The role of a node that neither leads nor campaigns.
-    pub(super) fn follower_role(&self) -> Role {
-        if self.may_campaign() {
-            Role::Follower
-        } else {
-            Role::Learner
-        }
-    }
-
-    /// Follows `leader` in `term`, which must not be below the node's own.
-    pub(super) fn become_follower(&mut self, term: u64, leader: Option<Id>) {
-        assert!(self.term <= term, "from term {} back to {term}", self.term);
-        let before = (self.role, self.term, self.leader);
-        let was_leader = self.role == Role::Leader;
-        if term > self.term {
-            self.save_vote(term, None);
-        }
-        self.role = self.follower_role();
-        self.leader = leader;
-        if was_leader || leader.is_some() {
-            self.leaderless_terms = 0;
-        }
-        if before.1 < term || matches!(before.0, Role::Candidate | Role::Leader) {
-            self.record(Step::BecomeFollower);
-        }
-        if was_leader {
-            self.step_down();
-            self.reset_election_timer();
-        } else if self.quiescence.is_quiescent && leader.is_none() {
-            self.reset_election_timer();
-        }
-        if before != (self.role, self.term, self.leader) {
-            if before.2.is_some() && before.2 != self.leader {
-                self.fail_forwarded_reads();
-            }
-            self.announce_role();
-        }
-    }
-
-    /// Adopts a term and a vote in it. Within a term the vote is never changed or cleared.
-    pub(super) fn save_vote(&mut self, term: u64, vote: Option<Id>) {
-        assert!(
-            term > self.term || self.vote.is_none() || self.vote == vote,
-            "a second vote in term {term}: for {vote:?} after {:?}",
-            self.vote
-        );
-        if term > self.term {
-            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
-        }
-        self.term = term;
-        self.vote = vote;
-        let write = self.writes.issue_vote(self.now_us);
-        self.outputs
-            .push_back(Output::SaveVote { write, term, vote });
     }
 
     /// The connection to the leader broke, or the leader was removed: it may lead no more, so the
@@ -132,8 +135,8 @@ impl Core {
     /// leads, a campaign does no harm: nodes that hear from it ignore the pre-vote, which raises no
     /// term.
     pub(super) fn expect_election(&mut self) {
-        self.leader_contact_us = None;
-        self.quiescence.is_quiescent = false;
+        self.contact.set_heard(None);
+        self.quiescence.end();
         let eighth = self.config.election_timeout_us / 8;
         self.campaign_within(eighth, eighth);
     }
@@ -141,7 +144,7 @@ impl Core {
     /// Shortens the election timer to between `wait_us` and `spread_us` more.
     fn campaign_within(&mut self, wait_us: u64, spread_us: u64) {
         let due_us = self.now_us + wait_us + self.rng.below(spread_us);
-        self.election_due_us = self.election_due_us.min(due_us);
+        self.timer.due_us = self.timer.due_us.min(due_us);
     }
 }
 
@@ -152,11 +155,7 @@ impl Core {
     pub(super) fn can_campaign(&self) -> bool {
         let is_disk_stalled = self.writes.stalled_us(self.now_us) >= self.config.disk_stall_us;
         let must_wait = self.is_healing() || self.awaits_refusal() || self.lacks_committed();
-        self.follower_role() != Role::Learner && !is_disk_stalled && !must_wait
-    }
-
-    fn lacks_committed(&self) -> bool {
-        self.log.last() < self.known_committed
+        self.may_campaign() && !is_disk_stalled && !must_wait
     }
 
     /// Begins a pre-vote, if this node may campaign. Called when the election timer expires.
@@ -164,27 +163,23 @@ impl Core {
         self.reset_election_timer();
         if !self.can_campaign() {
             // The leader may have stepped down, and still be connected.
-            if self.leader.is_some() {
-                self.become_follower(self.term, None);
+            if self.leader().is_some() {
+                self.become_follower(self.term(), None);
             }
             self.ask_whether_removed();
             return;
         }
         if let Some(until_us) = self.vote_blocked_until(None) {
             // A candidate votes for itself, and the leader's lease forbids that too.
-            let spread = self.rng.below(self.config.election_timeout_us / 4);
-            self.election_due_us = self.election_due_us.min(until_us + spread);
+            self.campaign_within(until_us - self.now_us, self.config.election_timeout_us / 4);
             return;
         }
         self.fail_forwarded_reads(); // The leader is silent.
         if self.defers_to_others() {
             return;
         }
-        self.leader = None;
-        self.role = Role::PreCandidate;
-        self.outcome_due_us = Some(self.election_due_us);
-        self.announce_role();
-        self.votes.clear();
+        self.timer.outcome_due_us = Some(self.timer.due_us);
+        self.become_pre_candidate();
         self.count_vote(self.id(), true);
         if !self.tally_votes(sizes) {
             self.request_votes(true);
@@ -195,7 +190,7 @@ impl Core {
     /// was removed. So it asks for pre-votes all the same, and counts none: the members answer a
     /// former one with `Removed`.
     fn ask_whether_removed(&mut self) {
-        if self.lacks_committed() && self.role == Role::Follower && !self.is_healing() {
+        if self.lacks_committed() && self.role() == Role::Follower && !self.is_healing() {
             self.request_votes(true);
         }
     }
@@ -205,27 +200,22 @@ impl Core {
     /// go on to split the votes.
     pub(super) fn yield_to_rival(&mut self, rival: Id, last: (u64, u64)) {
         let is_better = (self.log.last_term(), self.log.last()) < last || rival < self.id();
-        if self.role == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
-            self.become_follower(self.term, None);
+        if self.role() == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
+            self.become_follower(self.term(), None);
         }
     }
 
-    /// The pre-vote is won, or the leader has asked for it: adopts a new term. The election starts
-    /// when the node's vote for itself is durable.
-    pub(super) fn become_candidate(&mut self) {
-        self.role = Role::Candidate;
-        self.votes.clear();
-        self.save_vote(self.term + 1, Some(self.id()));
-        self.record(Step::BecomeCandidate);
-        self.record(Step::SaveOwnVote);
-        self.announce_role();
-        self.writes
-            .defer(self.writes.vote(), self.term, Action::StartElection);
+    /// This node has refused a rival's pre-vote. The rival cannot win, and may have ignored this
+    /// node's pre-vote while the rival had a leader, so no reply is awaited any more.
+    pub(super) fn on_rival_refused(&mut self) {
+        if self.role() == Role::PreCandidate {
+            self.timer.outcome_due_us = None;
+        }
     }
 
     /// Counts the candidate's vote for itself, now durable, and requests the others.
     pub(super) fn start_election(&mut self, sizes: &impl EntrySizes) {
-        if self.role != Role::Candidate {
+        if self.role() != Role::Candidate {
             return; // It follows a leader of the same term by now.
         }
         self.record(Step::CountOwnVote);
@@ -237,21 +227,13 @@ impl Core {
 
     fn request_votes(&mut self, pre: bool) {
         let message = Message::Vote {
-            term: self.term + u64::from(pre),
+            term: self.term() + u64::from(pre),
             pre,
             last_index: self.log.last(),
             last_term: self.log.last_term(),
-            transfer: self
-                .asked_to_lead
-                .filter(|asked| asked.0 == self.term && !pre)
-                .map(|asked| asked.1),
+            transfer: self.role.votes().and_then(|votes| votes.transfer),
         };
-        for at in 0..self.peers.len() {
-            let id = self.peers[at].id;
-            if self.memberships.current().is_voter(id) {
-                self.send(id, message);
-            }
-        }
+        self.broadcast(message, |core, peer| core.is_voter(peer.id));
     }
 
     pub(super) fn on_vote_reply(
@@ -262,15 +244,17 @@ impl Core {
         granted: bool,
         sizes: &impl EntrySizes,
     ) {
-        let is_expected = match self.role {
-            Role::PreCandidate => pre && (!granted && term <= self.term || term == self.term + 1),
-            Role::Candidate => !pre && term == self.term,
+        let is_expected = match self.role() {
+            Role::PreCandidate => {
+                pre && (!granted && term <= self.term() || term == self.term() + 1)
+            }
+            Role::Candidate => !pre && term == self.term(),
             _ => false,
         };
-        if !granted && term > self.term {
+        if !granted && term > self.term() {
             self.become_follower(term, None);
         } else if is_expected {
-            if !granted && self.role == Role::Candidate {
+            if !granted && self.role() == Role::Candidate {
                 // The voter has another candidate, or is one. If none of them wins, the next
                 // attempt need not wait for the whole timeout; it only leaves them the time for
                 // their flushes.
@@ -293,38 +277,38 @@ impl Core {
         is_new: bool,
     ) {
         self.now_us = now_us;
-        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
+        if let Some(peer) = self.peer_mut(id) {
             peer.is_empty_voter = is_empty_voter;
         }
-        if is_new && self.role == Role::Leader && self.empty_voters().any(|it| it == id) {
-            self.become_follower(self.term, None);
+        if is_new && self.is_leader() && self.empty_voters().any(|it| it == id) {
+            self.become_follower(self.term(), None);
         }
     }
 
     pub(crate) fn empty_voters(&self) -> impl Iterator<Item = Id> {
         let peers = self.peers.iter().filter(|_| self.memberships.index() == 0);
         let ids = peers.filter(|peer| peer.is_empty_voter).map(|peer| peer.id);
-        ids.filter(|id| self.memberships.current().is_voter(*id))
+        ids.filter(|id| self.is_voter(*id))
     }
 
     fn count_vote(&mut self, from: Id, granted: bool) {
-        if !self.votes.iter().any(|vote| vote.0 == from) {
-            self.votes.push((from, granted));
+        let votes = self.role.votes_mut().expect("the node campaigns");
+        if votes.of(from).is_none() {
+            votes.replies.push((from, granted));
         }
     }
 
     /// Moves on if the votes so far decide the pre-vote or the election; returns whether they do.
     fn tally_votes(&mut self, sizes: &impl EntrySizes) -> bool {
-        let votes = &self.votes;
+        let votes = self.role.votes().expect("the node campaigns");
         let members = self.memberships.current();
-        let vote_of = |id| votes.iter().find(|vote| vote.0 == id).map(|vote| vote.1);
-        let is_unanimous = members.voters.iter().all(|&id| vote_of(id) == Some(true));
+        let is_unanimous = members.voters.iter().all(|&id| votes.of(id) == Some(true));
         let counts = |id| is_unanimous || self.empty_voters().all(|empty_voter| empty_voter != id);
-        let tally = members.tally(|id| vote_of(id).filter(|_| counts(id)));
-        match (tally, self.role) {
-            (Tally::Won, Role::PreCandidate) => self.become_candidate(),
-            (Tally::Won, Role::Candidate) => self.become_leader(sizes),
-            (Tally::Lost, _) => self.become_follower(self.term, None),
+        let tally = members.tally(|id| votes.of(id).filter(|_| counts(id)));
+        match (tally, self.role()) {
+            (Tally::Won, Role::PreCandidate) => self.become_candidate(None),
+            (Tally::Won, Role::Candidate) => self.begin_leading(votes.transfer.is_some(), sizes),
+            (Tally::Lost, _) => self.become_follower(self.term(), None),
             _ => return false,
         }
         true

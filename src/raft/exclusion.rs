@@ -32,24 +32,47 @@
 
 use crate::raft::membership::Memberships;
 use crate::raft::quiesce::Quiescence;
-use crate::raft::{Core, Id, Membership, Role};
+use crate::raft::{Core, Id, Membership};
+
+/// Whether the node is kept out of its group, permanently or until a refusal could have come.
+#[derive(Debug)]
+pub(super) struct Exclusion {
+    is_excluded: bool,
+    /// The term of a directory that may be the wrong directory, until the node is in a later term.
+    untried_term: Option<u64>,
+    /// End of the wait in [`Core::awaits_refusal`].
+    founding_until_us: u64,
+    /// See [`Core::set_undecided`].
+    undecided_until_us: u64,
+}
+
+impl Exclusion {
+    pub(super) fn new(term: u64, has_met_nobody: bool, founding_until_us: u64) -> Self {
+        Self {
+            is_excluded: false,
+            untried_term: (has_met_nobody || term == 0).then_some(term),
+            founding_until_us,
+            undecided_until_us: 0,
+        }
+    }
+}
 
 impl Core {
     /// A peer knows this node with another directory.
     pub(crate) fn exclude(&mut self, now_us: u64) {
         self.now_us = now_us;
-        if self.excluded {
+        if self.is_excluded() {
             return;
         }
-        if self.role == Role::Leader || self.leader.is_some() || self.role != self.follower_role() {
-            self.become_follower(self.term, None);
+        if self.leader().is_some() || !self.follows() {
+            self.become_follower(self.term(), None);
         }
         self.fail_forwarded_reads();
         self.stop_participating();
     }
 
     pub(crate) fn is_excluded(&self) -> bool {
-        self.excluded
+        self.exclusion.is_excluded
     }
 
     /// An excluded node without entries forgets its members, and takes part again as a node that is
@@ -57,22 +80,24 @@ impl Core {
     pub(crate) fn wait_to_join(&mut self, now_us: u64) {
         self.now_us = now_us;
         let last = self.log.last();
-        assert!(self.excluded && last == 0, "it joins with {last} entries");
+        assert!(
+            self.is_excluded() && last == 0,
+            "it joins with {last} entries"
+        );
         self.memberships = Memberships::new(vec![(0, Membership::default())], 0);
-        (self.data_loss, self.lost_vote, self.removed_by) = (None, None, 0);
-        (self.excluded, self.untried_term) = (false, None);
+        self.healing = None;
+        self.exclusion.is_excluded = false;
+        self.exclusion.untried_term = None;
         self.on_membership();
         self.reset_election_timer();
     }
 
-    /// Marks the node as excluded and clears its timers and what it knew from a leader.
+    /// Marks the node as excluded and discards what the node knew from a leader.
     pub(super) fn stop_participating(&mut self) {
-        self.excluded = true;
+        self.exclusion.is_excluded = true;
         self.quiescence = Quiescence::default();
         self.reads.forget_commit_bound();
-        self.pause = None;
-        self.election_due_us = u64::MAX;
-        self.heartbeat_due_us = u64::MAX;
+        self.transfers.end_pause();
     }
 
     /// Whether this node has never taken part in anything with this directory and a peer may still
@@ -80,24 +105,14 @@ impl Core {
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);
-        let has_all = || {
-            self.connections
-                .iter()
-                .all(|(_, since)| *since <= latest_us)
-        };
-        let waits = || self.now_us < self.founding_until_us && !has_all();
-        self.untried_term == Some(self.term) && (self.now_us < self.undecided_until_us || waits())
+        let (state, now_us) = (&self.exclusion, self.now_us);
+        let has_all = || self.connections.are_all_up_since(latest_us);
+        let waits = || now_us < state.founding_until_us && !has_all();
+        state.untried_term == Some(self.term()) && (now_us < state.undecided_until_us || waits())
     }
 
     /// Until when a listed node answers without showing whether it has history.
     pub(crate) fn set_undecided(&mut self, until_us: u64) {
-        self.undecided_until_us = until_us;
-    }
-
-    /// Notes since when a peer is connected; `u64::MAX` when it is not.
-    pub(super) fn note_connection(&mut self, peer: Id, since_us: u64) {
-        if let Some(connection) = self.connections.iter_mut().find(|(id, _)| *id == peer) {
-            connection.1 = since_us;
-        }
+        self.exclusion.undecided_until_us = until_us;
     }
 }

@@ -16,7 +16,8 @@
 //! append, as after a snapshot that ends with its last entry. So a follower that has none within an
 //! election timeout asks for a read index, which leaders of all releases give.
 
-use crate::raft::{Core, Id, Role};
+use crate::raft::progress::Progress;
+use crate::raft::{Core, Id};
 use crate::unfit::Unfit;
 
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
@@ -164,7 +165,7 @@ pub(super) struct Fitness {
     waits: Option<Box<Waits>>,
     applied: u64,
     /// The leader and the commit index that it has last told, which may be beyond this node's log.
-    pub(super) leader_commit: Option<(Id, u64)>,
+    leader_commit: Option<(Id, u64)>,
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
     has_caught_up: bool,
@@ -187,6 +188,15 @@ impl Fitness {
         if self.waits.is_some() || waits != Waits::default() {
             **self.waits.get_or_insert_default() = waits;
         }
+    }
+
+    pub(super) fn on_append(&mut self, leader: Id, commit: u64) {
+        self.leader_commit = Some((leader, commit));
+    }
+
+    /// A leader may commit more while there is no connection.
+    pub(super) fn on_disconnected(&mut self, peer: Id) {
+        self.leader_commit.take_if(|(leader, _)| *leader == peer);
     }
 
     /// A read index of the leader stands for an append that has not come.
@@ -234,20 +244,23 @@ impl Core {
             self.writes.note_progress(now_us);
         }
         let has_leader = self.has_working_leader();
-        let is_uncommitted = has_leader && self.commit < self.log.last();
+        let is_uncommitted = has_leader && self.commit() < self.log.last();
         let mut waits = self.fitness.waits.as_deref().copied().unwrap_or_default();
         let behind_us = self.measure_distance(&mut waits, sample, has_leader);
         let own = &mut self.fitness;
         own.applied = sample.applied;
         own.is_program_stalled = sample.is_program_stalled;
-        waits.commit.observe(now_us, self.commit, self.log.last());
+        waits
+            .commit
+            .observe(now_us, self.commit.index(), self.log.last());
         waits
             .apply
             .observe(now_us, sample.applied, sample.committed);
         waits
             .reads
             .observe(now_us, sample.reads_taken, sample.reads_sent);
-        let is_same_commit = own.sampled_commit.replace(self.commit) == Some(self.commit);
+        let is_same_commit =
+            own.sampled_commit.replace(self.commit.index()) == Some(self.commit.index());
         let commit_us = waits
             .commit_stall
             .observe(now_us, is_uncommitted && is_same_commit);
@@ -283,27 +296,23 @@ impl Core {
     }
 
     fn has_working_leader(&self) -> bool {
-        if self.role != Role::Leader {
+        if !self.is_leader() {
             return self.has_live_leader();
         }
-        let is_there = |id| id == self.id() || self.peer(id).is_some_and(|peer| peer.connected);
-        self.memberships
-            .current()
-            .quorum_index(|id| is_there(id).into())
-            > 0
+        self.has_quorum_with(Progress::is_connected)
     }
 
     /// Returns how far the state is behind the leader's commit index, in time.
     fn measure_distance(&mut self, waits: &mut Waits, sample: Sample, has_leader: bool) -> u64 {
         // A new leader's commit index may be far too low, until an entry of its term is committed.
-        let is_current = self.log.term(self.commit) == Some(self.term);
+        let is_current = self.log.term(self.commit()) == Some(self.term());
         let is_awake = !self.is_quiescent();
         let sampled_us = is_awake.then_some(self.now_us);
         let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
         let was_suspended =
             before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
-        if self.role == Role::Leader {
-            self.fitness.leader_commit = Some((self.id(), self.commit));
+        if self.is_leader() {
+            self.fitness.leader_commit = Some((self.id(), self.commit()));
         }
         let passed_us = before_us.map_or(0, |at_us| self.now_us.saturating_sub(at_us));
         let unseen_us = self.measure_silence(&mut waits.silence, passed_us);
@@ -314,7 +323,7 @@ impl Core {
         let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
         match own.leader_commit.filter(|_| is_known) {
             Some((_, commit)) => {
-                let goal = commit.max(self.commit);
+                let goal = commit.max(self.commit.index());
                 own.has_caught_up |= waits.behind.observe(self.now_us, sample.applied, goal);
                 if waits.behind.is_waiting && waits.behind.mark == goal {
                     waits.behind.unseen_us += unseen_us;
@@ -340,7 +349,7 @@ impl Core {
     /// Returns the length of the [`Silence`] that has ended since the last sample, or 0.
     fn measure_silence(&self, silence: &mut Option<Silence>, passed_us: u64) -> u64 {
         let is_idle = self.writes.idle_us(self.now_us) >= self.fitness_limit_us();
-        let follows = self.role != Role::Leader && !is_idle;
+        let follows = !self.is_leader() && !is_idle;
         let Some((_, commit)) = self.fitness.leader_commit.filter(|_| follows) else {
             *silence = None;
             return 0;
@@ -410,7 +419,7 @@ impl Core {
     /// Returns the leader and the delays to send to it, if a report is due. Called after a sample.
     pub(crate) fn due_report(&mut self) -> Option<(Id, Delays)> {
         let leader = self
-            .leader
+            .leader()
             .filter(|id| *id != self.id() && !self.is_quiescent())?;
         let delays = self.own_delays();
         let has_delay = delays.expected_us() > 0;
@@ -437,6 +446,6 @@ impl Core {
             || self.own_delays().apply_us > 0
             || own
                 .sampled_commit
-                .is_some_and(|commit| commit != self.commit)
+                .is_some_and(|commit| commit != self.commit())
     }
 }

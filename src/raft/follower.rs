@@ -11,33 +11,49 @@
 //! logs.
 
 use crate::raft::message::{Append, Outcome};
-use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
+
+/// A follower's last exchange with its leader.
+#[derive(Debug, Default)]
+pub(super) struct LeaderContact {
+    /// When this node last heard from its leader; `None` if the leader may be gone since.
+    heard_us: Option<u64>,
+    /// Term and round of the last heartbeat that this node has answered.
+    answered: (u64, u64),
+}
+
+impl LeaderContact {
+    pub(super) fn heard_us(&self) -> Option<u64> {
+        self.heard_us
+    }
+
+    pub(super) fn set_heard(&mut self, at_us: Option<u64>) {
+        self.heard_us = at_us;
+    }
+}
 
 impl Core {
     /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if
     /// the sender cannot lead it.
     pub(super) fn accept_leader(&mut self, from: Id, term: u64) -> bool {
-        if term < self.term {
+        if term < self.term() {
             return false;
         }
-        if term == self.term && self.role == Role::Leader {
+        if term == self.term() && self.is_leader() {
             self.meet_second_leader(from);
             return false;
         }
-        if term == self.term && self.leader.is_some_and(|leader| leader != from) {
+        if term == self.term() && self.leader().is_some_and(|leader| leader != from) {
             return false; // A second leader of a term: not from a correct peer.
         }
-        if term > self.term
-            || self.leader != Some(from)
-            || self.role != Role::Follower && self.role != Role::Learner
-        {
+        if term > self.term() || self.leader() != Some(from) || !self.follows() {
             self.become_follower(term, Some(from));
         }
         // Entries wait in other queues than the end of the connection that has brought them, so
         // they may come later. Then they are no sign of life, and the next election does not wait
         // for them.
-        if self.lost_peer != Some(from) {
-            self.leader_contact_us = Some(self.now_us);
+        if !self.connections.was_lost_last(from) {
+            self.contact.heard_us = Some(self.now_us);
             self.reset_passes();
             self.reset_election_timer();
         }
@@ -53,7 +69,7 @@ impl Core {
         sizes: &impl EntrySizes,
     ) {
         if !self.accept_leader(from, append.term) {
-            if append.term < self.term {
+            if append.term < self.term() {
                 // The sender does not know yet that its term has ended.
                 self.reply_to_heartbeat(from, 0);
             }
@@ -62,7 +78,7 @@ impl Core {
         if !is_valid(append) || self.rejects_as_diverged(from, append) {
             return;
         }
-        self.fitness.leader_commit = Some((from, append.commit));
+        self.fitness.on_append(from, append.commit);
         let (write, outcome) = if self.matches(append.prev_index, append.prev_term) {
             if self.rejects_cut_record(from, append, sizes)
                 || !self.take_entries(append, memberships)
@@ -77,7 +93,7 @@ impl Core {
             (self.writes.vote(), conflict)
         };
         let reply = Message::AppendReply {
-            term: self.term,
+            term: self.term(),
             round: append.round,
             outcome,
         };
@@ -87,7 +103,7 @@ impl Core {
     /// The log matching check: whether this log agrees with the leader's up to `index`. What is
     /// committed is the same in every leader's log, so only entries beyond need comparing.
     fn matches(&self, index: u64, term: u64) -> bool {
-        index <= self.commit || self.log.term(index) == Some(term)
+        index <= self.commit() || self.log.term(index) == Some(term)
     }
 
     /// Where the leader may look next for the point at which the logs agree.
@@ -104,7 +120,7 @@ impl Core {
     /// Replaces this log's entries from the first that differs from the append's. Returns false if
     /// no correct peer can have sent them.
     fn take_entries(&mut self, append: &Append, memberships: &[(u64, Membership)]) -> bool {
-        let (first, last) = (append.prev_index.max(self.commit) + 1, append.last);
+        let (first, last) = (append.prev_index.max(self.commit()) + 1, append.last);
         let spans = append.spans.as_slice();
         if first > last {
             return true;
@@ -152,22 +168,22 @@ impl Core {
     /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader
     /// sends a new commit index to those that have just acknowledged the entries.
     pub(super) fn on_heartbeat(&mut self, from: Id, term: u64, commit: u64, round: u64) {
-        let before = self.commit;
+        let before = self.commit();
         if self.accept_leader(from, term) {
             // The leader sends no more than this node has acknowledged to it.
             self.check_acknowledged(commit);
             self.follow_bare_commit(commit);
-        } else if term >= self.term {
+        } else if term >= self.term() {
             return;
         }
-        if self.commit == before || self.answered_round != (term, round) {
+        if self.commit() == before || self.contact.answered != (term, round) {
             self.reply_to_heartbeat(from, round);
         }
     }
 
     pub(super) fn reply_to_heartbeat(&mut self, to: Id, round: u64) {
-        let term = self.term;
-        self.answered_round = (term, round);
+        let term = self.term();
+        self.contact.answered = (term, round);
         let reply = Message::HeartbeatReply { term, round };
         self.send_when_durable(self.writes.vote(), to, reply);
     }

@@ -87,7 +87,7 @@ use crate::raft::progress::Mode;
 use crate::raft::quorum::Tally;
 use crate::raft::read::Reader;
 use crate::raft::rng::Rng;
-use crate::raft::{Core, Id, InitialState, Message, Output, Role};
+use crate::raft::{Core, CoreConfig, Id, InitialState, Message, Output};
 
 /// The durable data that a node has lost and must refetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,9 +102,23 @@ pub(crate) struct DataLoss {
     pub(crate) has_new_directory: bool,
 }
 
+/// The state of a node that is healing.
+#[derive(Debug)]
+pub(super) struct Healing {
+    loss: DataLoss,
+    /// `None` if the vote is not lost, or is settled.
+    lost_vote: Option<LostVote>,
+    /// The id of all heal requests about this loss. No other process of the node uses the id.
+    request_id: u64,
+    /// When the requests are repeated.
+    due_us: u64,
+    /// The leader has said how far this node must catch up.
+    is_upto_confirmed: bool,
+}
+
 /// The terms of the other members, collected to settle a lost vote.
 #[derive(Debug)]
-pub(super) struct LostVote {
+struct LostVote {
     reports: Vec<(Id, Report)>,
     highest_term: u64,
 }
@@ -119,7 +133,7 @@ enum Report {
 
 impl LostVote {
     /// `None` when the vote of node `id` is not lost.
-    pub(super) fn new(initial: &InitialState, id: Id) -> Option<Self> {
+    fn new(initial: &InitialState, id: Id) -> Option<Self> {
         let loss = initial.data_loss.filter(|loss| loss.vote_lost)?;
         let (_, membership) = initial.memberships.last()?;
         let is_asked = |peer: &Id| membership.is_voter(*peer) || loss.has_new_directory;
@@ -134,23 +148,35 @@ impl LostVote {
     }
 }
 
-/// Sends heal requests until the node has the replies it needs.
-#[derive(Debug)]
-pub(super) struct HealRequests {
-    /// The id of all requests of this process. No other process of the node uses it.
-    request_id: u64,
-    due_us: u64,
-    /// The leader has said how far this node must catch up.
-    is_upto_confirmed: bool,
-}
-
-impl HealRequests {
-    pub(super) fn new(seed: u64, now_us: u64) -> Self {
-        Self {
+impl Healing {
+    fn new(loss: DataLoss, lost_vote: Option<LostVote>, seed: u64, now_us: u64) -> Box<Self> {
+        Box::new(Self {
+            loss,
+            lost_vote,
             request_id: Rng::new(!seed).below(MAX_REQUEST_ID),
             due_us: now_us,
             is_upto_confirmed: false,
-        }
+        })
+    }
+
+    /// `None` if recovery has reported no loss.
+    pub(super) fn at_start(
+        initial: &InitialState,
+        config: &CoreConfig,
+        now_us: u64,
+    ) -> Option<Box<Self>> {
+        let lost_vote = LostVote::new(initial, config.id);
+        Some(Self::new(
+            initial.data_loss?,
+            lost_vote,
+            config.seed,
+            now_us,
+        ))
+    }
+
+    /// Whether the leader must still say how far this node has to catch up.
+    fn needs_upto(&self) -> bool {
+        self.lost_vote.is_none() && !self.is_upto_confirmed
     }
 }
 
@@ -159,35 +185,36 @@ const MAX_REQUEST_ID: u64 = 1 << 63;
 
 impl Core {
     pub(super) fn is_healing(&self) -> bool {
-        self.data_loss.is_some()
+        self.healing.is_some()
+    }
+
+    pub(super) fn has_lost_vote(&self) -> bool {
+        let healing = self.healing.as_ref();
+        healing.is_some_and(|healing| healing.lost_vote.is_some())
     }
 
     /// The running node has learned that it lacks entries which it had acknowledged.
     pub(super) fn begin_healing(&mut self, loss: DataLoss) {
-        self.data_loss = Some(loss);
         // A late reply to a request about an earlier loss says nothing about this one.
-        self.heal_requests = HealRequests::new(self.rng.below(u64::MAX), self.now_us);
+        let seed = self.rng.below(u64::MAX);
+        self.healing = Some(Healing::new(loss, None, seed, self.now_us));
     }
 
     /// The last term and index that a candidate's log must reach to get this node's vote: those of
     /// this node's log, or of the log it may have had.
     pub(super) fn vote_floor(&self) -> (u64, u64) {
         let own = (self.log.last_term(), self.log.last());
-        let had = self.data_loss.map_or(own, |loss| (loss.term, loss.upto));
+        let loss = self.healing.as_ref().map(|healing| healing.loss);
+        let had = loss.map_or(own, |loss| (loss.term, loss.upto));
         own.max(had)
-    }
-
-    /// Whether the leader must still say how far this node has to catch up.
-    fn needs_upto(&self) -> bool {
-        self.lost_vote.is_none() && self.is_healing() && !self.heal_requests.is_upto_confirmed
     }
 
     /// When the next heal requests are due.
     pub(super) fn heal_deadline(&self) -> u64 {
-        if self.lost_vote.is_some() || self.needs_upto() && self.leader.is_some() {
-            self.heal_requests.due_us
-        } else {
-            u64::MAX
+        match &self.healing {
+            Some(healing) if healing.lost_vote.is_some() => healing.due_us,
+            Some(healing) if healing.needs_upto() && self.leader().is_some() => healing.due_us,
+            _ => u64::MAX,
         }
     }
 
@@ -197,14 +224,16 @@ impl Core {
         if self.now_us < self.heal_deadline() {
             return;
         }
-        self.heal_requests.due_us = self.now_us + self.config.election_timeout_us / 2;
+        let term = self.term();
+        let healing = self.healing.as_mut().expect("requests are due");
+        healing.due_us = self.now_us + self.config.election_timeout_us / 2;
         let request = Message::HealRequest {
-            term: self.term,
-            request_id: self.heal_requests.request_id,
+            term,
+            request_id: healing.request_id,
             membership: self.memberships.index(),
         };
-        let Some(lost) = &self.lost_vote else {
-            let leader = self.leader.expect("nothing is due without a leader");
+        let Some(lost) = &healing.lost_vote else {
+            let leader = self.leader().expect("nothing is due without a leader");
             self.send(leader, request);
             return;
         };
@@ -219,16 +248,16 @@ impl Core {
     /// Takes the term of another member from its message, and settles the lost vote when all have
     /// reported.
     pub(super) fn settle_lost_vote(&mut self, from: Id, message: &Message) {
-        let Some(lost) = &mut self.lost_vote else {
-            return;
-        };
+        let own_term = self.term();
+        let healing = self.healing.as_mut().expect("a lost vote is a data loss");
+        let lost = healing.lost_vote.as_mut().expect("the vote is lost");
         let (term, report) = match *message {
             // Other messages may have been sent before their sender knew of the loss. A sender in
             // term 0 has lost everything too without saying so: other members have been in some
             // term.
             Message::HealReply {
                 term, request_id, ..
-            } if request_id == self.heal_requests.request_id && term > 0 => (term, Report::Term),
+            } if request_id == healing.request_id && term > 0 => (term, Report::Term),
             Message::HealRequest { .. } => (0, Report::Healing),
             _ => return,
         };
@@ -247,15 +276,12 @@ impl Core {
         if self.memberships.current().tally(|id| Some(!has_term(id))) == Tally::Won {
             return; // The others could have elected a leader among themselves.
         }
-        let settled = lost.highest_term.max(self.term);
-        self.lost_vote = None;
-        let loss = self.data_loss.as_mut().expect("a lost vote is a data loss");
-        loss.term = loss.term.max(settled);
-        self.vote = None; // A vote that is left on disk may not be the last one.
-        self.save_vote(settled, Some(self.id()));
-        self.announce_role();
+        let settled = lost.highest_term.max(own_term);
+        healing.lost_vote = None;
+        healing.loss.term = healing.loss.term.max(settled);
+        healing.due_us = self.now_us;
+        self.replace_lost_vote(settled);
         self.reset_election_timer();
-        self.heal_requests.due_us = self.now_us;
         self.check_healed();
     }
 
@@ -268,12 +294,12 @@ impl Core {
         request_id: u64,
         membership: u64,
     ) {
-        if self.role == Role::Leader
-            && let Some(at) = self.peers.iter().position(|peer| peer.id == from)
+        if self.is_leader()
+            && let Some(at) = self.peer_index(from)
         {
             let peer = &mut self.peers[at];
             // While it is probed, its acknowledgements are from before the loss.
-            if peer.matched > 0 && matches!(peer.mode, Mode::Probe { .. }) {
+            if peer.matched() > 0 && matches!(peer.mode(), Mode::Probe { .. }) {
                 self.note_follower_loss(at);
             } else {
                 peer.forget_acknowledged();
@@ -288,25 +314,30 @@ impl Core {
     /// The leader of `term` says that everything committed with the help of lost entries is within
     /// `index`.
     pub(super) fn on_heal_reply(&mut self, term: u64, request_id: u64, index: Option<u64>) {
-        let is_current = request_id == self.heal_requests.request_id && term == self.term;
-        if !self.needs_upto() || !is_current {
-            return;
-        }
-        if let (Some(loss), Some(index)) = (&mut self.data_loss, index) {
-            loss.upto = loss.upto.min(index);
-            self.heal_requests.is_upto_confirmed = true;
+        if term == self.term()
+            && let (Some(healing), Some(index)) = (&mut self.healing, index)
+            && healing.needs_upto()
+            && request_id == healing.request_id
+        {
+            healing.loss.upto = healing.loss.upto.min(index);
+            healing.is_upto_confirmed = true;
             self.check_healed();
         }
     }
 
     /// Ends healing if the commit index, which has moved, or `upto` allows it.
     pub(super) fn check_healed(&mut self) {
-        let Some(loss) = self.data_loss.filter(|_| self.lost_vote.is_none()) else {
+        let Some(&Healing {
+            loss,
+            lost_vote: None,
+            ..
+        }) = self.healing.as_deref()
+        else {
             return;
         };
-        let committed_term = self.log.term(self.commit);
-        if self.commit >= loss.upto || committed_term.is_some_and(|term| term > loss.term) {
-            self.data_loss = None;
+        let committed_term = self.log.term(self.commit());
+        if self.commit() >= loss.upto || committed_term.is_some_and(|term| term > loss.term) {
+            self.healing = None;
             let write = self.writes.issue(self.now_us);
             self.outputs.push_back(Output::Healed { write });
         }

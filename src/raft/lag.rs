@@ -79,25 +79,28 @@ impl Core {
 
     /// Whether lag explains why the election timer has expired.
     pub(super) fn is_late_by_lag(&self) -> bool {
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
         // If all live voters have answered, the vote is split, and no message is late.
         let is_awaited = |id: &Id| {
-            self.role != Role::Candidate
+            self.role() != Role::Candidate
                 || self.memberships.current().is_voter(*id)
-                    && self.votes.iter().all(|vote| vote.0 != *id)
+                    && self
+                        .role
+                        .votes()
+                        .is_some_and(|votes| votes.of(*id).is_none())
         };
         let awaited = self.peers.iter().map(|peer| peer.id).filter(is_awaited);
         let allowance_us = awaited.map(|id| self.allowance_us(id)).max().unwrap_or(0);
         let is_open = |due_us| self.now_us < due_us + allowance_us;
-        allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
+        allowance_us > 0 && self.timer.outcome_due_us().is_some_and(is_open)
     }
 
     /// Postpones the election only briefly: the allowance ends as soon as a host falls silent.
     pub(super) fn postpone_election(&mut self) {
         let fifth = self.config.election_timeout_us.div_ceil(5);
-        self.election_due_us = self.now_us + fifth + self.rng.below(fifth);
+        self.set_election_timer(self.now_us + fifth, fifth);
     }
 
     /// Whether a peer gets the periodic heartbeat or offer that is due now; notes it if so.

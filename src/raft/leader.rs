@@ -9,106 +9,142 @@
 //! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search
 //! for lost appends in `slow_links.rs`.
 
-use crate::raft::commit::Uncommitted;
+use crate::raft::commit::OwnEntries;
+use crate::raft::leader_transfer::Transfer;
+use crate::raft::lease::Lease;
 use crate::raft::message::{Append, Outcome};
+use crate::raft::priority::FailBack;
 use crate::raft::progress::Mode;
+use crate::raft::quiesce::Offers;
+use crate::raft::read::Confirmations;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output};
 
 /// Limit on the appends to one peer per input. The next reply allows as many again, so the window
 /// still fills up, and the ring to the network needs room for only this many.
 const BURST: usize = 8;
 
+/// The state that exists only while the node leads.
+#[derive(Debug)]
+pub(super) struct Leader {
+    heartbeat_due_us: u64,
+    /// When to check that the leader still hears from a quorum.
+    quorum_check_due_us: u64,
+    pub(super) entries: OwnEntries,
+    pub(super) reads: Confirmations,
+    /// `None` until a lease is requested, and again when the lease is ended.
+    pub(super) lease: Option<Box<Lease>>,
+    /// `None` unless another node is to lead.
+    pub(super) transfer: Option<Box<Transfer>>,
+    pub(super) fail_back: FailBack,
+    pub(super) offers: Offers,
+}
+
+impl Leader {
+    pub(super) fn heartbeat_due_us(&self) -> u64 {
+        self.heartbeat_due_us
+    }
+
+    pub(super) fn set_heartbeat_timer(&mut self, due_us: u64) {
+        self.heartbeat_due_us = due_us;
+    }
+
+    pub(super) fn set_quorum_timer(&mut self, due_us: u64) {
+        self.quorum_check_due_us = due_us;
+    }
+}
+
 /// Leadership.
 impl Core {
-    /// Begins to lead the current term, with an empty entry of that term.
-    pub(super) fn become_leader(&mut self, sizes: &impl EntrySizes) {
-        self.role = Role::Leader;
-        self.leader = Some(self.id());
-        self.own_matched = 0;
+    /// Begins to lead the current term, with an empty entry of that term. `is_transfer`: the
+    /// previous leader has asked for the election.
+    pub(super) fn begin_leading(&mut self, is_transfer: bool, sizes: &impl EntrySizes) {
         let next = self.log.last() + 1;
         for peer in &mut self.peers {
             peer.reset(next, self.now_us);
         }
-        self.uncommitted.clear();
-        self.uncommitted_bytes = 0;
-        self.term_start = next;
+        self.become_leader(Leader {
+            heartbeat_due_us: self.now_us + self.config.heartbeat_us,
+            quorum_check_due_us: self.now_us + self.config.election_timeout_us,
+            entries: OwnEntries::new(next),
+            reads: Confirmations::default(),
+            lease: None,
+            transfer: None,
+            fail_back: FailBack::default(),
+            offers: Offers::default(),
+        });
         self.stay_awake(self.now_us);
-        self.reset_preference();
+        self.reset_preference(is_transfer);
         self.reset_comparison();
-        self.record(Step::BecomeLeader);
-        self.announce_role();
         self.record(Step::Replicate);
         let write = self.append_own(1, 0);
         self.outputs.push_back(Output::AppendTermStart {
             write,
             index: next,
-            term: self.term,
+            term: self.term(),
         });
-        self.election_due_us = self.now_us + self.config.election_timeout_us;
-        self.heartbeat_due_us = self.now_us + self.config.heartbeat_us;
         self.replicate_to_all(sizes);
         self.request_lease();
     }
 
-    /// Discards what only a leader has: uncommitted bytes, reads, the lease, former members.
-    pub(super) fn step_down(&mut self) {
+    /// Winds up a leadership that has ended: forgets the former members, fails the reads, and wakes
+    /// the followers.
+    pub(super) fn step_down(&mut self, ended: Leader) {
         self.peers.retain(|peer| peer.leaves_us == u64::MAX);
-        self.heartbeat_due_us = u64::MAX;
-        self.uncommitted.clear();
-        self.uncommitted_bytes = 0;
-        self.fail_pending_reads();
-        self.end_lease();
-        self.wake_quiescent_followers();
-        self.transfer = None;
+        self.fail_pending_reads(ended.reads);
+        self.wake_quiescent_followers(&ended.offers);
         if !self.memberships.current().has(self.id()) {
-            self.pause = None; // It would not hear of the next leader.
+            self.transfers.end_pause(); // A former member would not hear of the next leader.
         }
     }
 
     /// Appends `count` entries of `bytes` in total to the log; returns their write.
     pub(super) fn append_own(&mut self, count: u64, bytes: u64) -> u64 {
         let write = self.writes.issue(self.now_us);
-        self.log.append(self.term, count);
+        self.log.append(self.term(), count);
         let last = self.log.last();
-        self.writes.note_own_entries(write, self.term, last);
+        self.writes.note_own_entries(write, self.term(), last);
         self.record(Step::SaveOwnEntries { last });
-        self.uncommitted.push_back(Uncommitted {
-            last,
-            bytes,
-            appended_us: self.now_us,
-        });
-        self.uncommitted_bytes += bytes;
+        let own = &mut self.role.leading_mut().entries;
+        own.on_appended(last, bytes, self.now_us);
         write
+    }
+
+    /// When [`Core::tick_leader`] is due.
+    pub(super) fn leader_deadline(&self, leader: &Leader) -> u64 {
+        let due_us = leader.heartbeat_due_us.min(leader.quorum_check_due_us);
+        due_us
+            .min(self.transfer_deadline())
+            .min(self.read_round_deadline())
     }
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
         self.end_due_quiescence();
         self.hand_over_if_stalled();
-        if self.role != Role::Leader {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
-        }
-        if self.now_us >= self.election_due_us {
-            self.election_due_us = self.now_us + self.config.election_timeout_us;
+        };
+        if self.now_us >= leader.quorum_check_due_us {
+            leader.quorum_check_due_us = self.now_us + self.config.election_timeout_us;
             // Without the new voters it can take the change back.
             let hears_quorum = match self.before_change() {
                 Some(before) => self.hears_quorum_of(&before),
                 None => self.hears_quorum_of(self.memberships.current()),
             };
             if !hears_quorum {
-                self.become_follower(self.term, None);
+                self.become_follower(self.term(), None);
                 return;
             }
         }
         self.begin_read_round();
         self.tick_transfer();
-        if self.role == Role::Leader && self.now_us >= self.heartbeat_due_us {
+        if self.is_leader() && self.now_us >= self.role.leading().heartbeat_due_us {
             self.dismiss_former_members();
             self.age_commit();
             if self.offer_quiescence() {
                 return;
             }
-            self.heartbeat_due_us = self.now_us + self.config.heartbeat_us;
+            self.role.leading_mut().heartbeat_due_us = self.now_us + self.config.heartbeat_us;
             for at in 0..self.peers.len() {
                 if self.pace_heartbeat(at) {
                     self.send_heartbeat(at);
@@ -125,8 +161,7 @@ impl Core {
     pub(super) fn hears_quorum_of(&self, membership: &Membership) -> bool {
         let is_heard = |id| {
             let since = self.now_us.saturating_sub(self.timeout_of(id));
-            let mut peers = self.peers.iter();
-            id == self.id() || peers.any(|peer| peer.id == id && peer.contact_us >= since)
+            id == self.id() || self.peer(id).is_some_and(|peer| peer.contact_us() >= since)
         };
         membership.quorum_index(|id| u64::from(is_heard(id))) > 0
     }
@@ -135,13 +170,13 @@ impl Core {
 /// Sending. Peers are named by their index in `peers`.
 impl Core {
     pub(super) fn send_heartbeat(&mut self, at: usize) {
-        let (term, round) = (self.term, self.reads.round());
-        let peer = &mut self.peers[at];
-        if !peer.connected {
+        let (term, round) = (self.term(), self.reads.round());
+        let peer = &self.peers[at];
+        if !peer.is_connected() {
             return;
         }
-        let (to, commit) = (peer.id, self.commit.min(peer.matched));
-        peer.sent_commit = peer.sent_commit.max(commit);
+        let (to, commit) = (peer.id, self.commit().min(peer.matched()));
+        self.peers[at].on_commit_sent(commit);
         self.send(
             to,
             Message::Heartbeat {
@@ -174,7 +209,7 @@ impl Core {
     /// carry it: readers, watches and feeds on the peer would wait as long.
     pub(super) fn send_commit(&mut self, at: usize) {
         let peer = &self.peers[at];
-        if peer.sent_commit < self.commit.min(peer.matched) {
+        if !peer.knows_commit_of(self.commit().min(peer.matched())) {
             self.send_heartbeat(at);
         }
     }
@@ -183,17 +218,17 @@ impl Core {
     pub(super) fn replicate(&mut self, at: usize, sizes: &impl EntrySizes) {
         for _ in 0..BURST {
             let peer = &self.peers[at];
-            let is_idle = peer.next > self.log.last();
-            let may_send = peer.connected
-                && match peer.mode {
+            let is_idle = peer.next() > self.log.last();
+            let may_send = peer.is_connected()
+                && match peer.mode() {
                     Mode::Probe { sent } => !sent,
-                    Mode::Replicate => !is_idle && self.config.room_in(&peer.window) > 0,
+                    Mode::Replicate => !is_idle && peer.window().room(&self.config) > 0,
                     Mode::Snapshot { .. } => false,
                 };
             if !may_send {
                 return;
             }
-            if peer.next <= self.log.base_index() {
+            if peer.next() <= self.log.base_index() {
                 self.begin_snapshot(at);
                 return;
             }
@@ -202,7 +237,7 @@ impl Core {
             };
             let peer = &mut self.peers[at];
             peer.on_sent(append.last, append.bytes, self.now_us);
-            peer.sent_commit = peer.sent_commit.max(append.commit.min(append.last));
+            peer.on_commit_sent(append.commit.min(append.last));
             let to = peer.id;
             self.send(to, Message::Append(append));
         }
@@ -211,8 +246,8 @@ impl Core {
     /// Continues to send to a peer whose entries were not [in memory](EntrySizes::in_memory).
     pub(crate) fn entries_loaded(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
         self.now_us = now_us;
-        if self.role == Role::Leader
-            && let Some(at) = self.peers.iter().position(|peer| peer.id == id)
+        if self.is_leader()
+            && let Some(at) = self.peer_index(id)
         {
             self.replicate(at, sizes);
         }
@@ -232,11 +267,11 @@ impl Core {
             .term(prev_index)
             .expect("the entry before the next is in the log");
         Append {
-            term: self.term,
+            term: self.term(),
             prev_index,
             prev_term,
             last: prev_index,
-            commit: self.commit,
+            commit: self.commit(),
             round: self.reads.round(),
             bytes: 0,
             spans: Default::default(),
@@ -247,19 +282,16 @@ impl Core {
     /// wait for an empty window, or the entries are not in memory.
     fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
         let (peer, last) = (&self.peers[at], self.log.last());
-        let mut append = self.empty_append(peer.next - 1);
-        if peer.next <= last {
-            let room = self
-                .config
-                .room_in(&peer.window)
-                .min(self.config.max_append_bytes);
-            let (_, cut) = self.log.spans_from(peer.next, last);
-            let cut = sizes.in_memory(peer.id, peer.next, cut)?;
-            let (fits, bytes) = sizes.fit(peer.next, cut, room);
-            if bytes > self.config.room_in(&peer.window) && !peer.window.is_empty() {
+        let mut append = self.empty_append(peer.next() - 1);
+        if peer.next() <= last {
+            let room = peer.window().room(&self.config);
+            let (_, cut) = self.log.spans_from(peer.next(), last);
+            let cut = sizes.in_memory(peer.id, peer.next(), cut)?;
+            let (fits, bytes) = sizes.fit(peer.next(), cut, room.min(self.config.max_append_bytes));
+            if bytes > room && !peer.window().is_empty() {
                 return None;
             }
-            (append.spans, append.last) = self.log.spans_from(peer.next, fits);
+            (append.spans, append.last) = self.log.spans_from(peer.next(), fits);
             append.bytes = bytes;
         }
         Some(append)
@@ -271,18 +303,17 @@ impl Core {
     /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the
     /// reply is not for the current leadership; a later term ends it.
     pub(super) fn accept_reply(&mut self, from: Id, term: u64, round: u64) -> Option<usize> {
-        if term > self.term {
+        if term > self.term() {
             self.become_follower(term, None);
             return None;
         }
-        if term < self.term || self.role != Role::Leader {
+        if term < self.term() || !self.is_leader() {
             return None;
         }
-        let at = self.peers.iter().position(|peer| peer.id == from)?;
-        let (now_us, sent_round) = (self.now_us, self.reads.round());
+        let at = self.peer_index(from)?;
         let peer = &mut self.peers[at];
-        peer.contact_us = now_us;
-        peer.round = peer.round.max(round.min(sent_round));
+        peer.set_contact(self.now_us);
+        peer.on_round_answered(round.min(self.reads.round()));
         Some(at)
     }
 
@@ -316,7 +347,7 @@ impl Core {
             // No correct peer has more entries than the leader.
             Outcome::Matched { index } if index > self.log.last() => return,
             Outcome::Matched { index } => {
-                let was_searching = self.peers[at].mode != Mode::Replicate;
+                let was_searching = !self.peers[at].is_replicating();
                 self.peers[at].on_matched(index, self.now_us);
                 if was_searching {
                     self.probe_behind_search(at);
@@ -353,7 +384,7 @@ impl Core {
         } else {
             self.log.last_with_term_at_most(upto, hint.1)
         };
-        if agree < self.peers[at].matched {
+        if agree < self.peers[at].matched() {
             self.note_follower_loss(at);
         }
         self.peers[at].probe(agree + 1);

@@ -36,7 +36,7 @@
 use std::cmp::Reverse;
 
 use crate::raft::lease::LeaseRequestId;
-use crate::raft::{Core, Id, Message, Role};
+use crate::raft::{Core, Id, Message};
 use crate::types::rank;
 
 /// Why a transfer was not begun. Nothing has changed then.
@@ -75,9 +75,23 @@ pub(super) struct Transfer {
     by_request: bool,
 }
 
+/// The state of transfers that a node has in every role.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    pause: Option<Pause>,
+    /// The last term that this node was to lead at a caller's request.
+    requested_term: u64,
+}
+
+impl Transfers {
+    pub(super) fn end_pause(&mut self) {
+        self.pause = None;
+    }
+}
+
 /// Proposals wait for the next leader.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pause {
+struct Pause {
     /// The term of the leader that is to be replaced.
     term: u64,
     until_us: u64,
@@ -85,15 +99,23 @@ pub(super) struct Pause {
 
 /// The leader's side.
 impl Core {
+    fn open_transfer(&self) -> Option<&Transfer> {
+        self.role.as_leader()?.transfer.as_deref()
+    }
+
+    fn open_transfer_mut(&mut self) -> Option<&mut Transfer> {
+        self.role.as_leader_mut()?.transfer.as_deref_mut()
+    }
+
     /// Begins to transfer the leadership to a voter, or to the one that can serve soonest.
     pub(crate) fn transfer(&mut self, now_us: u64, to: Option<Id>) -> Result<(), TransferRefused> {
         self.now_us = now_us;
-        if self.role != Role::Leader {
+        if !self.is_leader() {
             return Err(TransferRefused::NotLeader);
         }
         self.wake(now_us);
         let (index, current) = self.membership();
-        if self.transfer.is_some() || current.is_joint() || self.commit < index {
+        if self.is_transferring() || current.is_joint() || self.commit() < index {
             return Err(TransferRefused::InProgress);
         }
         if to.is_some_and(|id| !current.is_voter(id)) {
@@ -108,20 +130,21 @@ impl Core {
         let stalled = self
             .active_voters()
             .filter(|id| has_choice && self.is_stalled(*id));
-        let active = self.peers().filter(|peer| peer.4).map(|peer| peer.0);
-        self.transfer = Some(Box::new(Transfer {
+        let peers = self.peers.iter().map(|peer| peer.id);
+        let transfer = Transfer {
             to,
             passed_over: stalled.collect(),
             confirmed: Vec::new(),
             choosing_until_us: now_us.midpoint(until_us),
             until_us,
             forwarding_until_us: now_us + self.config.election_timeout_us / 4,
-            forwarding: active.collect(),
+            forwarding: peers.filter(|id| self.is_active(*id)).collect(),
             successor: None,
             by_request: false,
-        }));
-        let term = self.term;
-        self.pause = Some(Pause { term, until_us });
+        };
+        self.role.leading_mut().transfer = Some(Box::new(transfer));
+        let term = self.term();
+        self.transfers.pause = Some(Pause { term, until_us });
         self.broadcast_pause();
         Ok(())
     }
@@ -132,82 +155,75 @@ impl Core {
         if self.transfer(self.now_us, only).is_err() {
             return false;
         }
-        let others = self
-            .peers
-            .iter()
-            .map(|peer| peer.id)
-            .filter(|id| !voters.contains(id));
-        self.transfer.as_mut().expect("it has begun").passed_over = others.collect();
+        let peers = self.peers.iter().map(|peer| peer.id);
+        let others = peers.filter(|id| !voters.contains(id)).collect();
+        self.open_transfer_mut()
+            .expect("the transfer has begun")
+            .passed_over = others;
         true
     }
 
     /// The transfer that has just begun is not the library's own idea.
     pub(crate) fn mark_transfer_as_requested(&mut self) {
-        self.transfer.as_mut().expect("it has begun").by_request = true;
+        self.open_transfer_mut()
+            .expect("the transfer has begun")
+            .by_request = true;
     }
 
     /// A caller wants this leader to lead.
     pub(crate) fn keep_leadership(&mut self) {
-        self.requested_term = self.term;
+        self.transfers.requested_term = self.term();
     }
 
     /// Whether this node leads because a caller wanted it.
     pub(crate) fn leads_by_request(&self) -> bool {
-        self.role == Role::Leader && self.requested_term == self.term
+        self.is_leader() && self.transfers.requested_term == self.term()
     }
 
     pub(crate) fn is_transferring(&self) -> bool {
-        self.transfer.is_some()
+        self.open_transfer().is_some()
     }
 
     /// The node that is to lead, during a transfer; `None` in it for any voter.
     pub(crate) fn transfer_target(&self) -> Option<Option<Id>> {
-        self.transfer.as_ref().map(|transfer| transfer.to)
+        self.open_transfer().map(|transfer| transfer.to)
     }
 
     /// Whether a leader appends what followers have forwarded: during a transfer only until the
     /// next leader campaigns.
     pub(crate) fn takes_forwarded(&self) -> bool {
-        let transfer = self.transfer.as_ref();
-        self.role == Role::Leader && transfer.is_none_or(|transfer| transfer.successor.is_none())
+        let transfer = self.open_transfer();
+        self.is_leader() && transfer.is_none_or(|transfer| transfer.successor.is_none())
     }
 
     /// Whether a node that may lead next is connected and answers.
     fn has_successor(&self, to: Option<Id>) -> bool {
-        let mut peers = self.peers();
-        peers.any(|peer| peer.4 && self.may_succeed(to, peer.0))
+        self.active_voters().any(|id| self.may_succeed(to, id))
     }
 
     fn may_succeed(&self, to: Option<Id>, id: Id) -> bool {
         let is_passed_over = self
-            .transfer
-            .as_ref()
+            .open_transfer()
             .is_some_and(|it| it.passed_over.contains(&id));
-        to.is_none_or(|to| to == id) && !is_passed_over && self.memberships.current().is_voter(id)
+        to.is_none_or(|to| to == id) && !is_passed_over && self.is_voter(id)
     }
 
     /// Tells all peers how much longer they hold proposals back.
     fn broadcast_pause(&mut self) {
-        let until_us = self
-            .transfer
-            .as_ref()
-            .map_or(0, |transfer| transfer.until_us);
+        let until_us = self.open_transfer().map_or(0, |transfer| transfer.until_us);
         let pause = Message::Pause {
-            term: self.term,
+            term: self.term(),
             duration_us: until_us.saturating_sub(self.now_us),
         };
-        for at in 0..self.peers.len() {
-            if self.peers[at].connected {
-                self.send(self.peers[at].id, pause);
-            }
-        }
+        self.broadcast(pause, |_, peer| peer.is_connected());
     }
 
     /// A peer has forwarded its last proposals.
     pub(super) fn on_paused(&mut self, from: Id, term: u64) {
-        if let Some(transfer) = self.transfer.as_mut().filter(|_| term == self.term) {
+        let (is_current, now_us) = (term == self.term(), self.now_us);
+        if let Some(transfer) = self.open_transfer_mut().filter(|_| is_current) {
             if transfer.forwarding.contains(&from) {
-                transfer.confirmed.push((from, self.now_us));
+                transfer.confirmed.push((from, now_us));
             }
             transfer.forwarding.retain(|id| *id != from);
             self.continue_transfer();
@@ -216,7 +232,7 @@ impl Core {
 
     /// Asks the next leader to campaign, once the log is complete and the next leader has it.
     pub(super) fn continue_transfer(&mut self) {
-        let Some(transfer) = &self.transfer else {
+        let Some(transfer) = self.open_transfer() else {
             return;
         };
         let is_complete =
@@ -224,10 +240,7 @@ impl Core {
         if transfer.successor.is_some() || !is_complete {
             return;
         }
-        let (to, last) = (transfer.to, self.log.last());
-        let ready = self.peers().filter(|&(id, matched, _, _, is_active)| {
-            is_active && matched == last && self.may_succeed(to, id)
-        });
+        let last = self.log.last();
         // After its start a node may be bound by a lease that it has forgotten.
         let members = self.memberships.current();
         let class = |id| {
@@ -238,8 +251,10 @@ impl Core {
                 self.is_as_quick(self.delays_of(id).write_us),
             )
         };
-        let choices = self.active_voters().filter(|id| self.may_succeed(to, *id));
+        let choices = self.active_voters();
+        let choices = choices.filter(|id| self.may_succeed(transfer.to, *id));
         let best = choices
+            .clone()
             .map(class)
             .max()
             .filter(|_| self.now_us < transfer.choosing_until_us);
@@ -248,41 +263,23 @@ impl Core {
             let confirmed_us = confirmed.map_or(transfer.until_us, |(_, at_us)| *at_us);
             confirmed_us.saturating_add(self.delays_of(id).apply_us)
         };
-        let ready = ready
-            .map(|peer| peer.0)
-            .filter(|id| Some(class(*id)) >= best);
+        let has_log = |id| self.peer(id).is_some_and(|peer| peer.matched() == last);
+        let ready = choices.filter(|id| has_log(*id) && Some(class(*id)) >= best);
         let successor = ready.max_by_key(|id| (class(*id), Reverse(serves_us(*id))));
         if successor.is_some() {
-            self.transfer.as_mut().expect("checked above").successor = successor;
+            self.open_transfer_mut().expect("checked above").successor = successor;
             self.send_timeout_now();
         }
     }
 
-    /// Whether there is a connection to the peer. It is assumed for one that was added since the
-    /// start.
-    pub(super) fn is_connected(&self, id: Id) -> bool {
-        let mut connections = self.connections.iter();
-        let since_us = connections.find(|peer| peer.0 == id).map(|peer| peer.1);
-        since_us.is_none_or(|since_us| since_us != u64::MAX)
-    }
-
-    fn is_long_connected(&self, id: Id) -> bool {
-        let since_us = self.connections.iter().find(|peer| peer.0 == id);
-        since_us.is_none_or(|peer| {
-            peer.1.saturating_add(self.config.election_timeout_us) <= self.now_us
-        })
-    }
-
     fn send_timeout_now(&mut self) {
-        let successor = self
-            .transfer
-            .as_ref()
-            .and_then(|transfer| transfer.successor);
-        if let Some(to) = successor {
+        if let Some(transfer) = self.open_transfer()
+            && let Some(to) = transfer.successor
+        {
             let timeout_now = Message::TimeoutNow {
-                term: self.term,
+                term: self.term(),
                 lease_request: self.last_lease_request(),
-                by_request: self.transfer.as_ref().is_some_and(|it| it.by_request),
+                by_request: transfer.by_request,
             };
             self.send(to, timeout_now);
         }
@@ -290,7 +287,7 @@ impl Core {
 
     /// Repeats what may have been lost. Called with every heartbeat.
     pub(super) fn repeat_transfer(&mut self) {
-        if self.transfer.is_some() {
+        if self.is_transferring() {
             self.broadcast_pause();
             self.send_timeout_now();
         }
@@ -298,7 +295,7 @@ impl Core {
 
     /// When something is due for a transfer.
     pub(super) fn transfer_deadline(&self) -> u64 {
-        self.transfer.as_ref().map_or(u64::MAX, |transfer| {
+        self.open_transfer().map_or(u64::MAX, |transfer| {
             let waits =
                 !transfer.forwarding.is_empty() && transfer.forwarding_until_us > self.now_us;
             if waits {
@@ -311,7 +308,7 @@ impl Core {
 
     /// As a leader: goes on if the time for the transfer is over.
     pub(super) fn tick_transfer(&mut self) {
-        match &self.transfer {
+        match self.open_transfer() {
             Some(transfer) if self.now_us >= transfer.until_us => self.end_transfer(),
             _ => self.continue_transfer(),
         }
@@ -319,7 +316,7 @@ impl Core {
 
     /// The connection to a peer was lost.
     pub(super) fn on_successor_lost(&mut self, id: Id) {
-        let Some(transfer) = &mut self.transfer else {
+        let Some(transfer) = self.open_transfer_mut() else {
             return;
         };
         transfer.forwarding.retain(|peer| *peer != id);
@@ -333,18 +330,18 @@ impl Core {
 
     /// No new leader has emerged: this one goes on, unless it was removed from the group.
     fn end_transfer(&mut self) {
-        self.transfer = None;
-        self.pause = None;
+        self.role.leading_mut().transfer = None;
+        self.transfers.pause = None;
         self.broadcast_pause();
         if self.is_removed() {
-            self.become_follower(self.term, None);
+            self.become_follower(self.term(), None);
         }
     }
 
     /// Whether this node leads, and has asked `id` to lead the term after its own.
     pub(super) fn transfers_to(&self, id: Id, term: u64) -> bool {
-        let transfer = self.transfer.as_ref();
-        term == self.term + 1 && transfer.is_some_and(|transfer| transfer.successor == Some(id))
+        let transfer = self.open_transfer();
+        term == self.term() + 1 && transfer.is_some_and(|transfer| transfer.successor == Some(id))
     }
 }
 
@@ -353,26 +350,28 @@ impl Core {
     /// Whether proposals wait: leadership is being transferred, and the new leader is not known
     /// yet.
     pub(crate) fn is_paused(&self) -> bool {
-        let is_over = |pause: Pause| pause.term < self.term && self.leader.is_some();
-        self.pause.is_some_and(|pause| !is_over(pause))
+        let is_over = |pause: Pause| pause.term < self.term() && self.leader().is_some();
+        self.transfers.pause.is_some_and(|pause| !is_over(pause))
     }
 
     /// Whether a transfer is in progress, or was just now. What the earlier leader has refused can
     /// then be asked of the next one.
     pub(crate) fn is_changing_leader(&self) -> bool {
-        self.pause.is_some_and(|pause| self.now_us < pause.until_us)
+        self.transfers
+            .pause
+            .is_some_and(|pause| self.now_us < pause.until_us)
     }
 
     /// Whether the next leader may still need this node: for its election, or to commit the first
     /// entry of its term. The wait ends with the time for the transfer.
     pub(crate) fn is_needed_by_successor(&self) -> bool {
-        let is_reachable = self.leader.is_some_and(|id| self.is_connected(id));
-        let has_committed = self.log.term(self.commit) == Some(self.term);
+        let is_reachable = self.leader().is_some_and(|id| self.is_connected(id));
+        let has_committed = self.log.term(self.commit()) == Some(self.term());
         self.is_paused() || self.is_changing_leader() && is_reachable && !has_committed
     }
 
     pub(super) fn pause_deadline(&self) -> u64 {
-        match self.pause {
+        match self.transfers.pause {
             Some(pause) if self.is_paused() => pause.until_us,
             _ => u64::MAX,
         }
@@ -380,7 +379,7 @@ impl Core {
 
     pub(super) fn tick_pause(&mut self) {
         let now_us = self.now_us;
-        self.pause = self.pause.filter(|pause| now_us < pause.until_us);
+        self.transfers.pause = self.transfers.pause.filter(|pause| now_us < pause.until_us);
     }
 
     pub(super) fn on_pause(&mut self, from: Id, term: u64, duration_us: u64) {
@@ -388,8 +387,8 @@ impl Core {
             return;
         }
         let until_us = self.now_us + duration_us.min(self.transfer_time_us(None));
-        self.pause = (duration_us > 0).then_some(Pause { term, until_us });
-        if self.pause.is_some() {
+        self.transfers.pause = (duration_us > 0).then_some(Pause { term, until_us });
+        if self.transfers.pause.is_some() {
             self.send(from, Message::Paused { term });
         }
     }
@@ -412,10 +411,8 @@ impl Core {
         {
             return;
         }
-        self.leader = None;
         self.fail_forwarded_reads();
-        self.become_candidate();
-        self.asked_to_lead = Some((self.term, lease_request));
-        self.requested_term = if by_request { self.term } else { 0 };
+        self.become_candidate(Some(lease_request));
+        self.transfers.requested_term = if by_request { self.term() } else { 0 };
     }
 }

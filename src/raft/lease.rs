@@ -13,18 +13,19 @@
 //! # Invariants
 //!
 //! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a
-//!   vote for the node itself.
-//! - A node that starts may have granted a lease in its previous process, so it does not vote for
-//!   an election timeout. It grants nothing longer than that, and nothing at all if leases are not
-//!   configured. So nodes with different configurations have no lease rather than a wrong one.
-//! - The leader reads its clock before the request is sent, a voter after it has arrived
+//!   vote for the node itself (`testdata/lease_refuses_vote.txt`, `tests/votes.rs`).
+//! - A node that starts may have granted a lease in its previous process, so the node does not vote
+//!   for an election timeout. A node grants nothing longer than an election timeout, and nothing at
+//!   all if leases are not configured. So nodes with different configurations have no lease rather
+//!   than a wrong lease (`tests/votes.rs`).
+//! - The leader reads its clock before the request is sent, a voter after the request has arrived
 //!   ([`Core::observe_clock`]). A thread that is paused in between only shortens the lease or
-//!   lengthens the grant.
-//! - A leader that steps down has no lease. Check-quorum, which a lease depends on, cannot be
-//!   switched off.
-//! - A new membership ends the lease: the next leader may need no voter that has granted it
-//!   (`membership.rs`). So does a transfer of the leadership, in which these voters vote
-//!   nevertheless (`leader_transfer.rs`).
+//!   lengthens the grant (`testdata/lease_grant.txt`).
+//! - A leader that steps down has no lease: the [`Lease`] is a part of the leader's role.
+//!   Check-quorum, which a lease depends on, cannot be switched off.
+//! - A new membership ends the lease: the next leader may need none of the granting voters
+//!   (`testdata/lease_ends_with_a_change.txt`). So does a transfer of the leadership, in which the
+//!   granting voters vote nevertheless ([`Core::check_lease`]).
 //!
 //! # Why such a read is linearizable
 //!
@@ -46,19 +47,16 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::{Core, CoreConfig, Id, Message, Role};
+use crate::raft::{Core, CoreConfig, Id, Message};
 
 /// Lease requests whose send time is remembered. Grants of older ones no longer count.
 const MAX_REQUESTS: usize = 64;
 
-#[derive(Debug)]
-pub(crate) struct Lease {
-    /// Only on a leader that has requested a lease.
-    asked: Option<Box<Asked>>,
-    /// The number of the latest request. Numbers rise over the whole life of the process.
+/// The state of leases that a node has in every role.
+#[derive(Debug, Default)]
+pub(super) struct Leases {
+    /// The number of this node's latest request. Numbers rise over the whole life of the process.
     last_request: u64,
-    /// As a leader: when the lease ends.
-    until_us: u64,
     /// The latest request that this node has granted.
     granted: LeaseRequestId,
     /// The time until which the grants forbid votes for other nodes, and campaigns.
@@ -69,8 +67,11 @@ pub(crate) struct Lease {
     observed_us: u64,
 }
 
+/// A leader's lease.
 #[derive(Debug, Default)]
-struct Asked {
+pub(super) struct Lease {
+    /// When the lease ends; 0 until a quorum has granted a request.
+    until_us: u64,
     /// The latest requests, oldest first; at most [`MAX_REQUESTS`].
     requests: VecDeque<SentRequest>,
     /// At most one grant for each peer.
@@ -97,7 +98,7 @@ pub(super) struct LeaseRequestId {
     pub(super) number: u64,
 }
 
-impl Lease {
+impl Leases {
     /// The state after a start. In its previous process the node may have granted a lease, unless
     /// it is the only voter.
     pub(super) fn new(config: &CoreConfig, is_sole_voter: bool, now_us: u64) -> Self {
@@ -106,13 +107,8 @@ impl Lease {
             _ => 0,
         };
         Self {
-            asked: None,
-            last_request: 0,
-            until_us: 0,
-            granted: LeaseRequestId::default(),
-            granted_until_us: 0,
             forgotten_until_us,
-            observed_us: 0,
+            ..Self::default()
         }
     }
 }
@@ -131,8 +127,9 @@ impl Core {
     /// The index that a linearizable read must see, if the lease is valid. `now_us` must have been
     /// read from the clock after the read arrived.
     pub(crate) fn lease_index(&self, now_us: u64) -> Option<u64> {
-        let is_valid = self.role == Role::Leader && now_us < self.lease.until_us;
-        (is_valid && self.has_committed_in_term()).then_some(self.commit)
+        let lease = self.role.as_leader()?.lease.as_ref()?;
+        let is_valid = now_us < lease.until_us;
+        (is_valid && self.has_committed_in_term()).then_some(self.commit())
     }
 
     /// Sends a lease request to all voters. Due with every heartbeat.
@@ -140,35 +137,38 @@ impl Core {
         if self.config.lease_us.is_none() || self.is_transferring() {
             return;
         }
-        let requests = &mut self.lease.asked.get_or_insert_default().requests;
+        debug_assert!(!self.is_quiescent(), "a quiescent leader renews its lease");
+        let requests = &mut self
+            .role
+            .leading_mut()
+            .lease
+            .get_or_insert_default()
+            .requests;
         if requests.len() == MAX_REQUESTS {
             requests.pop_front();
         }
-        self.lease.last_request += 1;
-        let number = self.lease.last_request;
+        self.leases.last_request += 1;
+        let number = self.leases.last_request;
         requests.push_back(SentRequest {
             number,
             sent_us: self.now_us,
         });
         let request = Message::LeaseRequest {
-            term: self.term,
+            term: self.term(),
             number,
             duration_us: self.config.election_timeout_us,
         };
-        for at in 0..self.peers.len() {
-            let to = self.peers[at].id;
-            if self.peers[at].connected && self.memberships.current().is_voter(to) {
-                self.send(to, request);
-            }
-        }
+        self.broadcast(request, |core, peer| {
+            peer.is_connected() && core.is_voter(peer.id)
+        });
         self.extend_lease(); // A sole voter needs no grant.
     }
 
     pub(super) fn on_lease_grant(&mut self, from: Id, term: u64, number: u64) {
-        if term != self.term || self.role != Role::Leader || number > self.lease.last_request {
+        if term != self.term() || !self.is_leader() || number > self.leases.last_request {
             return;
         }
-        let grants = &mut self.lease.asked.get_or_insert_default().grants;
+        let grants = &mut self.role.leading_mut().lease.get_or_insert_default().grants;
         match grants.iter_mut().find(|grant| grant.peer == from) {
             Some(grant) => grant.number = grant.number.max(number),
             None => grants.push(Grant { peer: from, number }),
@@ -178,35 +178,42 @@ impl Core {
 
     /// Lets the lease run from when the latest request that a quorum has granted was sent.
     fn extend_lease(&mut self) {
-        let (Some(lease_us), Some(asked)) = (self.config.lease_us, &self.lease.asked) else {
+        let (own, last_request) = (self.id(), self.leases.last_request);
+        let lease = &mut self.role.leading_mut().lease;
+        let (Some(lease_us), Some(lease)) = (self.config.lease_us, lease) else {
             return;
         };
-        let own = self.id();
-        let last_request = self.lease.last_request;
         let granted = self.memberships.current().quorum_index(|id| {
             if id == own {
                 last_request
             } else {
-                let grant = asked.grants.iter().find(|grant| grant.peer == id);
+                let grant = lease.grants.iter().find(|grant| grant.peer == id);
                 grant.map_or(0, |grant| grant.number)
             }
         });
-        let mut requests = asked.requests.iter();
+        let mut requests = lease.requests.iter();
         if let Some(&SentRequest { sent_us, .. }) =
             requests.find(|request| request.number == granted)
         {
-            self.lease.until_us = self.lease.until_us.max(sent_us + lease_us);
+            lease.until_us = lease.until_us.max(sent_us + lease_us);
         }
     }
 
     /// The number of the latest request.
     pub(super) fn last_lease_request(&self) -> u64 {
-        self.lease.last_request
+        self.leases.last_request
     }
 
     pub(super) fn end_lease(&mut self) {
-        self.lease.asked = None;
-        self.lease.until_us = 0;
+        self.role.leading_mut().lease = None;
+    }
+
+    pub(super) fn check_lease(&self) {
+        let has_lease = self.lease_index(self.now_us).is_some();
+        debug_assert!(
+            !(has_lease && self.is_transferring()),
+            "a lease in a transfer"
+        );
     }
 }
 
@@ -215,7 +222,7 @@ impl Core {
     /// Records the time after a message has arrived; a lease grant runs from it. The time passed to
     /// [`Core::receive`] may be from before the message was sent.
     pub(crate) fn observe_clock(&mut self, now_us: u64) {
-        self.lease.observed_us = now_us;
+        self.leases.observed_us = now_us;
     }
 
     pub(super) fn on_lease_request(&mut self, from: Id, term: u64, number: u64, duration_us: u64) {
@@ -225,10 +232,10 @@ impl Core {
         {
             return;
         }
-        let until_us = self.now_us.max(self.lease.observed_us) + duration_us;
-        self.lease.granted = self.lease.granted.max(LeaseRequestId { term, number });
-        self.lease.granted_until_us = self.lease.granted_until_us.max(until_us);
-        let term = self.term;
+        let until_us = self.now_us.max(self.leases.observed_us) + duration_us;
+        self.leases.granted = self.leases.granted.max(LeaseRequestId { term, number });
+        self.leases.granted_until_us = self.leases.granted_until_us.max(until_us);
+        let term = self.term();
         let grant = Message::LeaseGrant { term, number };
         self.send_when_durable(self.writes.vote(), from, grant);
     }
@@ -236,7 +243,7 @@ impl Core {
     /// When this node may vote and campaign again, if a lease that it granted forbids it now.
     /// `ended`: the last lease request of a leader that has ended its lease.
     pub(super) fn vote_blocked_until(&self, ended: Option<LeaseRequestId>) -> Option<u64> {
-        let lease = &self.lease;
+        let lease = &self.leases;
         let until_us = match ended {
             Some(ended) if lease.granted <= ended => lease.forgotten_until_us,
             _ => lease.forgotten_until_us.max(lease.granted_until_us),

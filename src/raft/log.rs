@@ -7,9 +7,9 @@
 //!   base_index│ spans[0].1 ...│spans[1]│ spans[2] ... last
 //! ```
 //!
-//! Invariants: terms and first indexes of the spans rise, and the indexes are in
-//! `base_index + 1 ..= last`. There is one span per leadership, so this stays small however long
-//! the log is.
+//! Invariants ([`TermSpans::check`]): terms and first indexes of the spans rise, and the indexes
+//! are in `base_index + 1 ..= last`. There is one span per leadership, so the list stays short
+//! however long the log is.
 
 use crate::raft::message::{MAX_SPANS, Spans};
 
@@ -40,6 +40,12 @@ impl TermSpans {
             spans,
             last,
         }
+    }
+
+    pub(super) fn check(&self) {
+        let rise = self.spans.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1);
+        let is_in_log = |span: &(u64, u64)| self.base_index < span.1 && span.1 <= self.last;
+        debug_assert!(rise && self.spans.iter().all(is_in_log), "{self:?}");
     }
 
     pub(crate) fn release_memory(&mut self) {
@@ -122,7 +128,9 @@ impl TermSpans {
     /// Empties the log: it continues after entry `index` of `term`, the last of a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
         self.spans.clear();
-        (self.base_index, self.base_term, self.last) = (index, term, index);
+        self.base_index = index;
+        self.base_term = term;
+        self.last = index;
     }
 
     /// The last entry up to `index` whose term is at most `term`: the last at which two logs that

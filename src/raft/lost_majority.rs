@@ -14,7 +14,7 @@
 //! `testdata/members_reset.txt`
 
 use crate::raft::trace::Step;
-use crate::raft::{Core, Id, Membership, Proposed, Role};
+use crate::raft::{Core, Id, Membership, Proposed};
 
 /// Why a node does not go on alone. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,15 +31,14 @@ impl Core {
     /// Whether this node may go on alone.
     pub(crate) fn check_reset(&mut self, now_us: u64) -> Result<(), ResetRefused> {
         self.now_us = now_us;
-        let was_removed = self.removed_by > self.commit;
-        let is_led = self.role == Role::Leader || self.has_live_leader();
-        if let Some(leader) = self.leader.filter(|_| is_led) {
+        let is_led = self.is_leader() || self.has_live_leader();
+        if let Some(leader) = self.leader().filter(|_| is_led) {
             return Err(ResetRefused::HasLeader { leader });
         }
-        if was_removed || !self.memberships.current().has(self.id()) {
+        if self.was_told_of_removal() || !self.memberships.current().has(self.id()) {
             return Err(ResetRefused::NotMember);
         }
-        if self.excluded || self.is_healing() || self.log.last() < self.known_committed {
+        if self.is_excluded() || self.is_healing() || self.lacks_committed() {
             Err(ResetRefused::DataLoss)
         } else {
             Ok(())
@@ -49,21 +48,21 @@ impl Core {
     /// Adopts the term of the entry that [`reset_members`](Self::reset_members) appends next.
     pub(crate) fn begin_reset(&mut self, now_us: u64) {
         self.now_us = now_us;
-        self.become_follower(self.term + 1, None);
+        self.become_follower(self.term() + 1, None);
     }
 
     /// Appends an entry that makes this node the only member. It campaigns at once.
     pub(crate) fn reset_members(&mut self, now_us: u64) -> Proposed {
-        assert!(self.role != Role::Leader, "a leader changes the members");
+        assert!(!self.is_leader(), "a leader changes the members");
         self.now_us = now_us;
         let alone = Membership::of_voters(vec![self.id()]);
         self.record(Step::ChangeMembers(alone.clone()));
         let write = self.writes.issue(now_us);
-        self.log.append(self.term, 1);
+        self.log.append(self.term(), 1);
         let index = self.log.last();
         self.memberships.push(index, alone);
         self.on_membership();
-        self.election_due_us = now_us;
+        self.set_election_timer(now_us, 0);
         Proposed {
             write,
             first: index,

@@ -4,7 +4,8 @@
 //! appended. A truncation brings back the one before it; a snapshot replaces all of them with its
 //! own (`testdata/membership_truncated.txt`).
 //!
-//! Invariants: the indexes rise, and only the first membership is known to be committed.
+//! Invariants ([`Memberships::check`]): the indexes rise, and only the first membership is known to
+//! be committed.
 //!
 //! # Nodes that may campaign
 //!
@@ -37,7 +38,7 @@
 
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
-use crate::raft::{Core, Id, MAX_INDEX, Membership, Message, Role};
+use crate::raft::{Core, Id, MAX_INDEX, Membership, Message};
 
 /// For how many election timeouts a leader still sends the log to a node that is no longer a
 /// member, so that it learns that.
@@ -46,7 +47,12 @@ const FAREWELL_TIMEOUTS: u64 = 10;
 /// The memberships from the last one that is known to be committed, each with the index of its
 /// entry.
 #[derive(Clone, Debug)]
-pub(crate) struct Memberships(Vec<(u64, Membership)>);
+pub(crate) struct Memberships {
+    all: Vec<(u64, Membership)>,
+    /// A peer has said that an entry up to this index, which the log lacks, has removed this node;
+    /// 0 if no peer has.
+    removed_by: u64,
+}
 
 impl Memberships {
     /// From the founding membership, or that of a snapshot, and those in the log after it.
@@ -55,13 +61,24 @@ impl Memberships {
             !all.is_empty() && all.is_sorted_by(|a, b| a.0 < b.0),
             "memberships in order, at least one: {all:?}"
         );
-        let mut memberships = Self(all);
+        let mut memberships = Self { all, removed_by: 0 };
         memberships.commit(commit);
         memberships
     }
 
+    /// Replaces all memberships by the membership of a snapshot.
+    pub(super) fn install(&mut self, membership: (u64, Membership)) {
+        self.all = vec![membership];
+    }
+
+    pub(super) fn check(&self, commit: u64) {
+        let rise = self.all.is_sorted_by(|a, b| a.0 < b.0);
+        let is_next_uncommitted = self.all.get(1).is_none_or(|next| commit < next.0);
+        debug_assert!(rise && is_next_uncommitted, "{self:?} at commit {commit}");
+    }
+
     fn newest(&self) -> &(u64, Membership) {
-        self.0.last().expect("there is always a membership")
+        self.all.last().expect("there is always a membership")
     }
 
     /// The membership in force.
@@ -80,40 +97,42 @@ impl Memberships {
             "a membership at {index}, after that at {}",
             self.index()
         );
-        self.0.push((index, membership));
+        self.all.push((index, membership));
     }
 
     /// Returns whether another membership is in force now.
     pub(super) fn truncate(&mut self, after: u64) -> bool {
-        let before = self.0.len();
-        self.0.retain(|(index, _)| *index <= after);
+        let before = self.all.len();
+        self.all.retain(|(index, _)| *index <= after);
         assert!(
-            !self.0.is_empty(),
+            !self.all.is_empty(),
             "truncated after {after}, below the commit index"
         );
-        self.0.len() < before
+        self.all.len() < before
     }
 
     /// Everything up to `index` is committed.
     pub(super) fn commit(&mut self, index: u64) {
-        let committed = self.0.partition_point(|(at, _)| *at <= index);
-        self.0.drain(..committed.saturating_sub(1));
+        let committed = self.all.partition_point(|(at, _)| *at <= index);
+        self.all.drain(..committed.saturating_sub(1));
     }
 
     pub(super) fn release_memory(&mut self) {
-        self.0.shrink_to_fit();
+        self.all.shrink_to_fit();
     }
 
     /// Whether `id` votes in a membership that may still be in force on some node.
     pub(super) fn may_campaign(&self, id: Id) -> bool {
-        self.0.iter().any(|(_, membership)| membership.is_voter(id))
+        self.all
+            .iter()
+            .any(|(_, membership)| membership.is_voter(id))
     }
 
     /// Whether no node but `id` votes in any of them.
     pub(super) fn is_sole_voter(&self, id: Id) -> bool {
         let is_sole =
             |one: &Membership| one.voters == [id] && one.outgoing.iter().all(|&o| o == id);
-        self.0.iter().all(|(_, membership)| is_sole(membership))
+        self.all.iter().all(|(_, membership)| is_sole(membership))
     }
 }
 
@@ -125,17 +144,22 @@ impl Core {
 
     /// Whether this node may campaign, as far as it knows.
     pub(super) fn may_campaign(&self) -> bool {
-        self.removed_by <= self.commit && self.memberships.may_campaign(self.id())
+        !self.was_told_of_removal() && self.memberships.may_campaign(self.id())
+    }
+
+    /// Whether a peer has said that entries which this node lacks have removed it.
+    pub(super) fn was_told_of_removal(&self) -> bool {
+        self.memberships.removed_by > self.commit()
     }
 
     /// Whether this node votes in the membership in force.
     pub(crate) fn votes(&self) -> bool {
-        self.memberships.current().is_voter(self.id())
+        self.is_voter(self.id())
     }
 
     /// A peer has another directory than before: what it had acknowledged does not count any more.
     pub(crate) fn peer_replaced(&mut self, id: Id) {
-        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
+        if let Some(peer) = self.peer_mut(id) {
             peer.forget_acknowledged();
         }
     }
@@ -146,7 +170,7 @@ impl Core {
         self.record(Step::FollowMembers);
         let (own, now_us, next) = (self.id(), self.now_us, self.log.last() + 1);
         let members = self.memberships.current();
-        let is_leader = self.role == Role::Leader;
+        let is_leader = self.is_leader();
         for id in members.members().filter(|&id| id != own) {
             match self.peers.iter_mut().find(|peer| peer.id == id) {
                 Some(peer) if peer.leaves_us == u64::MAX => {}
@@ -179,21 +203,12 @@ impl Core {
         self.update_follower_role();
     }
 
-    /// A follower becomes a learner when it may campaign no more, and the other way round.
-    pub(super) fn update_follower_role(&mut self) {
-        let is_follower = matches!(self.role, Role::Follower | Role::Learner);
-        if is_follower && self.role != self.follower_role() {
-            self.role = self.follower_role();
-            self.announce_role();
-        }
-    }
-
     /// As a leader: stops sending to former members that know that they are, or had the time to
     /// learn it.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
         self.peers.retain(|peer| {
-            let knows = peer.matched >= removal && peer.sent_commit >= removal;
+            let knows = peer.knows_commit_of(removal);
             peer.leaves_us == u64::MAX || now_us < peer.leaves_us && !knows
         });
     }
@@ -202,8 +217,8 @@ impl Core {
     /// the node may not know the leader.
     pub(super) fn inform_former_member(&mut self, id: Id) {
         let (membership, current) = self.membership();
-        if membership > 0 && membership <= self.commit && !current.has(id) {
-            let (term, index) = (self.term, self.commit);
+        if membership > 0 && membership <= self.commit() && !current.has(id) {
+            let (term, index) = (self.term(), self.commit());
             let index_term = self.log.term(index);
             let index_term =
                 index_term.expect("the log holds the last committed entry, or the term before it");
@@ -220,20 +235,20 @@ impl Core {
     /// committed. If this node has them, it sees for itself now. Otherwise it campaigns no more,
     /// until a leader brings it that far.
     pub(super) fn on_removed(&mut self, index: u64, index_term: u64) {
-        if self.role == Role::Leader || index >= MAX_INDEX {
+        if self.is_leader() || index >= MAX_INDEX {
             return;
         }
         if self.log.term(index) == Some(index_term) {
             self.follow_commit(index);
         } else {
-            self.removed_by = self.removed_by.max(index);
+            self.memberships.removed_by = self.memberships.removed_by.max(index);
         }
         // The node may have been added again since, by entries that the peer lacks. Then its
         // campaign goes on: nobody else can lead.
-        let campaigns = matches!(self.role, Role::PreCandidate | Role::Candidate);
-        let role = self.follower_role();
-        if role != self.role && !(campaigns && role == Role::Follower) {
-            self.become_follower(self.term, self.leader);
+        let campaigns = !self.follows();
+        if campaigns && !self.may_campaign() {
+            self.become_follower(self.term(), self.leader());
         }
+        self.update_follower_role();
     }
 }

@@ -6,6 +6,9 @@
 //! [`Core::persisted`] reports them as durable. No input from a peer makes the core panic: what a
 //! correct peer cannot have sent is ignored (`tests/hostile.rs`).
 //!
+//! Each part of the state is a struct with private fields, so only the file that defines a part
+//! changes its fields. Debug builds check the stated invariants whenever the outputs are taken.
+//!
 //! # Reading order
 //!
 //! Sections are those of Ongaro, "Consensus: Bridging Theory and Practice" (the thesis).
@@ -21,6 +24,8 @@
 //! | `membership.rs` | **which membership is in force**, who may campaign, who is heard | 4.1, 4.2.2 |
 //! | `log.rs` | the terms of the log's entries | 3.5 |
 //! | `writes.rs` | what must be durable before a message is sent | 3.8 |
+//! | `role.rs` | term, vote and role, and their changes | 3.3 |
+//! | `connections.rs` | which peers are connected | |
 //! | `election.rs` | timer, pre-vote, candidacy | 3.4, 9.6 |
 //! | `vote.rs` | **the vote rule** | 3.4, 3.6.1, 4.2.3 |
 //! | `leader.rs` | replication, heartbeats, check-quorum | 3.5, 6.2, 10.2.1 |
@@ -49,6 +54,7 @@
 
 mod change;
 mod commit;
+mod connections;
 mod divergence;
 mod election;
 mod exclusion;
@@ -71,6 +77,7 @@ mod quiesce;
 mod quorum;
 mod read;
 mod rng;
+mod role;
 mod slow_links;
 mod snapshot;
 mod successor;
@@ -99,21 +106,25 @@ pub(crate) use self::trace::Step;
 #[cfg(feature = "sim")]
 pub(crate) use self::trace::Transition;
 
-use self::commit::Uncommitted;
+use self::commit::Commit;
+use self::connections::Connections;
+use self::election::ElectionTimer;
+use self::exclusion::Exclusion;
 use self::fitness::Fitness;
-use self::heal::{HealRequests, LostVote};
-use self::leader_transfer::{Pause, Transfer};
-use self::lease::Lease;
+use self::follower::LeaderContact;
+use self::heal::Healing;
+use self::leader_transfer::Transfers;
+use self::lease::Leases;
 use self::log::TermSpans;
 use self::membership::Memberships;
 use self::priority::Preference;
-use self::progress::{Progress, Window};
+use self::progress::Progress;
 use self::quiesce::Quiescence;
 use self::read::Reads;
 use self::rng::Rng;
+use self::role::RoleState;
 use self::successor::Comparison;
 use self::writes::{Action, Writes};
-use crate::lazy_deque::LazyDeque;
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
 const MAX_INDEX: u64 = 1 << 62;
@@ -160,13 +171,6 @@ pub(crate) struct CoreConfig {
     pub(crate) lease_us: Option<u64>,
     /// A group quiesces when it has had nothing to do for this long; `u64::MAX`: never.
     pub(crate) quiesce_after_us: u64,
-}
-
-impl CoreConfig {
-    /// The number of bytes that the next message to a peer may carry.
-    fn room_in(&self, window: &Window) -> u64 {
-        window.room(self.max_inflight_messages, self.max_inflight_bytes)
-    }
 }
 
 /// The state that recovery has found on disk.
@@ -229,84 +233,29 @@ pub(crate) struct Proposed {
 #[derive(Debug)]
 pub(crate) struct Core {
     config: CoreConfig,
-    memberships: Memberships,
-    /// A peer has said that this node was removed by one of the entries up to this one, which it
-    /// lacks; 0 if none has.
-    removed_by: u64,
+    role: RoleState,
     log: TermSpans,
-    term: u64,
-    vote: Option<Id>,
-    role: Role,
-    leader: Option<Id>,
-    commit: u64,
-    /// The last entry known to be committed at the start; the log may end before it. Every leader
-    /// has it, so a node that lacks it, this one included, is no candidate.
-    known_committed: u64,
-    /// The commit index of an earlier process. It only keeps these entries from being replaced
-    /// (`divergence.rs`): they are applied when a leader has committed them again.
-    stored_commit: u64,
-    /// All other members. On a leader, also former ones that may not know yet that they were
-    /// removed.
-    peers: Vec<Progress>,
+    commit: Commit,
+    memberships: Memberships,
     writes: Writes,
-
-    /// As a leader: the last entry that its own disk holds, counted from the first of its term.
-    own_matched: u64,
-    /// As a leader: the first entry of its term.
-    term_start: u64,
-    uncommitted: LazyDeque<Uncommitted>,
-    uncommitted_bytes: u64,
-    /// The bytes of all batches that this node has appended and committed as a leader.
-    committed_bytes: u64,
-
-    /// As a candidate: `(voter, granted)`.
-    votes: Vec<(Id, bool)>,
-    /// The terms that this node has adopted since it last knew a leader.
-    leaderless_terms: u32,
-    /// When this node last heard from its leader.
-    leader_contact_us: Option<u64>,
-    /// The peer whose connection broke last, until it is made again.
-    lost_peer: Option<Id>,
-    /// When to campaign; for a leader, when to check that it still hears from a quorum.
-    election_due_us: u64,
-    /// When the last election in which this node took part should have ended, without lag.
-    outcome_due_us: Option<u64>,
-    heartbeat_due_us: u64,
+    /// All other members. On a leader, also former members that may not know of their removal.
+    peers: Vec<Progress>,
+    connections: Connections,
     /// `None` while no host lags.
     lags: Option<Arc<Lags>>,
-    /// Term and round of the last heartbeat that this node has answered.
-    answered_round: (u64, u64),
 
+    timer: ElectionTimer,
+    contact: LeaderContact,
     reads: Reads,
-    lease: Lease,
-
-    /// As a leader: another node is to lead.
-    transfer: Option<Box<Transfer>>,
-    pause: Option<Pause>,
-    /// The term in which this node campaigns because the leader before has asked for it, and the
-    /// last lease request of that leader.
-    asked_to_lead: Option<(u64, u64)>,
-    /// The last term that this node was to lead because a caller wanted it.
-    requested_term: u64,
+    leases: Leases,
+    transfers: Transfers,
     preference: Preference,
     quiescence: Quiescence,
     fitness: Fitness,
     comparison: Comparison,
-
-    excluded: bool,
-    /// The term of a directory that may be the wrong one, until the node is in a later one
-    /// ([`Core::awaits_refusal`]).
-    untried_term: Option<u64>,
-    /// End of the wait in [`Core::awaits_refusal`].
-    founding_until_us: u64,
-    /// See [`Core::set_undecided`].
-    undecided_until_us: u64,
-    /// `(peer, since when it is connected)`; `u64::MAX` if it is not.
-    connections: Vec<(Id, u64)>,
-
-    data_loss: Option<DataLoss>,
-    lost_vote: Option<Box<LostVote>>,
-    heal_requests: HealRequests,
+    exclusion: Exclusion,
+    /// `None` unless the node has lost durable data.
+    healing: Option<Box<Healing>>,
 
     rng: Rng,
     now_us: u64,
@@ -318,83 +267,57 @@ pub(crate) struct Core {
 /// Entry points. Each takes the time, which must not go backwards.
 impl Core {
     pub(crate) fn new(config: CoreConfig, initial: InitialState, now_us: u64) -> Self {
-        let lost_vote = LostVote::new(&initial, config.id).map(Box::new);
-        let (base_index, last_index) = (initial.base_index, initial.last_index);
-        let commit = base_index.max(initial.committed.min(last_index));
-        let memberships = Memberships::new(initial.memberships, commit);
+        let healing = Healing::at_start(&initial, &config, now_us);
+        let commit = Commit::new(&initial);
+        let memberships = Memberships::new(initial.memberships, commit.index());
         let is_sole_voter = memberships.is_sole_voter(config.id);
         let members = memberships.current().members();
-        let peer_ids: Vec<Id> = members.filter(|&id| id != config.id).collect();
-
+        let mut peers = Vec::from_iter(members.filter(|&id| id != config.id).map(Progress::new));
+        peers.shrink_to_fit();
         let log = TermSpans::new(
-            base_index,
+            initial.base_index,
             initial.base_term,
             initial.term_spans,
-            last_index,
+            initial.last_index,
         );
         // Entries and vote are in different files: a crash may have kept an entry of a term that
         // the vote file lacks.
         let term = initial.term.max(log.last_term());
         let vote = initial.vote.filter(|_| term == initial.term);
+        let founding_until_us = now_us.saturating_add(config.founding_wait_us);
 
         let mut core = Self {
+            role: RoleState::new(term, vote, memberships.may_campaign(config.id)),
             log,
-            term,
-            vote,
-            role: Role::Follower,
-            leader: None,
             commit,
-            known_committed: initial.committed,
-            stored_commit: initial.stored_commit.min(last_index),
-            peers: peer_ids.iter().copied().map(Progress::new).collect(),
-            writes: Writes::new(),
-            own_matched: 0,
-            term_start: 0,
-            uncommitted: LazyDeque::default(),
-            uncommitted_bytes: 0,
-            committed_bytes: 0,
-            votes: Vec::new(),
-            leaderless_terms: 0,
-            leader_contact_us: None,
-            lost_peer: None,
-            election_due_us: 0,
-            outcome_due_us: None,
-            heartbeat_due_us: u64::MAX,
+            memberships,
+            writes: Writes::default(),
+            connections: Connections::new(&peers),
+            peers,
             lags: None,
-            answered_round: (0, 0),
-            reads: Reads::new(),
-            lease: Lease::new(&config, is_sole_voter, now_us),
-            transfer: None,
-            pause: None,
-            asked_to_lead: None,
-            requested_term: 0,
+            timer: ElectionTimer::default(),
+            contact: LeaderContact::default(),
+            reads: Reads::default(),
+            leases: Leases::new(&config, is_sole_voter, now_us),
+            transfers: Transfers::default(),
             preference: Preference::default(),
             quiescence: Quiescence::default(),
             fitness: Fitness::default(),
             comparison: Comparison::default(),
-            excluded: false,
-            untried_term: (initial.has_met_nobody || term == 0).then_some(term),
-            founding_until_us: now_us.saturating_add(config.founding_wait_us),
-            undecided_until_us: 0,
-            connections: peer_ids.iter().map(|&id| (id, u64::MAX)).collect(),
-            data_loss: initial.data_loss,
-            lost_vote,
-            heal_requests: HealRequests::new(config.seed, now_us),
+            exclusion: Exclusion::new(term, initial.has_met_nobody, founding_until_us),
+            healing,
             rng: Rng::new(config.seed),
             now_us,
             outputs: VecDeque::new(),
             #[cfg(feature = "sim")]
             recorded: None,
-            memberships,
-            removed_by: 0,
             config,
         };
-        core.role = core.follower_role();
         core.reset_election_timer();
         if initial.excluded {
             core.stop_participating();
         } else if is_sole_voter {
-            core.election_due_us = now_us; // No other node could lead.
+            core.set_election_timer(now_us, 0); // No other node could lead.
         }
         core
     }
@@ -402,38 +325,27 @@ impl Core {
     /// Runs the timers that have expired.
     pub(crate) fn tick(&mut self, now_us: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
-        if self.excluded {
+        if self.is_excluded() {
             return;
         }
         self.tick_forwarded_reads();
         self.tick_pause();
         self.send_heal_requests();
-        match self.role {
-            Role::Leader => self.tick_leader(sizes),
-            _ if now_us >= self.election_due_us && self.quiescence.is_quiescent => {
-                self.wake(now_us)
-            }
-            _ if now_us >= self.election_due_us && self.is_voting() => self.reset_election_timer(),
-            _ if now_us >= self.election_due_us && self.is_late_by_lag() => {
-                self.postpone_election()
-            }
-            _ if now_us >= self.election_due_us => self.campaign(sizes),
-            _ => {}
+        if self.is_leader() {
+            self.tick_leader(sizes);
+        } else if now_us >= self.timer.due_us() {
+            self.on_election_timeout(sizes);
         }
     }
 
     /// When the next tick is due.
     pub(crate) fn next_deadline(&self) -> u64 {
-        if self.excluded {
+        if self.is_excluded() {
             return u64::MAX;
         }
-        let due = match self.role {
-            Role::Leader => {
-                let due = self.heartbeat_due_us.min(self.election_due_us);
-                due.min(self.transfer_deadline())
-                    .min(self.read_round_deadline())
-            }
-            _ => self.election_due_us,
+        let due = match self.role.as_leader() {
+            Some(leader) => self.leader_deadline(leader),
+            None => self.timer.due_us(),
         };
         due.min(self.heal_deadline())
             .min(self.pause_deadline())
@@ -453,10 +365,10 @@ impl Core {
     ) {
         self.now_us = now_us;
         // A node that adopted a term beyond the bound would have none left to campaign in.
-        if from == self.id() || message.term() >= MAX_INDEX || self.excluded {
+        if from == self.id() || message.term() >= MAX_INDEX || self.is_excluded() {
             return;
         }
-        if self.lost_vote.is_some() {
+        if self.has_lost_vote() {
             self.settle_lost_vote(from, message);
             return;
         }
@@ -540,7 +452,7 @@ impl Core {
         sizes: &impl EntrySizes,
     ) -> Option<Proposed> {
         self.now_us = now_us;
-        if self.role != Role::Leader || count == 0 {
+        if !self.is_leader() || count == 0 {
             return None;
         }
         self.wake(now_us);
@@ -559,15 +471,15 @@ impl Core {
     pub(crate) fn persisted(&mut self, now_us: u64, upto: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         let was_voting = self.is_voting();
-        let own = self.writes.mark_durable(upto, self.term, now_us);
+        let own = self.writes.mark_durable(upto, self.term(), now_us);
         self.count_stalled_writes();
         if was_voting && !self.is_voting() {
             self.await_outcome();
         }
         self.release_deferred(sizes);
-        if let Some(last) = own.filter(|_| self.role == Role::Leader) {
+        if let Some(last) = own.filter(|_| self.is_leader()) {
             self.record(Step::CountOwnEntries { last });
-            self.own_matched = self.own_matched.max(last);
+            self.role.leading_mut().entries.on_durable(last);
             if self.advance_commit() {
                 self.replicate_to_all(sizes);
                 self.step_down_if_removed();
@@ -575,60 +487,16 @@ impl Core {
         }
     }
 
-    /// A connection to a peer was made.
-    pub(crate) fn peer_up(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
-        self.now_us = now_us;
-        // Also for a node that is no member yet: one that waits to join knows none.
-        self.note_connection(id, now_us);
-        self.lost_peer = self.lost_peer.filter(|lost| *lost != id);
-        let Some(at) = self.peers.iter().position(|peer| peer.id == id) else {
-            return;
-        };
-        if self.role == Role::Leader {
-            self.wake(now_us); // The peer may lack something.
-        }
-        self.cut_grown_timeout();
-        let peer = &mut self.peers[at];
-        peer.connected = true;
-        peer.backlog_end = peer.backlog_end.max(self.commit);
-        peer.probe(peer.next);
-        if self.role == Role::Leader {
-            self.send_heartbeat(at);
-            self.replicate(at, sizes);
-        }
-    }
-
-    /// The connection to a peer was lost, and the messages in flight with it.
-    pub(crate) fn peer_down(&mut self, now_us: u64, id: Id) {
-        self.now_us = now_us;
-        if self.role == Role::Leader {
-            self.wake(now_us); // There may be no quorum left.
-        }
-        self.note_connection(id, u64::MAX);
-        self.lost_peer = Some(id);
-        // The leader may go on meanwhile.
-        self.fitness.leader_commit.take_if(|(from, _)| *from == id);
-        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
-            peer.connected = false;
-            peer.assume_lost();
-        }
-        if self.leader == Some(id) && self.role != Role::Leader {
-            self.fail_forwarded_reads();
-            self.expect_election();
-        }
-        self.on_successor_lost(id);
-    }
-
-    // Further entry points: `read` in `read.rs`; `observe_clock` in `lease.rs`; `compact` and
-    // `snapshot_*` in `snapshot.rs`; `exclude` and `wait_to_join` in `exclusion.rs`; `plan_change`,
-    // `due_membership` and `append_membership` in `change.rs`; `transfer` in `leader_transfer.rs`;
-    // `check_reset`, `begin_reset` and `reset_members` in `lost_majority.rs`.
+    // The other entry points are in the files of their subjects.
 
     /// The next action for the caller.
     pub(crate) fn pop_output(&mut self) -> Option<Output> {
         let output = self.outputs.pop_front();
         if output.is_none() {
             self.record_hand_over();
+            if cfg!(debug_assertions) {
+                self.check_invariants();
+            }
         }
         output
     }
@@ -636,39 +504,33 @@ impl Core {
     /// Frees the room for messages and requests that do not wait: the group is quiescent.
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
-        self.uncommitted.release_memory();
-        if self.is_quiescent() {
-            self.votes = Vec::new(); // It is no candidate.
+        if let Some(leader) = self.role.as_leader_mut() {
+            leader.entries.release_memory();
+            leader.reads.release_memory();
         }
-        for peer in &mut self.peers {
-            peer.window.release_memory();
-        }
+        self.peers.iter_mut().for_each(Progress::release_memory);
         self.log.release_memory();
         self.fitness.release_memory();
         self.memberships.release_memory();
         self.writes.release_memory();
         self.reads.release_memory();
     }
+
+    /// Asserts the invariants that the heads of the files state. No message may violate one.
+    fn check_invariants(&self) {
+        self.check_role();
+        self.log.check();
+        self.memberships.check(self.commit());
+        if self.is_leader() {
+            self.peers.iter().for_each(|peer| peer.check(&self.config));
+            self.check_lease();
+            self.check_quiescence();
+        }
+    }
 }
 
 /// Status.
 impl Core {
-    pub(crate) fn term(&self) -> u64 {
-        self.term
-    }
-
-    pub(crate) fn role(&self) -> Role {
-        self.role
-    }
-
-    pub(crate) fn is_leader(&self) -> bool {
-        self.role == Role::Leader
-    }
-
-    pub(crate) fn leader(&self) -> Option<Id> {
-        self.leader
-    }
-
     pub(crate) fn last_index(&self) -> u64 {
         self.log.last()
     }
@@ -676,28 +538,6 @@ impl Core {
     /// The number of the latest write that the core has asked for.
     pub(crate) fn last_write(&self) -> u64 {
         self.writes.last_issued()
-    }
-
-    pub(crate) fn commit(&self) -> u64 {
-        self.commit
-    }
-
-    /// The first entry of the leader's own term.
-    pub(crate) fn term_start(&self) -> u64 {
-        self.term_start
-    }
-
-    pub(crate) fn uncommitted_bytes(&self) -> u64 {
-        self.uncommitted_bytes
-    }
-
-    pub(crate) fn committed_bytes(&self) -> u64 {
-        self.committed_bytes
-    }
-
-    /// As a leader: when it appended the oldest of its batches that are not committed.
-    pub(crate) fn uncommitted_since_us(&self) -> Option<u64> {
-        self.uncommitted.front().map(|batch| batch.appended_us)
     }
 
     /// The term of an entry; `None` if it is not in the log. For the simulator's checks.
@@ -713,33 +553,76 @@ impl Core {
         self.log.term(index).unwrap_or(0)
     }
 
-    /// The connected peers, for the simulator's checks.
-    #[cfg(feature = "sim")]
-    pub(crate) fn connected(&self) -> impl Iterator<Item = Id> {
-        let connected = self.connections.iter().filter(|peer| peer.1 != u64::MAX);
-        connected.map(|peer| peer.0)
-    }
-
     /// The leader's view of the peers: `(id, matched, next, bytes in flight, has replied within an
     /// election timeout)`.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (Id, u64, u64, u64, bool)> {
         self.peers.iter().map(|peer| {
-            let is_active = peer.connected && self.is_heard(peer);
-            let inflight_bytes = peer.window.bytes();
-            (peer.id, peer.matched, peer.next, inflight_bytes, is_active)
+            let is_active = peer.is_connected() && self.is_heard(peer);
+            let inflight_bytes = peer.window().bytes();
+            (
+                peer.id,
+                peer.matched(),
+                peer.next(),
+                inflight_bytes,
+                is_active,
+            )
         })
     }
 }
 
-/// Output.
+/// The members.
 impl Core {
     fn id(&self) -> Id {
         self.config.id
     }
 
+    fn is_voter(&self, id: Id) -> bool {
+        self.memberships.current().is_voter(id)
+    }
+
+    fn peer(&self, id: Id) -> Option<&Progress> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    fn peer_mut(&mut self, id: Id) -> Option<&mut Progress> {
+        self.peers.iter_mut().find(|peer| peer.id == id)
+    }
+
+    fn peer_index(&self, id: Id) -> Option<usize> {
+        self.peers.iter().position(|peer| peer.id == id)
+    }
+
+    /// The highest number that a quorum has reached, where this node has reached `own`.
+    fn quorum_reached(&self, own: u64, of_peer: impl Fn(&Progress) -> u64) -> u64 {
+        self.memberships.current().quorum_index(|id| {
+            if id == self.id() {
+                own
+            } else {
+                self.peer(id).map_or(0, &of_peer)
+            }
+        })
+    }
+
+    /// Whether this node and the peers for which `counts` is true are a quorum.
+    fn has_quorum_with(&self, counts: impl Fn(&Progress) -> bool) -> bool {
+        self.quorum_reached(1, |peer| counts(peer).into()) > 0
+    }
+}
+
+/// Output.
+impl Core {
     fn send(&mut self, to: Id, message: Message) {
         self.record(Step::Send { to, message });
         self.outputs.push_back(Output::Send { to, message });
+    }
+
+    /// Sends a message to the peers for which `gets` is true.
+    fn broadcast(&mut self, message: Message, gets: impl Fn(&Self, &Progress) -> bool) {
+        for at in 0..self.peers.len() {
+            if gets(self, &self.peers[at]) {
+                self.send(self.peers[at].id, message);
+            }
+        }
     }
 
     /// Sends a message that depends on `write`: now, or when that write is durable.
@@ -748,16 +631,16 @@ impl Core {
             self.send(to, message);
         } else {
             self.writes
-                .defer(write, self.term, Action::Send { to, message });
+                .defer(write, self.term(), Action::Send { to, message });
         }
     }
 
     /// Carries out the deferred actions whose writes are durable.
     fn release_deferred(&mut self, sizes: &impl EntrySizes) {
-        while let Some(action) = self.writes.next_released(self.term) {
+        while let Some(action) = self.writes.next_released(self.term()) {
             match action {
                 // A promise made in the node's other directory may contradict it.
-                _ if self.excluded => {}
+                _ if self.is_excluded() => {}
                 Action::StartElection => self.start_election(sizes),
                 Action::Send { to, message } => self.send_or_replace(to, message),
             }
@@ -780,14 +663,6 @@ impl Core {
         } else {
             self.send(to, message);
         }
-    }
-
-    fn announce_role(&mut self) {
-        self.outputs.push_back(Output::Role {
-            role: self.role,
-            term: self.term,
-            leader: self.leader,
-        });
     }
 }
 

@@ -18,7 +18,7 @@
 //!
 //! `tests/priority.rs` has the rules as tables.
 
-use crate::raft::{Core, Id, Role};
+use crate::raft::{Core, Id};
 use crate::types::rank;
 
 /// How often a node with priority 0 lets its election timer pass.
@@ -33,10 +33,15 @@ const READY_TIMEOUTS: u64 = 10;
 pub(super) struct Preference {
     /// How often the election timer has expired without a campaign since there was a leader.
     passes: u32,
-    /// As a leader: the voter that should lead, and since when it is ready.
-    ready: Option<(Id, u64)>,
-    /// No transfer to such a voter before this time.
+    /// No transfer to a voter with a higher priority before this time.
     not_before_us: u64,
+}
+
+/// A leader's attempts to let a voter with a higher priority lead.
+#[derive(Debug, Default)]
+pub(super) struct FailBack {
+    /// The voter that should lead, and since when that voter is ready.
+    ready: Option<(Id, u64)>,
     /// Attempts to transfer that have failed in a row.
     failures: u32,
 }
@@ -90,7 +95,7 @@ impl Core {
 
     /// As a leader: whether a voter is ready that should lead.
     pub(super) fn prefers_another(&self) -> bool {
-        self.preference.ready.is_some()
+        self.role.leading().fail_back.ready.is_some()
     }
 
     /// There is a leader, or another membership.
@@ -98,11 +103,10 @@ impl Core {
         self.preference.passes = 0;
     }
 
-    /// A leadership begins.
-    pub(super) fn reset_preference(&mut self) {
+    /// A leadership begins, perhaps by a transfer (rule 5).
+    pub(super) fn reset_preference(&mut self, is_transfer: bool) {
         self.reset_passes();
-        (self.preference.ready, self.preference.failures) = (None, 0);
-        if self.asked_to_lead.is_some_and(|asked| asked.0 == self.term) {
+        if is_transfer {
             self.preference.not_before_us = self.now_us + self.config.fail_back_us;
         }
     }
@@ -111,35 +115,30 @@ impl Core {
     /// heartbeat.
     pub(super) fn yield_to_preferred(&mut self) {
         let own = self.priority(self.id());
-        if self.role != Role::Leader || self.is_transferring() {
+        if !self.is_leader() || self.is_transferring() {
             return;
         }
         let fit = || self.active_voters().filter(|id| self.is_fit_to_lead(*id));
-        let Some(id) = fit().max_by_key(|id| rank(self.priority(*id))) else {
-            self.preference.ready = None;
-            return;
-        };
-        let priority = self.priority(id);
-        let Some(timeouts) = yields_after(own, priority) else {
-            self.preference.ready = None;
+        let best = fit().max_by_key(|id| rank(self.priority(*id)));
+        let priority = best.and_then(|id| self.priority(id));
+        let Some((id, timeouts)) = best.zip(yields_after(own, priority)) else {
+            self.role.leading_mut().fail_back.ready = None;
             return;
         };
         let equals = fit().filter(|id| self.priority(*id) == priority).collect();
-        let since = self.preference.ready.filter(|ready| ready.0 == id);
-        let (_, since_us) = *self
-            .preference
-            .ready
-            .insert(since.unwrap_or((id, self.now_us)));
+        let fail_back = &mut self.role.leading_mut().fail_back;
+        fail_back.ready.take_if(|ready| ready.0 != id);
+        let (_, since_us) = *fail_back.ready.get_or_insert((id, self.now_us));
         let is_too_early = self.now_us < since_us + timeouts * self.config.election_timeout_us;
-        let may_pause = own != Some(0) || self.preference.failures > 0;
+        let may_pause = own != Some(0) || fail_back.failures > 0;
         let is_pausing = may_pause && self.now_us < self.preference.not_before_us;
         if is_too_early || is_pausing {
             return;
         }
         // If it succeeds, this leadership ends, and the next one counts from the start.
-        let pause_us = self.config.fail_back_us << self.preference.failures.min(10);
+        let pause_us = self.config.fail_back_us << fail_back.failures.min(10);
         self.preference.not_before_us = self.now_us + pause_us;
-        self.preference.failures += 1;
+        fail_back.failures += 1;
         self.transfer_among(equals);
     }
 }

@@ -1,13 +1,14 @@
 //! The leader's view of a peer: which entries it has, and which are in flight (thesis §3.5,
 //! §10.2.2).
 //!
-//! Invariants: `matched < next`, and while replicating, the entries `matched + 1 .. next` are in
-//! flight. The window is bounded in messages and in bytes, but one message always fits, however
-//! large its entry.
+//! Invariants ([`Progress::check`]): `matched < next`, and while replicating, the entries
+//! `matched + 1 .. next` are in flight. The window is bounded in messages and in bytes, but one
+//! message always fits, however large its entry.
 
 use std::collections::VecDeque;
 
-use crate::raft::Id;
+use crate::raft::slow_links::Link;
+use crate::raft::{CoreConfig, Id};
 
 /// The appends in flight: sent, and not yet acknowledged.
 #[derive(Clone, Debug, Default)]
@@ -19,11 +20,11 @@ pub(crate) struct Window {
 
 impl Window {
     /// The number of bytes that the next message may carry; 0 when the window is full.
-    pub(crate) fn room(&self, max_messages: usize, max_bytes: u64) -> u64 {
+    pub(crate) fn room(&self, config: &CoreConfig) -> u64 {
         match self.sent.len() {
-            0 => max_bytes,
-            sent if sent >= max_messages => 0,
-            _ => max_bytes.saturating_sub(self.bytes),
+            0 => config.max_inflight_bytes,
+            sent if sent >= config.max_inflight_messages => 0,
+            _ => config.max_inflight_bytes.saturating_sub(self.bytes),
         }
     }
 
@@ -52,10 +53,6 @@ impl Window {
         self.bytes = 0;
     }
 
-    pub(crate) fn release_memory(&mut self) {
-        self.sent.shrink_to_fit();
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.sent.is_empty()
     }
@@ -82,67 +79,113 @@ pub(crate) enum Mode {
     Snapshot { base: u64 },
 }
 
-/// The long frames of a peer that have stood for its heartbeats since its last message
-/// (`slow_links.rs`).
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LongFrames {
-    pub(crate) count: u32,
-    /// The number of the last one, and when it last counted as a contact.
-    pub(crate) last: u64,
-    pub(crate) contact_us: u64,
-}
-
-/// The state that only a peer behind a slow link needs (`slow_links.rs`).
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SlowLink {
-    /// The hint of the last conflict that a probe behind entries has met.
-    pub(crate) unverified_hint: Option<u64>,
-    pub(crate) long_frames: LongFrames,
-}
-
-#[derive(Clone, Debug)]
+/// A peer. Every role keeps this record, because every role needs the peer's connection and last
+/// contact. Each public field but the id belongs to the one file that its comment names.
+#[derive(Debug)]
 pub(crate) struct Progress {
-    pub(crate) id: Id,
+    pub(super) id: Id,
     /// Last entry that the peer has acknowledged as durable in this term. Used by the commit rule.
     /// Never falls within a term, unless the peer's disk has lost entries.
-    pub(crate) matched: u64,
+    matched: u64,
     /// Next entry to send.
-    pub(crate) next: u64,
-    pub(crate) mode: Mode,
-    pub(crate) window: Window,
-    /// False once the connection is reported as lost, until there is a new one.
-    pub(crate) connected: bool,
-    /// See [`Core::set_empty_voter`](crate::raft::Core::set_empty_voter).
-    pub(crate) is_empty_voter: bool,
-    /// False for a peer of a release that does not report its delays (`fitness.rs`).
-    pub(crate) reports_delays: bool,
-    /// When the peer last got a periodic heartbeat (`lag.rs`).
-    pub(crate) heartbeat_sent_us: u64,
+    next: u64,
+    mode: Mode,
+    window: Window,
+    /// False once the connection is reported as lost, until there is a new connection.
+    connected: bool,
     /// When the peer last replied in this term.
-    pub(crate) contact_us: u64,
+    contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in
     /// flight.
-    pub(crate) progress_us: u64,
-    /// Until then the link to the peer counts as full
-    /// ([`Core::peer_congested`](crate::raft::Core::peer_congested)).
-    pub(crate) congested_until_us: u64,
-    /// The entry for which the last probe behind entries has asked.
-    pub(crate) probed: u64,
-    /// `None` until the link has been slow.
-    pub(crate) slow_link: Option<Box<SlowLink>>,
+    progress_us: u64,
     /// Latest read round that the peer has answered.
-    pub(crate) round: u64,
+    round: u64,
     /// Highest commit index sent to the peer.
-    pub(crate) sent_commit: u64,
+    sent_commit: u64,
     /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
-    pub(crate) backlog_end: u64,
-    /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since;
-    /// 0 for none.
-    pub(crate) accepted_quiescence: u64,
-    /// The peer is no member any more, and is sent the log until then; `u64::MAX` for a member.
-    pub(crate) leaves_us: u64,
+    backlog_end: u64,
+
+    /// `slow_links.rs`: what is known of the link to the peer.
+    pub(super) link: Link,
+    /// `election.rs`: see [`Core::set_empty_voter`](crate::raft::Core::set_empty_voter).
+    pub(super) is_empty_voter: bool,
+    /// `successor.rs`: false for a peer of a release that does not report its delays.
+    pub(super) reports_delays: bool,
+    /// `lag.rs`: when the peer last got a periodic heartbeat.
+    pub(super) heartbeat_sent_us: u64,
+    /// `quiesce.rs`: the latest offer that the peer has accepted, if the peer has sent nothing else
+    /// since; 0 for none.
+    pub(super) accepted_quiescence: u64,
+    /// `membership.rs`: a former member is sent the log until this time; `u64::MAX` for a member.
+    pub(super) leaves_us: u64,
 }
 
+/// Status.
+impl Progress {
+    pub(crate) fn matched(&self) -> u64 {
+        self.matched
+    }
+
+    pub(crate) fn next(&self) -> u64 {
+        self.next
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    pub(crate) fn window(&self) -> &Window {
+        &self.window
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.connected
+    }
+
+    pub(crate) fn contact_us(&self) -> u64 {
+        self.contact_us
+    }
+
+    pub(crate) fn round(&self) -> u64 {
+        self.round
+    }
+
+    pub(crate) fn backlog_end(&self) -> u64 {
+        self.backlog_end
+    }
+
+    pub(crate) fn is_replicating(&self) -> bool {
+        self.mode == Mode::Replicate
+    }
+
+    /// Whether the peer has entry `index`, and was told that the entry is committed.
+    pub(crate) fn knows_commit_of(&self, index: u64) -> bool {
+        index <= self.matched && index <= self.sent_commit
+    }
+
+    /// Whether the peer has left appends unanswered for long.
+    pub(crate) fn is_overdue(&self, now_us: u64, config: &CoreConfig) -> bool {
+        let max_wait_us = match self.mode {
+            // A peer drops the first append of a connection if it has not admitted this node yet.
+            Mode::Probe { sent: true } => config.heartbeat_us,
+            Mode::Replicate if !self.window.is_empty() => config.election_timeout_us,
+            _ => return false,
+        };
+        self.connected && self.progress_us + max_wait_us <= now_us
+    }
+
+    pub(crate) fn check(&self, config: &CoreConfig) {
+        let window = &self.window;
+        let last_sent = window.last().unwrap_or(self.matched);
+        let is_rest_in_flight = !self.is_replicating() || last_sent + 1 == self.next;
+        debug_assert!(self.matched < self.next && is_rest_in_flight, "{self:?}");
+        let fits = window.sent.len() <= config.max_inflight_messages
+            && window.bytes <= config.max_inflight_bytes;
+        debug_assert!(fits || window.sent.len() == 1, "{self:?}");
+    }
+}
+
+/// Changes.
 impl Progress {
     pub(crate) fn new(id: Id) -> Self {
         Self {
@@ -157,9 +200,7 @@ impl Progress {
             heartbeat_sent_us: 0,
             contact_us: 0,
             progress_us: 0,
-            congested_until_us: 0,
-            probed: 0,
-            slow_link: None,
+            link: Link::default(),
             round: 0,
             sent_commit: 0,
             backlog_end: 0,
@@ -184,10 +225,47 @@ impl Progress {
 
     /// Discards the peer's acknowledgements: it may have lost the entries.
     pub(crate) fn forget_acknowledged(&mut self) {
-        (self.matched, self.sent_commit, self.round) = (0, 0, 0);
-        if self.mode == Mode::Replicate {
+        self.matched = 0;
+        self.sent_commit = 0;
+        self.round = 0;
+        if self.is_replicating() {
             self.probe(self.next);
         }
+    }
+
+    /// A connection was made when the commit index was `commit`.
+    pub(crate) fn on_connected(&mut self, commit: u64) {
+        self.connected = true;
+        self.backlog_end = self.backlog_end.max(commit);
+        self.probe(self.next);
+    }
+
+    pub(crate) fn on_disconnected(&mut self) {
+        self.connected = false;
+        self.assume_lost();
+    }
+
+    /// The peer was last heard at this time.
+    pub(crate) fn set_contact(&mut self, at_us: u64) {
+        self.contact_us = at_us;
+    }
+
+    /// The peer has answered a message of this round.
+    pub(crate) fn on_round_answered(&mut self, round: u64) {
+        self.round = self.round.max(round);
+    }
+
+    pub(crate) fn on_commit_sent(&mut self, commit: u64) {
+        self.sent_commit = self.sent_commit.max(commit);
+    }
+
+    /// Lets the wait for an overdue reply begin at `from_us`.
+    pub(crate) fn await_reply(&mut self, from_us: u64) {
+        self.progress_us = from_us;
+    }
+
+    pub(crate) fn release_memory(&mut self) {
+        self.window.sent.shrink_to_fit();
     }
 
     /// The messages in flight were lost with their connection. A probe is repeated where it was:
@@ -195,9 +273,8 @@ impl Progress {
     /// log.
     pub(crate) fn assume_lost(&mut self) {
         match self.mode {
-            Mode::Probe { .. } => self.probe(self.next),
             Mode::Replicate => self.probe(self.matched + 1),
-            Mode::Snapshot { .. } => self.probe(self.next),
+            Mode::Probe { .. } | Mode::Snapshot { .. } => self.probe(self.next),
         }
     }
 
@@ -206,6 +283,12 @@ impl Progress {
         self.mode = Mode::Snapshot { base };
         self.window.clear();
         self.progress_us = now_us;
+    }
+
+    /// Ends the wait for a snapshot. The peer is probed as if a probe had been sent at `from_us`.
+    pub(crate) fn on_snapshot_failed(&mut self, from_us: u64) {
+        self.mode = Mode::Probe { sent: true };
+        self.progress_us = from_us;
     }
 
     /// Searches for the point at which the logs agree, from the entry before `next` on.

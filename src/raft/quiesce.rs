@@ -24,15 +24,16 @@
 //!
 //! # Invariants
 //!
-//! Only the timer by which a follower finds out that its leader is gone is replaced. Votes, commits
-//! and reads have the same rules. A leader has no lease while it is quiescent, because it does not
-//! renew it. It quiesces only with a quorum, and wakes when it loses any peer of that; then it
+//! Quiescence replaces only the timer by which a follower finds out that its leader is gone
+//! (`sim/invariants/quiesce.rs`). Votes, commits and reads keep their rules. A quiescent leader
+//! does not renew its lease, which [`Core::request_lease`] asserts. A leader quiesces only with a
+//! connected quorum, and wakes when it loses any peer ([`Core::check_quiescence`]); then the leader
 //! checks its quorum as usual.
 //!
 //! `testdata/rest*.txt`
 
-use crate::raft::progress::{Mode, Progress};
-use crate::raft::{Core, Id, Message, Role};
+use crate::raft::progress::Progress;
+use crate::raft::{Core, Id, Message};
 
 /// A follower stays quiescent for this many election timeouts at most: a minute, with the default
 /// timeout.
@@ -44,15 +45,26 @@ const LEADER_TIMEOUTS: u64 = 40;
 /// The quiescence of a node, with its leader or with its followers.
 #[derive(Debug, Default)]
 pub(super) struct Quiescence {
-    pub(super) is_quiescent: bool,
-    /// As a leader: when something was last in progress.
+    is_quiescent: bool,
+    /// The number of this node's latest offer. Numbers rise over all of its leaderships.
+    last_offer: u64,
+}
+
+impl Quiescence {
+    /// The caller sets the election timer.
+    pub(super) fn end(&mut self) {
+        self.is_quiescent = false;
+    }
+}
+
+/// A leader's offers to quiesce.
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    /// When something was last in progress.
     busy_us: u64,
-    /// As a leader: the number of the latest offer.
-    offer: u64,
-    /// As a leader: when that offer was first sent.
-    offered_us: u64,
-    /// As a leader: followers may be quiescent, since they got no heartbeat after that offer.
-    is_offered: bool,
+    /// When the latest offer was first sent, while followers may be quiescent: they have got no
+    /// heartbeat after that offer.
+    open_since_us: Option<u64>,
 }
 
 /// On any node.
@@ -65,11 +77,11 @@ impl Core {
     /// Ends quiescence: this node is about to need its leader, or its followers.
     pub(crate) fn wake(&mut self, now_us: u64) {
         self.now_us = now_us;
-        self.quiescence.busy_us = now_us;
-        if !self.quiescence.is_quiescent {
+        self.stay_awake(now_us);
+        if !self.is_quiescent() {
             return;
         }
-        if self.role == Role::Leader {
+        if self.is_leader() {
             self.resume_heartbeats();
         } else {
             self.resume_election_timer();
@@ -82,18 +94,18 @@ impl Core {
         if let Message::Rest { .. } | Message::Resting { .. } = message {
             return;
         }
-        if self.role == Role::Leader {
-            if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) {
+        if self.is_leader() {
+            if let Some(peer) = self.peer_mut(from) {
                 peer.accepted_quiescence = 0;
             }
-            if self.quiescence.is_quiescent {
+            if self.is_quiescent() {
                 self.resume_heartbeats();
             }
-        } else if self.quiescence.is_quiescent {
+        } else if self.is_quiescent() {
             self.resume_election_timer();
             match message {
-                _ if self.leader != Some(from) => self.tell_leader(),
-                Message::Vote { .. } => self.leader_contact_us = None, // It does not lead any more.
+                _ if self.leader() != Some(from) => self.tell_leader(),
+                Message::Vote { .. } => self.contact.set_heard(None), // The leader campaigns.
                 _ => {}
             }
         }
@@ -103,24 +115,24 @@ impl Core {
     /// timers have to show whether the peer is there.
     pub(crate) fn peer_silent(&mut self, now_us: u64, id: Id, silent_us: u64) {
         self.now_us = now_us;
-        if !self.quiescence.is_quiescent {
+        if !self.is_quiescent() {
             return;
         }
         let heard_us = now_us.saturating_sub(silent_us);
-        if self.role == Role::Leader {
+        if self.is_leader() {
             self.resume_heartbeats();
-            if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
-                peer.contact_us = heard_us;
+            if let Some(peer) = self.peer_mut(id) {
+                peer.set_contact(heard_us);
             }
-        } else if self.leader == Some(id) {
+        } else if self.leader() == Some(id) {
             self.quiescence.is_quiescent = false;
-            self.leader_contact_us = Some(heard_us);
+            self.contact.set_heard(Some(heard_us));
             // It has been silent for long. If it answers now, that arrives before the timer
             // expires.
             let timeout_us = self.config.election_timeout_us;
             let silent_until_us = now_us.max(heard_us + timeout_us);
             let quarter = timeout_us / 4;
-            self.election_due_us = silent_until_us + quarter + self.rng.below(quarter);
+            self.set_election_timer(silent_until_us + quarter, quarter);
             self.tell_leader();
         }
     }
@@ -131,7 +143,9 @@ impl Core {
     /// Keeps the group from quiescing for now: work is in progress that no entry and no message
     /// shows.
     pub(crate) fn stay_awake(&mut self, now_us: u64) {
-        self.quiescence.busy_us = now_us;
+        if let Some(leader) = self.role.as_leader_mut() {
+            leader.offers.busy_us = now_us;
+        }
     }
 
     /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the
@@ -139,31 +153,34 @@ impl Core {
     pub(super) fn offer_quiescence(&mut self) -> bool {
         // The acceptance of a lagging peer is late, so the offer stays open. Its repetitions serve
         // as heartbeats.
-        let offered_us = self.quiescence.offered_us;
-        let is_repeated = self.quiescence.is_offered
-            && self.quiescence.busy_us < offered_us
-            && self.now_us < offered_us + self.longest_allowance_us();
-        if self.quiescence.is_offered && !is_repeated {
-            self.quiescence.busy_us = self.now_us; // Not all peers have accepted the last offer.
+        let Offers {
+            busy_us,
+            open_since_us,
+        } = self.role.leading().offers;
+        let is_repeated = open_since_us.is_some_and(|offered_us| {
+            busy_us < offered_us && self.now_us < offered_us + self.longest_allowance_us()
+        });
+        if open_since_us.is_some() && !is_repeated {
+            self.stay_awake(self.now_us); // Not all peers have accepted the last offer.
         }
         if self.may_quiesce() {
-            self.yield_to_preferred(); // It has to notice a voter that should lead.
+            self.yield_to_preferred(); // The leader has to notice a voter that should lead.
         }
         if !self.may_quiesce() {
-            self.quiescence.is_offered = false;
+            self.role.leading_mut().offers.open_since_us = None;
             return false;
         }
+        let leader = self.role.leading_mut();
         if !is_repeated {
-            self.quiescence.offer += 1;
-            self.quiescence.offered_us = self.now_us;
+            self.quiescence.last_offer += 1;
+            leader.offers.open_since_us = Some(self.now_us);
         }
-        self.quiescence.is_offered = true;
         let max_wait_us = self.config.election_timeout_us / 4;
-        self.heartbeat_due_us = self.now_us + self.config.heartbeat_us.max(max_wait_us);
+        leader.set_heartbeat_timer(self.now_us + self.config.heartbeat_us.max(max_wait_us));
         let offer = Message::Rest {
-            term: self.term,
-            commit: self.commit,
-            number: self.quiescence.offer,
+            term: self.term(),
+            commit: self.commit(),
+            number: self.quiescence.last_offer,
         };
         for at in 0..self.peers.len() {
             if self.is_present(&self.peers[at]) && (self.pace_heartbeat(at) || !is_repeated) {
@@ -179,96 +196,97 @@ impl Core {
             return;
         };
         self.peers[at].accepted_quiescence = number;
-        if self.quiescence.is_offered && !self.quiescence.is_quiescent {
+        if self.role.leading().offers.open_since_us.is_some() && !self.is_quiescent() {
             self.quiesce_if_accepted();
         }
     }
 
     fn quiesce_if_accepted(&mut self) {
-        let has_accepted = |peer: &Progress| peer.accepted_quiescence == self.quiescence.offer;
+        let has_accepted = |peer: &Progress| peer.accepted_quiescence == self.quiescence.last_offer;
         let mut peers = self.peers.iter();
         if !peers.all(|peer| has_accepted(peer) || !self.is_present(peer)) || !self.may_quiesce() {
             return;
         }
         self.quiescence.is_quiescent = true;
         let quiescent_us = LEADER_TIMEOUTS * self.config.election_timeout_us;
-        self.heartbeat_due_us = self.now_us + quiescent_us + self.rng.below(quiescent_us / 4);
-        self.election_due_us = u64::MAX;
+        let leader = self.role.leading_mut();
+        leader.set_heartbeat_timer(self.now_us + quiescent_us + self.rng.below(quiescent_us / 4));
+        leader.set_quorum_timer(u64::MAX);
     }
 
-    /// Ends quiescence when its time is over. It is renewed if nothing else is to do.
+    /// Ends quiescence when its time is over. The leader renews its offer if it is still idle.
     pub(super) fn end_due_quiescence(&mut self) {
-        if self.quiescence.is_quiescent && self.now_us >= self.heartbeat_due_us {
-            let busy_us = self.quiescence.busy_us;
+        let leader = self.role.leading();
+        if self.is_quiescent() && self.now_us >= leader.heartbeat_due_us() {
+            let busy_us = leader.offers.busy_us;
             self.resume_heartbeats();
-            (self.quiescence.busy_us, self.quiescence.is_offered) = (busy_us, false);
+            self.role.leading_mut().offers = Offers {
+                busy_us,
+                open_since_us: None,
+            };
         }
     }
 
-    /// Whether the peer is connected, as far as this node knows.
-    pub(super) fn is_present(&self, peer: &Progress) -> bool {
-        peer.connected && self.is_connected(peer.id)
+    pub(super) fn check_quiescence(&self) {
+        debug_assert!(
+            !self.is_quiescent() || self.has_quorum_with(|peer| self.is_present(peer)),
+            "a leader is quiescent without a quorum: {:?}",
+            self.connections
+        );
     }
 
     /// Whether the peer has replied within the last election timeout, or is quiescent.
     pub(super) fn is_heard(&self, peer: &Progress) -> bool {
-        let silent_from_us = peer.contact_us + self.timeout_of(peer.id);
-        self.now_us < silent_from_us || self.quiescence.is_quiescent && self.is_present(peer)
+        let silent_from_us = peer.contact_us() + self.timeout_of(peer.id);
+        self.now_us < silent_from_us || self.is_quiescent() && self.is_present(peer)
     }
 
     /// Whether nothing has been in progress for long enough, and the peers that are there have
     /// everything.
     fn may_quiesce(&self) -> bool {
-        let (last, members) = (self.log.last(), self.memberships.current());
-        let is_idle = self.commit == last
-            && self.own_matched == last
+        let (last, leader) = (self.log.last(), self.role.leading());
+        let is_idle = self.commit() == last
+            && self.own_matched() == last
             && self.writes.are_durable()
-            && self.reads.are_answered()
-            && !members.is_joint()
+            && leader.reads.are_answered()
+            && !self.memberships.current().is_joint()
             && !self.is_transferring()
             && !self.is_paused()
             && !self.needs_samples()
             && !self.has_delayed_peer()
             && !self.prefers_another();
-        let has_all = |peer: &Progress| peer.matched == last && peer.mode == Mode::Replicate;
+        let has_all = |peer: &Progress| peer.matched() == last && peer.is_replicating();
         let is_settled = |peer: &Progress| {
             peer.leaves_us == u64::MAX && (has_all(peer) || !self.is_present(peer))
         };
-        let is_here = |id| {
-            let mut peers = self.peers.iter();
-            id == self.id() || peers.any(|peer| peer.id == id && self.is_present(peer))
-        };
+        let busy_us = leader.offers.busy_us;
         is_idle
-            && self.now_us
-                >= self
-                    .quiescence
-                    .busy_us
-                    .saturating_add(self.config.quiesce_after_us)
+            && self.now_us >= busy_us.saturating_add(self.config.quiesce_after_us)
             && self.peers.iter().all(is_settled)
-            && members.quorum_index(|id| u64::from(is_here(id))) > 0
+            && self.has_quorum_with(|peer| self.is_present(peer))
     }
 
     /// The peers have been there until now. From now on they have to answer again.
     fn resume_heartbeats(&mut self) {
         self.quiescence.is_quiescent = false;
-        self.quiescence.busy_us = self.now_us;
-        self.heartbeat_due_us = self.now_us;
-        self.election_due_us = self.now_us + self.config.election_timeout_us;
+        let leader = self.role.leading_mut();
+        leader.offers.busy_us = self.now_us;
+        leader.set_heartbeat_timer(self.now_us);
+        leader.set_quorum_timer(self.now_us + self.config.election_timeout_us);
         for at in 0..self.peers.len() {
             if self.is_present(&self.peers[at]) {
-                self.peers[at].contact_us = self.now_us;
+                self.peers[at].set_contact(self.now_us);
             }
         }
     }
 
     /// This node leads no more: quiescent followers must not wait for its heartbeats.
-    pub(super) fn wake_quiescent_followers(&mut self) {
-        self.quiescence.is_quiescent = false;
-        if !std::mem::take(&mut self.quiescence.is_offered) {
+    pub(super) fn wake_quiescent_followers(&mut self, offers: &Offers) {
+        if offers.open_since_us.is_none() {
             return;
         }
         for at in 0..self.peers.len() {
-            if self.peers[at].connected {
+            if self.peers[at].is_connected() {
                 self.reply_to_heartbeat(self.peers[at].id, 0);
             }
         }
@@ -280,13 +298,13 @@ impl Core {
     /// The leader has nothing to do, and its log ends with the committed entry `commit`.
     pub(super) fn on_quiescence_offer(&mut self, from: Id, term: u64, commit: u64, number: u64) {
         if !self.accept_leader(from, term) {
-            if term < self.term {
+            if term < self.term() {
                 self.reply_to_heartbeat(from, 0);
             }
             return;
         }
         self.follow_bare_commit(commit);
-        let has_all = self.log.last() == commit && self.commit == commit;
+        let has_all = self.log.last() == commit && self.commit() == commit;
         let has_work = !self.writes.are_durable() || self.needs_samples();
         if !has_all || has_work || self.is_healing() || self.is_paused() {
             self.reply_to_heartbeat(from, 0);
@@ -295,18 +313,18 @@ impl Core {
         let timeout_us = self.config.election_timeout_us;
         let quiescent_us = FOLLOWER_TIMEOUTS * timeout_us;
         self.quiescence.is_quiescent = true;
-        self.election_due_us = self.now_us + quiescent_us + self.rng.below(timeout_us);
+        self.set_election_timer(self.now_us + quiescent_us, timeout_us);
         self.send(from, Message::Resting { term, number });
     }
 
     fn resume_election_timer(&mut self) {
-        self.leader_contact_us = Some(self.now_us);
+        self.contact.set_heard(Some(self.now_us));
         self.reset_election_timer();
     }
 
     /// Without a heartbeat soon, this node will campaign.
     fn tell_leader(&mut self) {
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             self.reply_to_heartbeat(leader, 0);
         }
     }

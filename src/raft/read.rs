@@ -25,8 +25,8 @@
 //! was requested.
 
 use crate::lazy_deque::LazyDeque;
-use crate::raft::progress::Mode;
-use crate::raft::{Core, Id, Message, Output, Role};
+use crate::raft::progress::Progress;
+use crate::raft::{Core, Id, Message, Output};
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
@@ -81,62 +81,24 @@ struct OpenRound {
     commit: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct Reads {
-    /// The latest round.
-    round: u64,
-    /// As a leader: the rounds in flight, the oldest first.
+/// A leader's rounds, and the reads that wait for them.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    /// The rounds in flight, the oldest first.
     open: LazyDeque<OpenRound>,
-    /// As a leader: in the order they arrived.
+    /// The reads, in the order they arrived.
     pending: LazyDeque<PendingRead>,
-    /// As a follower: `(request id, when it was sent)` of the requests to the leader.
-    forwarded: LazyDeque<(u64, u64)>,
-    /// When the latest of these requests was sent or repeated.
-    asked_us: u64,
-    /// The request id of the next request to the leader, until that is due.
-    next_forward: Option<u64>,
-    /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
-    commit_bound: Option<(u64, u64)>,
 }
 
-impl Reads {
-    pub(super) fn new() -> Self {
-        Self {
-            round: 0,
-            open: LazyDeque::default(),
-            pending: LazyDeque::default(),
-            forwarded: LazyDeque::default(),
-            asked_us: 0,
-            next_forward: None,
-            commit_bound: None,
-        }
-    }
-
-    /// Frees the room for requests that do not wait.
+impl Confirmations {
     pub(super) fn release_memory(&mut self) {
         self.open.release_memory();
         self.pending.release_memory();
-        self.forwarded.release_memory();
-    }
-
-    /// The number of requests that wait.
-    #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
-        self.pending.len() + self.forwarded.len() + usize::from(self.next_forward.is_some())
     }
 
     /// Whether no read waits for a round.
     pub(super) fn are_answered(&self) -> bool {
         self.pending.is_empty() && self.open.is_empty()
-    }
-
-    /// Whether a request to the leader is unanswered.
-    pub(super) fn await_leader(&self) -> bool {
-        !self.forwarded.is_empty()
-    }
-
-    pub(super) fn round(&self) -> u64 {
-        self.round
     }
 
     /// When the reads without a round get one; `u64::MAX` if there are none.
@@ -150,6 +112,51 @@ impl Reads {
         })
     }
 
+    /// The reads that have no round yet.
+    fn without_round(&mut self) -> impl Iterator<Item = &mut PendingRead> {
+        self.pending
+            .iter_mut()
+            .rev()
+            .take_while(|read| read.round == 0)
+    }
+}
+
+/// The state of reads that a node has in every role.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    /// The number of the latest round. Numbers rise over the whole life of the process.
+    round: u64,
+    /// As a follower: `(request id, when it was sent)` of the requests to the leader.
+    forwarded: LazyDeque<(u64, u64)>,
+    /// When the latest of these requests was sent or repeated.
+    asked_us: u64,
+    /// The request id of the next request to the leader, until that is due.
+    next_forward: Option<u64>,
+    /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
+    commit_bound: Option<(u64, u64)>,
+}
+
+impl Reads {
+    /// Frees the room for requests that do not wait.
+    pub(super) fn release_memory(&mut self) {
+        self.forwarded.release_memory();
+    }
+
+    /// The number of requests that wait for the leader.
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.forwarded.len() + usize::from(self.next_forward.is_some())
+    }
+
+    /// Whether a request to the leader is unanswered.
+    pub(super) fn await_leader(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
     /// When the next request goes to the leader; `u64::MAX` if no read waits for one.
     fn forward_due_us(&self) -> u64 {
         match (self.forwarded.len(), self.forwarded.front()) {
@@ -157,14 +164,6 @@ impl Reads {
             (count @ FORWARD_BURST.., Some(oldest)) => next_due_us(count, oldest.1, self.asked_us),
             _ => 0,
         }
-    }
-
-    /// The reads that have no round yet.
-    fn without_round(&mut self) -> impl Iterator<Item = &mut PendingRead> {
-        self.pending
-            .iter_mut()
-            .rev()
-            .take_while(|read| read.round == 0)
     }
 
     /// Notes that nothing beyond `index` was committed at `when_us`.
@@ -185,7 +184,7 @@ impl Core {
     /// [`Output::ReadFailed`] will name this id or a later one. Ids must rise.
     pub(crate) fn read(&mut self, now_us: u64, request_id: u64) {
         self.wake(now_us);
-        if self.role == Role::Leader {
+        if self.is_leader() {
             self.lead_read(Reader::Own, request_id);
         } else {
             self.reads.next_forward = Some(request_id);
@@ -208,7 +207,7 @@ impl Core {
 
     /// Sends the request for the reads that have none, if it is due.
     fn forward_reads(&mut self) {
-        let Some(leader) = self.leader else {
+        let Some(leader) = self.leader() else {
             return self.fail_forwarded_reads();
         };
         if self.reads.forward_due_us() <= self.now_us
@@ -221,7 +220,7 @@ impl Core {
 
     fn ask_for_read_index(&mut self, leader: Id, request_id: u64) {
         self.reads.asked_us = self.now_us;
-        let term = self.term;
+        let term = self.term();
         self.send(leader, Message::ReadIndex { term, request_id });
     }
 
@@ -236,7 +235,7 @@ impl Core {
         let Some(&(_, sent_us)) = forwarded.iter().find(|sent| sent.0 == request_id) else {
             return;
         };
-        if index.is_some() && (term != self.term || self.leader != Some(from)) {
+        if index.is_some() && (term != self.term() || self.leader() != Some(from)) {
             return;
         }
         let is_answered = |sent: &(u64, u64)| sent.0 <= request_id;
@@ -270,7 +269,7 @@ impl Core {
     pub(super) fn tick_forwarded_reads(&mut self) {
         self.forward_reads();
         if self.forwarded_reads_deadline() <= self.now_us
-            && let Some((leader, latest)) = self.leader.zip(self.reads.forwarded.back())
+            && let Some((leader, latest)) = self.leader().zip(self.reads.forwarded.back())
         {
             self.ask_for_read_index(leader, latest.0);
         }
@@ -288,13 +287,13 @@ impl Core {
 /// The leader's side of reads.
 impl Core {
     pub(super) fn on_read_index(&mut self, from: Id, term: u64, request_id: u64) {
-        let knows_commit = self.is_leader() && term == self.term && self.has_committed_in_term();
-        let peer = self.peers.iter().position(|peer| peer.id == from);
+        let knows_commit = self.is_leader() && term == self.term() && self.has_committed_in_term();
+        let peer = self.peer_index(from);
         match peer.filter(|at| knows_commit && self.is_quorum_with(*at)) {
             Some(at) => {
                 self.stay_awake(self.now_us);
                 self.send_commit(at);
-                self.reply_to_read(Reader::Peer(from), request_id, Some(self.commit));
+                self.reply_to_read(Reader::Peer(from), request_id, Some(self.commit()));
             }
             None => self.lead_peer_read(Reader::Peer(from), term, request_id),
         }
@@ -312,15 +311,14 @@ impl Core {
     /// acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];
-        let is_one = |id| u64::from(id == self.id() || id == peer.id);
-        let counts = peer.connected && peer.mode == Mode::Replicate;
-        counts && self.memberships.current().quorum_index(is_one) > 0
+        let counts = peer.is_connected() && peer.is_replicating();
+        counts && self.has_quorum_with(|other| other.id == peer.id)
     }
 
     /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not
     /// so.
     pub(super) fn lead_peer_read(&mut self, reader: Reader, term: u64, request_id: u64) {
-        if self.role == Role::Leader && term == self.term {
+        if self.is_leader() && term == self.term() {
             self.lead_read(reader, request_id);
         } else {
             self.reply_to_read(reader, request_id, None);
@@ -337,12 +335,13 @@ impl Core {
             };
             read.reader == reader && is_earlier
         };
-        let is_full = self.reads.pending.len() >= MAX_PENDING;
-        let covered = self.reads.without_round().find(is_covered);
+        let reads = &mut self.role.leading_mut().reads;
+        let is_full = reads.pending.len() >= MAX_PENDING;
+        let covered = reads.without_round().find(is_covered);
         match covered {
             Some(read) => read.request_id = request_id,
             None if is_full => return self.reply_to_read(reader, request_id, None),
-            None => self.reads.pending.push_back(PendingRead {
+            None => reads.pending.push_back(PendingRead {
                 reader,
                 request_id,
                 index: 0,
@@ -357,7 +356,7 @@ impl Core {
         if !self.has_committed_in_term() {
             return u64::MAX;
         }
-        self.reads.round_due_us()
+        self.role.leading().reads.round_due_us()
     }
 
     /// Begins a round for the reads that have none, if it is due.
@@ -369,57 +368,51 @@ impl Core {
         let round = OpenRound {
             number: self.reads.round,
             begin_us: self.now_us,
-            commit: self.commit,
+            commit: self.commit(),
         };
-        for read in self.reads.without_round() {
+        let reads = &mut self.role.leading_mut().reads;
+        for read in reads.without_round() {
             read.index = round.commit;
             read.round = round.number;
         }
-        self.reads.open.push_back(round);
+        reads.open.push_back(round);
         self.broadcast_heartbeat();
         self.confirm_reads();
     }
 
     /// Answers the reads of the rounds to which a quorum has replied, and begins the next round.
     pub(super) fn confirm_reads(&mut self) {
-        if self.reads.open.is_empty() {
+        let leader = self.role.as_leader();
+        if leader.is_none_or(|leader| leader.reads.open.is_empty()) {
             return;
         }
-        let (own, round) = (self.id(), self.reads.round);
-        let confirmed = self.memberships.current().quorum_index(|id| {
-            if id == own {
-                round
-            } else {
-                let peer = self.peers.iter().find(|peer| peer.id == id);
-                peer.map_or(0, |peer| peer.round)
-            }
-        });
-        while let Some(&round) = self.reads.open.front()
+        let confirmed = self.quorum_reached(self.reads.round, Progress::round);
+        let open = &mut self.role.leading_mut().reads.open;
+        while let Some(&round) = open.front()
             && round.number <= confirmed
         {
-            self.reads.open.pop_front();
+            open.pop_front();
             self.reads.bound_commit(round.begin_us, round.commit);
         }
-        while let Some(&read) = self.reads.pending.front()
+        while let Some(&read) = self.role.leading().reads.pending.front()
             && (1..=confirmed).contains(&read.round)
         {
-            self.reads.pending.pop_front();
+            self.role.leading_mut().reads.pending.pop_front();
             self.reply_to_read(read.reader, read.request_id, Some(read.index));
         }
         self.begin_read_round();
     }
 
-    /// Refuses all pending reads: this node no longer leads.
-    pub(super) fn fail_pending_reads(&mut self) {
-        while let Some(read) = self.reads.pending.pop_front() {
+    /// Refuses the reads of a leadership that has ended.
+    pub(super) fn fail_pending_reads(&mut self, mut reads: Confirmations) {
+        while let Some(read) = reads.pending.pop_front() {
             self.reply_to_read(read.reader, read.request_id, None);
         }
-        self.reads.open.clear();
     }
 
     /// Hands `index` to the reader; `None` refuses the read.
     fn reply_to_read(&mut self, reader: Reader, request_id: u64, index: Option<u64>) {
-        let term = self.term;
+        let term = self.term();
         match (reader, index) {
             (Reader::Own, Some(index)) => {
                 let ready = Output::ReadReady { request_id, index };

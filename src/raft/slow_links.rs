@@ -9,25 +9,44 @@
 //!
 //! Tests: `tests/slow.rs`, `testdata/lost_appends.txt`.
 
-use crate::raft::progress::{LongFrames, Mode, Progress};
 use crate::raft::{Core, Id, Message, Role};
 
 /// A small message overtakes the frames that the kernel has not taken, so it waits for this many at
 /// most. A peer that sends more of them, for other groups, has nothing to say to this one.
 const MAX_LONG_FRAMES: u32 = 2;
 
+/// What is known of the link to a peer.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    /// Until this time the link counts as full ([`Core::peer_congested`]).
+    congested_until_us: u64,
+    /// The entry for which the last probe behind entries has asked.
+    probed: u64,
+    /// `None` until the link has been slow.
+    slow: Option<Box<SlowLink>>,
+}
+
+#[derive(Debug, Default)]
+struct SlowLink {
+    /// The hint of the last conflict that a probe behind entries has met.
+    unverified_hint: Option<u64>,
+    long_frames: LongFrames,
+}
+
+/// The long frames of a peer that have stood for its heartbeats since its last message.
+#[derive(Debug, Default)]
+struct LongFrames {
+    count: u32,
+    /// The number of the last frame, and when that frame last counted as a contact.
+    last: u64,
+    contact_us: u64,
+}
+
 /// Probes. Peers are named by their index in `peers`.
 impl Core {
-    /// Probes a peer that answers heartbeats, if it has left appends unanswered for long.
+    /// Probes a peer that answers heartbeats, if the peer has left appends unanswered for long.
     pub(super) fn probe_if_overdue(&mut self, at: usize) {
-        let peer = &self.peers[at];
-        let max_wait_us = match peer.mode {
-            // A peer drops the first append of a connection if it has not admitted this node yet.
-            Mode::Probe { sent: true } => self.config.heartbeat_us,
-            Mode::Replicate if !peer.window.is_empty() => self.config.election_timeout_us,
-            _ => return,
-        };
-        if peer.connected && peer.progress_us + max_wait_us <= self.now_us {
+        if self.peers[at].is_overdue(self.now_us, &self.config) {
             self.send_probe(at);
         }
     }
@@ -35,19 +54,19 @@ impl Core {
     /// Asks for the entries that were sent during a search, if the reply that ended it lacks them.
     pub(super) fn probe_behind_search(&mut self, at: usize) {
         let peer = &self.peers[at];
-        if peer.mode == Mode::Replicate && !peer.window.is_empty() {
+        if peer.is_replicating() && !peer.window().is_empty() {
             self.send_probe(at);
         }
     }
 
     fn send_probe(&mut self, at: usize) {
-        if self.peers[at].next <= self.log.base_index() {
+        if self.peers[at].next() <= self.log.base_index() {
             return self.begin_snapshot(at);
         }
         let peer = &mut self.peers[at];
-        peer.progress_us = self.now_us;
-        peer.probed = peer.next - 1;
-        let (to, prev) = (peer.id, peer.probed);
+        peer.await_reply(self.now_us);
+        peer.link.probed = peer.next() - 1;
+        let (to, prev) = (peer.id, peer.link.probed);
         self.send(to, Message::Append(self.empty_append(prev)));
     }
 
@@ -55,11 +74,12 @@ impl Core {
     /// whether it has. Releases up to 0.1.1 answer a probe before the entries that arrive with it.
     pub(super) fn asks_again(&mut self, at: usize, prev: u64, hint_index: u64) -> bool {
         let peer = &mut self.peers[at];
-        let may_be_in_flight = peer.mode == Mode::Replicate
-            && prev <= peer.probed
+        let may_be_in_flight = peer.is_replicating()
+            && prev <= peer.link.probed
             && self.log.term(prev).is_some()
             && peer
-                .slow_link
+                .link
+                .slow
                 .get_or_insert_default()
                 .unverified_hint
                 .replace(hint_index)
@@ -77,26 +97,26 @@ impl Core {
     /// arriving bytes stand for them, but confirm no read and no lease.
     pub(crate) fn peer_sending(&mut self, now_us: u64, id: Id, frame: u64) {
         self.now_us = now_us;
-        if self.is_quiescent() || self.excluded || !self.excuses_silence(id, frame) {
+        if self.is_quiescent() || self.is_excluded() || !self.excuses_silence(id, frame) {
             return;
         }
-        if self.role == Role::Leader {
-            self.accept_reply(id, self.term, 0);
-        } else if self.leader == Some(id) && self.accept_leader(id, self.term) {
+        if self.is_leader() {
+            self.accept_reply(id, self.term(), 0);
+        } else if self.leader() == Some(id) && self.accept_leader(id, self.term()) {
             self.reply_to_heartbeat(id, 0);
         }
     }
 
     /// Counts a long frame of the peer, and returns whether a message may still wait behind it.
     fn excuses_silence(&mut self, id: Id, frame: u64) -> bool {
-        let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else {
+        let Some(at) = self.peer_index(id) else {
             return false;
         };
-        let contact_us = match self.role {
-            Role::Leader => Some(peer.contact_us),
-            _ => self.leader_contact_us,
+        let contact_us = match self.role() {
+            Role::Leader => Some(self.peers[at].contact_us()),
+            _ => self.contact.heard_us(),
         };
-        let frames = &mut peer.slow_link.get_or_insert_default().long_frames;
+        let frames = &mut self.peers[at].link.slow.get_or_insert_default().long_frames;
         let count = if contact_us > Some(frames.contact_us) {
             1 // A message has come since.
         } else {
@@ -114,19 +134,15 @@ impl Core {
 
     /// Frames wait for the link to the peer. The caller repeats this while it lasts.
     pub(crate) fn peer_congested(&mut self, now_us: u64, id: Id) {
-        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
-            peer.congested_until_us = now_us + self.config.election_timeout_us;
+        if let Some(at) = self.peer_index(id) {
+            self.peers[at].link.congested_until_us = now_us + self.config.election_timeout_us;
         }
     }
 
     /// Whether the connected voters have no quorum without a full link.
     pub(crate) fn is_congested(&self, now_us: u64) -> bool {
-        let is_full = |peer: &Progress| now_us < peer.congested_until_us;
-        let has_room = |id| {
-            let mut peers = self.peers.iter();
-            id == self.id() || peers.any(|it| it.id == id && self.is_present(it) && !is_full(it))
-        };
-        let members = self.memberships.current();
-        self.peers.iter().any(is_full) && members.quorum_index(|id| has_room(id).into()) == 0
+        let is_full = |link: &Link| now_us < link.congested_until_us;
+        self.peers.iter().any(|peer| is_full(&peer.link))
+            && !self.has_quorum_with(|peer| self.is_present(peer) && !is_full(&peer.link))
     }
 }

@@ -6,13 +6,14 @@
 //! log holds the snapshot's last entry, or replaces its whole log with it.
 //!
 //! Invariant: replaced entries are either committed, and covered by the snapshot, or conflict with
-//! committed ones. A snapshot of entries that are already committed here changes nothing.
+//! committed entries. A snapshot of entries that are already committed here changes nothing.
+//! `Commit::install` asserts the second rule. `sim/invariants/logs.rs` and `tests/divergence.rs`
+//! check the first.
 
-use crate::raft::membership::Memberships;
 use crate::raft::message::Outcome;
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
 
 /// On any node.
 impl Core {
@@ -20,13 +21,13 @@ impl Core {
     pub(crate) fn compact(&mut self, now_us: u64, to: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         assert!(
-            to <= self.commit,
+            to <= self.commit(),
             "the log is compacted to {to}, but committed only to {}",
-            self.commit
+            self.commit()
         );
         if to > self.log.base_index() {
             self.log.compact(to);
-            if self.role == Role::Leader {
+            if self.is_leader() {
                 self.replicate_to_all(sizes);
             }
         }
@@ -36,9 +37,9 @@ impl Core {
     /// it stores one, because a start installs every snapshot that is stored.
     pub(crate) fn admits_snapshot(&mut self, now_us: u64, index: u64, term: u64) -> bool {
         self.now_us = now_us;
-        let takes_no_part = self.excluded || self.lost_vote.is_some();
+        let takes_no_part = self.is_excluded() || self.has_lost_vote();
         let is_invalid = index >= MAX_INDEX || term >= MAX_INDEX;
-        let is_refused = self.role == Role::Leader || is_invalid || takes_no_part;
+        let is_refused = self.is_leader() || is_invalid || takes_no_part;
         !is_refused && !self.rejects_snapshot_as_diverged(index, term)
     }
 
@@ -55,9 +56,9 @@ impl Core {
             return;
         }
         self.record(Step::ReceiveSnapshot { index });
-        if index > self.commit {
+        if index > self.commit() {
             self.fitness.on_snapshot();
-            if term > self.term {
+            if term > self.term() {
                 self.become_follower(term, None);
             }
             if self.log.term(index) == Some(term) {
@@ -65,17 +66,17 @@ impl Core {
             } else {
                 let write = self.writes.issue(now_us);
                 self.log.reset(index, term);
-                self.commit = index;
-                self.memberships = Memberships::new(vec![membership], index);
+                self.commit.install(index);
+                self.memberships.install(membership);
                 self.outputs
                     .push_back(Output::Install { write, index, term });
                 self.on_membership();
                 self.check_healed();
             }
         }
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             let reply = Message::AppendReply {
-                term: self.term,
+                term: self.term(),
                 round: 0,
                 outcome: Outcome::Matched { index },
             };
@@ -118,15 +119,13 @@ impl Core {
     pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: Id) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {
-            let peer = &mut self.peers[at];
-            peer.mode = Mode::Probe { sent: true };
-            peer.progress_us = now_us + self.config.election_timeout_us;
+            self.peers[at].on_snapshot_failed(now_us + self.config.election_timeout_us);
         }
     }
 
     fn peer_awaiting_snapshot(&self, id: Id) -> Option<usize> {
-        let at = self.peers.iter().position(|peer| peer.id == id)?;
-        let is_awaiting = matches!(self.peers[at].mode, Mode::Snapshot { .. });
-        (self.role == Role::Leader && is_awaiting).then_some(at)
+        let at = self.peer_index(id)?;
+        let is_awaiting = matches!(self.peers[at].mode(), Mode::Snapshot { .. });
+        (self.is_leader() && is_awaiting).then_some(at)
     }
 }

@@ -5,7 +5,6 @@
 //! nodes share moves no leadership, and holds back no transfer and no change of the members.
 
 use crate::raft::fitness::Delays;
-use crate::raft::progress::Progress;
 use crate::raft::{Core, Id, Membership};
 use crate::unfit::Unfit;
 
@@ -76,10 +75,6 @@ impl Core {
         };
     }
 
-    pub(super) fn peer(&self, id: Id) -> Option<&Progress> {
-        self.peers.iter().find(|peer| peer.id == id)
-    }
-
     /// The delays of this node or of a peer.
     pub(super) fn delays_of(&self, id: Id) -> Delays {
         if id == self.id() {
@@ -135,7 +130,7 @@ impl Core {
         let period_us = self.config.election_timeout_us / 2 + self.slowest_write_us();
         let known = &mut self.comparison;
         if self.now_us >= known.period_start_us + period_us {
-            known.aged_commit = std::mem::replace(&mut known.period_commit, self.commit);
+            known.aged_commit = std::mem::replace(&mut known.period_commit, self.commit.index());
             known.period_start_us = self.now_us;
         }
     }
@@ -143,9 +138,9 @@ impl Core {
 
 /// The questions.
 impl Core {
-    fn is_active(&self, id: Id) -> bool {
+    pub(super) fn is_active(&self, id: Id) -> bool {
         self.peer(id)
-            .is_some_and(|peer| peer.connected && self.is_heard(peer))
+            .is_some_and(|peer| peer.is_connected() && self.is_heard(peer))
     }
 
     /// Whether a wait of `delay_us` is a stall, beside a node that takes `other_us`.
@@ -165,8 +160,8 @@ impl Core {
     /// Whether a peer has the log, up to what was committed within about an election timeout.
     pub(crate) fn has_caught_up(&self, id: Id) -> bool {
         self.peer(id).is_some_and(|peer| {
-            let goal = peer.backlog_end.max(self.comparison.aged_commit);
-            self.is_heard(peer) && peer.matched >= goal.max(1)
+            let goal = peer.backlog_end().max(self.comparison.aged_commit);
+            self.is_heard(peer) && peer.matched() >= goal.max(1)
         })
     }
 
@@ -209,7 +204,7 @@ impl Core {
 
     /// Whether this leader is too new to know a connected peer's position.
     pub(super) fn awaits_position_of(&self, id: Id) -> bool {
-        let is_unknown = self.peer(id).is_some_and(|peer| peer.matched == 0);
+        let is_unknown = self.peer(id).is_some_and(|peer| peer.matched() == 0);
         is_unknown && self.is_connected(id) && self.comparison.aged_commit == 0
     }
 
@@ -245,7 +240,7 @@ impl Core {
             // A peer of an earlier release reports nothing. Unless it is ahead, it may be as slow.
             let is_known = self
                 .peer(id)
-                .is_some_and(|peer| peer.reports_delays || peer.matched > self.own_matched);
+                .is_some_and(|peer| peer.reports_delays || peer.matched() > self.own_matched());
             let assumed_us = if is_known { 0 } else { own.write_us };
             // Its last write may be from an outage of all disks, and this leader sends no further
             // one.
@@ -261,9 +256,9 @@ impl Core {
                 .collect();
             // Entries that the disk does not even take are not sent, and a transfer would wait for
             // them.
-            let is_replicating = self.commit > self.own_matched;
+            let is_replicating = self.commit() > self.own_matched();
             if !(is_replicating && self.try_hand_over(successors)) {
-                self.become_follower(self.term, None);
+                self.become_follower(self.term(), None);
             }
             self.comparison.hand_over = Some(Unfit::Disk);
         } else if self.awaited_voter(members).is_none() && !self.is_stall(own.disk_us, 0) {

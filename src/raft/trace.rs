@@ -103,11 +103,11 @@ impl Core {
         let transition = Transition {
             step,
             id: self.id(),
-            role: self.role,
-            leader: self.leader,
-            term: self.term,
-            vote: self.vote,
-            commit: self.commit,
+            role: self.role(),
+            leader: self.leader(),
+            term: self.term(),
+            vote: self.vote(),
+            commit: self.commit(),
             last: self.log.last(),
             members: self.memberships.current().clone(),
         };

@@ -12,46 +12,45 @@
 //!   exception (`leader_transfer.rs`).
 
 use crate::raft::lease::LeaseRequestId;
-use crate::raft::trace::Step;
 use crate::raft::{Core, Id, Message, Role};
 
 impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent
     /// with it.
     pub(super) fn has_live_leader(&self) -> bool {
-        let Some(leader) = self.leader else {
+        let Some(leader) = self.leader() else {
             return false;
         };
         let is_recent = |at: u64| self.now_us < at + self.timeout_of(leader);
-        self.quiescence.is_quiescent || self.leader_contact_us.is_some_and(is_recent)
+        self.is_quiescent() || self.contact.heard_us().is_some_and(is_recent)
     }
 
     /// Whether a log that ends with this term and index may get the vote. A candidate that lacks
     /// what is known to be committed could be elected only if a disk has lost what it had
     /// acknowledged.
     fn is_up_to_date(&self, last: (u64, u64)) -> bool {
-        last >= self.vote_floor() && last.1 >= self.known_committed
+        last >= self.vote_floor() && last.1 >= self.commit.known_at_start()
     }
 
     /// The vote rule: whether the candidate `from`, whose log ends with the term and index `last`,
     /// may get the vote in `term`.
     fn may_vote_for(&self, from: Id, term: u64, last: (u64, u64)) -> bool {
-        let has_vote = match self.vote {
-            _ if term > self.term => true,
+        let has_vote = match self.vote() {
+            _ if term > self.term() => true,
             Some(candidate) => candidate == from,
             None => true,
         };
-        term >= self.term && has_vote && self.is_up_to_date(last)
+        term >= self.term() && has_vote && self.is_up_to_date(last)
     }
 
     /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term
     /// before, with this last request for a lease, has asked for the election.
     fn ignores_candidate(&self, from: Id, term: u64, ended: Option<LeaseRequestId>) -> bool {
-        let has_live_leader = match (self.role, ended) {
+        let has_live_leader = match (self.role(), ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
             // A leader that campaigns has stepped down, although its last appends may still arrive.
-            (_, None) => self.has_live_leader() && self.leader != Some(from),
+            (_, None) => self.has_live_leader() && self.leader() != Some(from),
         };
         has_live_leader || self.vote_blocked_until(ended).is_some()
     }
@@ -75,7 +74,7 @@ impl Core {
             term: term.saturating_sub(1),
             number,
         });
-        if term > self.term && self.ignores_candidate(from, term, ended) {
+        if term > self.term() && self.ignores_candidate(from, term, ended) {
             self.unrecord_received();
             return;
         }
@@ -83,44 +82,33 @@ impl Core {
             self.unrecord_received();
             return;
         }
-        if term > self.term && self.role == Role::Leader {
+        if term > self.term() && self.is_leader() {
             self.become_follower(term, None); // It transfers its leadership to this candidate.
         }
         if pre {
-            let granted = term > self.term && self.is_up_to_date(last);
+            let granted = term > self.term() && self.is_up_to_date(last);
             // A grant names the requested term. A refusal names this node's own, for a candidate
             // that is behind.
-            let term = if granted { term } else { self.term };
+            let term = if granted { term } else { self.term() };
             self.reply_to_vote(from, term, pre, granted);
             if granted {
                 self.yield_to_rival(from, last);
-            } else if self.role == Role::PreCandidate {
-                // The rival cannot win, and may have ignored this node while it had a leader.
-                self.outcome_due_us = None;
+            } else {
+                self.on_rival_refused();
             }
             return;
         }
         let granted = self.may_vote_for(from, term, last);
-        if term > self.term {
+        if term > self.term() {
             // A leader does not get here: it ignores the candidate, or has stepped down for it.
-            assert!(
-                self.role != Role::Leader,
-                "the leader of term {} votes in term {term}",
-                self.term
-            );
-            self.save_vote(term, granted.then_some(from));
-            self.role = self.follower_role();
-            self.leader = None;
-            self.record(Step::BecomeFollower);
-            self.fail_forwarded_reads();
-            self.announce_role();
-        } else if granted && self.vote.is_none() {
+            self.become_voter(term, granted.then_some(from));
+        } else if granted && self.vote().is_none() {
             self.save_vote(term, Some(from));
         }
         if granted {
             self.reset_election_timer();
         }
-        self.reply_to_vote(from, self.term, pre, granted);
+        self.reply_to_vote(from, self.term(), pre, granted);
     }
 
     /// Replies once the term and vote that the reply depends on are durable.

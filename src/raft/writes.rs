@@ -16,6 +16,8 @@
 //! With numbers the report of step 3 is "7", and messages that depend on write 9 keep waiting. The
 //! acknowledgement to the old leader, which depends on write 7, is dropped because its term has
 //! ended. `testdata/async_append_aba.txt` replays this.
+//!
+//! `sim/invariants/promises.rs` compares each message that is sent with its sender's disk.
 
 use crate::lazy_deque::LazyDeque;
 use crate::raft::{Id, Message};
@@ -47,7 +49,7 @@ struct Deferred {
 }
 
 /// The writes that were issued, and the actions that wait for them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Writes {
     last_issued: u64,
     last_durable: u64,
@@ -66,20 +68,6 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    pub(crate) fn new() -> Self {
-        Self {
-            last_issued: 0,
-            last_durable: 0,
-            vote: 0,
-            vote_issued_us: 0,
-            vote_took_us: 0,
-            deferred: LazyDeque::default(),
-            own: LazyDeque::default(),
-            progress_us: 0,
-            last_took_us: 0,
-        }
-    }
-
     /// Frees the room for actions that do not wait.
     pub(crate) fn release_memory(&mut self) {
         self.deferred.release_memory();

@@ -236,7 +236,7 @@ fn a_voter_that_lacks_committed_entries_learns_that_it_was_removed() {
     assert!(outputs(&mut core).iter().any(is_question));
     let (term, pre, granted) = (2, true, true);
     receive(&mut core, Message::VoteReply { term, pre, granted });
-    assert_eq!((core.role, core.term), (Role::Follower, 1));
+    assert_eq!((core.role(), core.term()), (Role::Follower, 1));
     let (index, index_term) = (9, 1);
     receive(
         &mut core,
@@ -246,7 +246,7 @@ fn a_voter_that_lacks_committed_entries_learns_that_it_was_removed() {
             index_term,
         },
     );
-    assert_eq!(core.role, Role::Learner);
+    assert_eq!(core.role(), Role::Learner);
 }
 
 /// The group had one voter, and has grown. That one returns from a copy of before.
@@ -255,8 +255,8 @@ fn a_leader_stops_whose_term_is_led_by_a_voter_that_it_does_not_know() {
     let mut core = started(initial(&[1], None));
     core.campaign(&NoSizes);
     outputs(&mut core);
-    assert_eq!(core.role, Role::Leader);
-    let (term, commit, round) = (core.term, 0, 0);
+    assert_eq!(core.role(), Role::Leader);
+    let (term, commit, round) = (core.term(), 0, 0);
     let found = receive(
         &mut core,
         Message::Heartbeat {

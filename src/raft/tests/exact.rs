@@ -48,7 +48,8 @@ fn follower(terms: &[u64], commit: u64) -> Core {
     let mut config = config();
     config.id = Id(1);
     let mut core = Core::new(config, initial, 0);
-    core.commit = commit;
+    core.follow_commit(commit);
+    while core.pop_output().is_some() {}
     core
 }
 
@@ -276,5 +277,5 @@ fn a_heartbeat_commits_nothing_beyond_the_log() {
         round: 0,
     };
     core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
-    assert_eq!(core.commit, 3);
+    assert_eq!(core.commit(), 3);
 }

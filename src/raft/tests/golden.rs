@@ -377,20 +377,22 @@ fn status(cluster: &mut Cluster, id: u64) {
         "{id} {} term={} vote={} leader={} commit={} last={}",
         core.role(),
         core.term(),
-        none(core.vote.map(|id| id.0)),
+        none(core.vote().map(|id| id.0)),
         none(core.leader().map(|id| id.0)),
-        core.commit,
+        core.commit(),
         core.last_index()
     );
     if core.is_leader() {
         for peer in &core.peers {
-            let (sent, bytes) = (peer.window.messages(), peer.window.bytes());
+            let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let _ = write!(
                 line,
                 " | {} matched={} next={}",
-                peer.id, peer.matched, peer.next
+                peer.id,
+                peer.matched(),
+                peer.next()
             );
-            let _ = write!(line, " {:?} in flight {sent}, {bytes} bytes", peer.mode);
+            let _ = write!(line, " {:?} in flight {sent}, {bytes} bytes", peer.mode());
         }
     }
     if core.is_quiescent() {

@@ -269,7 +269,9 @@ fn an_election_that_has_failed_is_repeated_without_an_allowance() {
             group.cluster.peer_down(id, 1);
             group.cluster.campaign(id);
             if is_split {
-                group.cluster.call(id, |core, _, _| core.become_candidate());
+                group
+                    .cluster
+                    .call(id, |core, _, _| core.become_candidate(None));
             } else {
                 group.run(5); // Node 3 ignores the first request.
             }

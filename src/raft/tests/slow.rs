@@ -258,12 +258,12 @@ fn the_read_of_an_open_seat_needs_a_round() {
 fn a_new_connection_ends_the_wait_for_a_grown_timeout() {
     let mut group = Timed::new(1, 0, &[0, 0, 0]);
     let (core, now_us, _) = group.cluster.input(2);
-    core.become_follower(2, None);
-    core.leaderless_terms = 6;
+    (2..=7).for_each(|term| core.become_follower(term, None));
+    assert_eq!(core.leaderless_terms(), 6);
     core.await_outcome();
-    assert!(core.election_due_us >= now_us + 32 * TIMEOUT_MS * 1000);
+    assert!(core.timer.due_us() >= now_us + 32 * TIMEOUT_MS * 1000);
     group.cluster.peer_up(2, 3);
-    let due_us = group.cluster.node(2).core().election_due_us;
+    let due_us = group.cluster.node(2).core().timer.due_us();
     assert!(due_us <= now_us + 3 * TIMEOUT_MS * 1000);
 }
 

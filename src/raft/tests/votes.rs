@@ -252,12 +252,12 @@ fn no_lease_is_granted_that_would_outlast_a_restart() {
 fn the_term_may_come_from_the_log() {
     let core = started(initial(2, Some(3), vec![(1, 1), (4, 2)], 2));
     assert_eq!(
-        (core.term(), core.vote),
+        (core.term(), core.vote()),
         (4, None),
         "the vote was for term 2"
     );
     let core = started(initial(4, Some(3), vec![(1, 1), (4, 2)], 2));
-    assert_eq!((core.term(), core.vote), (4, Some(Id(3))));
+    assert_eq!((core.term(), core.vote()), (4, Some(Id(3))));
 }
 
 /// Messages with the node's own id get no reply and change nothing (NATS efabcbf87).
@@ -373,6 +373,6 @@ fn a_leader_of_an_earlier_term_learns_the_current_one() {
         else {
             panic!("{replies:?} to {stale}");
         };
-        assert_eq!((core.leader(), core.commit), (None, 0));
+        assert_eq!((core.leader(), core.commit()), (None, 0));
     }
 }

@@ -8,7 +8,7 @@
 //!   lease, at any moment.
 //! - The limits of messages and windows are kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Cluster;
 use super::node::{Entry, Log, Node, spans_of};
@@ -21,6 +21,8 @@ pub(crate) struct History {
     leaders: BTreeMap<u64, (u64, Log)>,
     /// The vote that a node sent in a term: `(node, term)` → candidate.
     votes: BTreeMap<(u64, u64), u64>,
+    /// The candidates, each with the term, whose leader has asked for the election.
+    transfers: BTreeSet<(u64, u64)>,
     /// The entry at an index and a term, on any node.
     entries: BTreeMap<(u64, u64), Entry>,
     max_entry_bytes: u64,
@@ -38,7 +40,7 @@ impl Cluster {
         let is_complete = node.log.chain(last) == self.committed.chain(last);
         assert!(is_complete, "leader {id} lacks entries up to {last}");
         assert_eq!(node.disk.term, term, "the durable term of leader {id}");
-        let is_asked = node.core().asked_to_lead.is_some_and(|it| it.0 == term);
+        let is_asked = self.history.transfers.contains(&(id, term));
         self.count("transfers", is_asked);
         self.count("elections", true);
     }
@@ -148,8 +150,11 @@ impl Cluster {
         assert!(!is_early, "{from} sends {message}, durable term {durable}");
         let leads = self.has_led(from, term) && term == node.core().term();
         match *message {
-            Message::Vote { pre, .. } => {
-                let possible = self.memberships_since(from, node.commit);
+            Message::Vote { pre, transfer, .. } => {
+                self.history
+                    .transfers
+                    .extend(transfer.map(|_| (from, term)));
+                let possible = self.memberships_since(from, self.node(from).commit);
                 let votes = possible.iter().any(|(_, one)| one.is_voter(Id(from)));
                 assert!(votes, "{from} does not vote, but campaigns");
                 if !pre {
@@ -245,14 +250,14 @@ impl Cluster {
         assert!(is_close, "{id} counts {counted} open bytes, not {open}");
         let is_latest = history.leaders.keys().next_back() == Some(&core.term());
         for peer in &core.peers {
-            let (sent, bytes) = (peer.window.messages(), peer.window.bytes());
+            let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let is_one_entry = sent <= 1 && bytes <= history.max_entry_bytes;
             let fits = bytes <= config.max_inflight_bytes || is_one_entry;
             assert!(fits && sent <= config.max_inflight_messages, "{peer:?}");
-            assert!(peer.matched < peer.next, "{peer:?}");
-            assert!(peer.next <= log.last() + 1, "{peer:?}");
+            assert!(peer.matched() < peer.next(), "{peer:?}");
+            assert!(peer.next() <= log.last() + 1, "{peer:?}");
             // Entries that the latest leader counts as matched are not truncated.
-            let has = peer.matched == 0 || self.has_acknowledged(peer.id.0, log, peer.matched);
+            let has = peer.matched() == 0 || self.has_acknowledged(peer.id.0, log, peer.matched());
             assert!(has || !is_latest, "{id} counts too much of {peer:?}");
         }
     }

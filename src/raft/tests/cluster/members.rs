@@ -77,7 +77,7 @@ impl Cluster {
         let Some(next) = core.due_membership() else {
             return false;
         };
-        let is_taken_back = core.commit < core.membership().0;
+        let is_taken_back = core.commit() < core.membership().0;
         self.count("changes taken back", is_taken_back);
         self.count("changes", !is_taken_back);
         self.append_membership(id, next);
