@@ -15,7 +15,7 @@
 
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, Message, Role};
 
 /// The timeout of an election doubles this often at most: to half a minute, by default.
 const MAX_DOUBLINGS: u32 = 5;

@@ -32,7 +32,7 @@
 
 use crate::raft::membership::Memberships;
 use crate::raft::quiesce::Quiescence;
-use crate::raft::{Core, Id, Membership};
+use crate::raft::{Core, Membership};
 
 /// Whether the node is kept out of its group, permanently or until a refusal could have come.
 #[derive(Debug)]
