@@ -658,7 +658,7 @@ impl Node {
     /// without notice, so repeat the call while the bound is too old.
     pub fn renew_commit_bound(&self) {
         let _ = self.inner.ingress.read.try_send(|slot| {
-            slot.level = ReadLevel::Round;
+            slot.level = ReadLevel::Confirmation;
             slot.max_wait = u64::MAX;
             slot.token = 0;
         });

@@ -131,7 +131,7 @@ impl Engine {
         if !leads || self.leadership.attempts == ATTEMPTS {
             return 0;
         }
-        if self.life_cycle.holds_proposals() {
+        if self.life_cycle.defers_proposals() {
             return 0; // They are appended when the seats are committed.
         }
         match self.core.transfer(now_us, None) {

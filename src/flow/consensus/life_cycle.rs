@@ -90,11 +90,11 @@ impl Engine {
                 shown.iter().any(|one| u64::from(one.peer.0) == id)
             },
         };
-        let held_commit = self.life_cycle.holds_commit();
+        let deferred_commit = self.life_cycle.defers_commit();
         let result = call(&mut self.life_cycle, &facts);
         // First the flags: the apply stage reads them when it gets entries.
         self.publish_flags();
-        if held_commit && !self.life_cycle.holds_commit() {
+        if deferred_commit && !self.life_cycle.defers_commit() {
             self.publish_commit();
         }
         result

@@ -85,21 +85,21 @@ impl Overload {
         }
     }
 
-    /// Whether the next decision needs a review. Most turns need none. While proposals are held,
+    /// Whether the next decision needs a review. Most turns need none. While proposals are deferred,
     /// only a commit or the deadline leads to one.
     pub(super) fn needs_review(&self, now_us: u64, backlog_bytes: u64) -> bool {
         let is_outdated = self.due_us <= now_us || self.max_bytes < backlog_bytes || self.is_old;
-        is_outdated && !self.holds(backlog_bytes)
+        is_outdated && !self.defers(backlog_bytes)
     }
 
-    /// Whether proposals are held by a limit from before the last commit.
+    /// Whether proposals are deferred by a limit from before the last commit.
     pub(super) fn has_missed_commit(&self, backlog_bytes: u64, committed_bytes: u64) -> bool {
-        self.holds(backlog_bytes) && self.reviewed_bytes != committed_bytes
+        self.defers(backlog_bytes) && self.reviewed_bytes != committed_bytes
     }
 
-    /// When held proposals need a review, even if nothing is committed.
+    /// When deferred proposals need a review, even if nothing is committed.
     pub(super) fn deadline_us(&self, backlog_bytes: u64) -> u64 {
-        if self.holds(backlog_bytes) {
+        if self.defers(backlog_bytes) {
             self.next_sweep_us.min(self.due_us)
         } else {
             u64::MAX
@@ -133,7 +133,7 @@ impl Overload {
     }
 
     /// Whether all proposals of this node wait in their ring.
-    pub(super) fn holds(&self, backlog_bytes: u64) -> bool {
+    pub(super) fn defers(&self, backlog_bytes: u64) -> bool {
         self.max_bytes < backlog_bytes && !self.is_sweep_due
     }
 
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn only_a_backlog_that_would_outlast_its_callers_is_refused() {
-        for (case, mut overload, backlog, holds, refuses) in [
+        for (case, mut overload, backlog, defers, refuses) in [
             (
                 "a full link that keeps up",
                 after(MB, 2000, true),
@@ -277,7 +277,7 @@ mod tests {
                     overload.room(backlog).is_none(),
                     !overload.admits_forwarded(2, backlog, 1)
                 ),
-                (holds, refuses),
+                (defers, refuses),
                 "{case}"
             );
         }
@@ -286,15 +286,15 @@ mod tests {
     #[test]
     fn a_command_of_the_leader_waits_before_it_is_refused() {
         let mut overload = after(MB, 3000, true);
-        assert!(!overload.holds(4 * MB), "a sweep is due");
+        assert!(!overload.defers(4 * MB), "a sweep is due");
         assert!(overload.sweeps(10_000_000, Some(7_000_000)));
         assert!(overload.sweeps(10_000_000, None), "its caller has given up");
         assert!(!overload.sweeps(10_000_000, Some(7_100_000)));
-        assert!(overload.holds(4 * MB));
+        assert!(overload.defers(4 * MB));
     }
 
     #[test]
-    fn held_commands_are_reviewed_at_a_deadline_or_after_a_commit() {
+    fn deferred_commands_are_reviewed_at_a_deadline_or_after_a_commit() {
         let mut overload = after(MB, 3000, true);
         assert!(!overload.sweeps(10_000_000, Some(9_000_000)));
         assert!(!overload.needs_review(10_000_001, 4 * MB));
@@ -309,7 +309,7 @@ mod tests {
             is_congested: true,
         };
         overload.review(due_us, load);
-        assert!(!overload.holds(4 * MB), "a sweep is due");
+        assert!(!overload.defers(4 * MB), "a sweep is due");
         assert_eq!(overload.deadline_us(4 * MB), u64::MAX);
     }
 

@@ -60,10 +60,10 @@ impl Engine {
         if let Some(state) = &mut self.state_ahead {
             state.asked_in = self.core.term();
         }
-        self.begin_round(now_us);
+        self.request_confirmation(now_us);
     }
 
-    fn begin_round(&mut self, now_us: u64) {
+    fn request_confirmation(&mut self, now_us: u64) {
         let request = self.next_read;
         self.next_read += 1;
         self.core.read(now_us, request);
@@ -76,14 +76,14 @@ impl Engine {
             return 0;
         }
         let waited = self.unconfirmed.len();
-        let mut wants_round = false;
+        let mut wants_confirmation = false;
         let taken = ring.drain_while(8 * TURN, |slot| {
             let committed = self.publisher.committed;
             match slot.level {
                 _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}
                 ReadLevel::Linearizable => self.confirm(slot, 0, true),
                 ReadLevel::CaughtUp => self.confirm(slot, 0, false),
-                ReadLevel::Round => wants_round = !self.is_out(),
+                ReadLevel::Confirmation => wants_confirmation = !self.is_out(),
                 ReadLevel::Stale if self.core.is_excluded() => self.refuse(Token(slot.token)),
                 ReadLevel::Stale => self.answer_at(0, slot.token),
                 ReadLevel::Applied { index } => self.send_to_apply(
@@ -126,9 +126,9 @@ impl Engine {
             }
             self.timed = timed;
         }
-        if wants_round || self.unconfirmed.len() > waited || self.can_repeat_reads() {
+        if wants_confirmation || self.unconfirmed.len() > waited || self.can_repeat_reads() {
             self.reads_wait = false;
-            self.begin_round(now_us);
+            self.request_confirmation(now_us);
         }
         taken
     }

@@ -20,7 +20,7 @@ pub(crate) const BULK_ENTRY_ROOM: usize = 2 * ENTRY_ROOM;
 impl Engine {
     /// Whether an input without entries may be taken.
     pub(super) fn has_room(&mut self) -> bool {
-        self.held.is_empty()
+        self.queued.is_empty()
             && self.outputs.entry.has_room(ENTRY_ROOM)
             && self.outputs.send_small.has_room(SEND_ROOM)
             && self.outputs.send_bulk.has_room(ORDER_ROOM)
@@ -37,17 +37,17 @@ impl Engine {
 
     /// Keeps the core from answering acknowledgements with appends that the ring might lose.
     pub(super) fn pause_replication_if_full(&mut self) {
-        self.sizes.withholds_entries |= !self.outputs.send_bulk.has_room(SEND_ROOM);
+        self.sizes.is_replication_paused |= !self.outputs.send_bulk.has_room(SEND_ROOM);
     }
 
     pub(super) fn can_resume_replication(&mut self) -> bool {
-        self.sizes.withholds_entries
+        self.sizes.is_replication_paused
             && self.outputs.send_bulk.has_room(SEND_ROOM)
             && self.has_room()
     }
 
     pub(super) fn resume_replication(&mut self, now_us: u64) {
-        self.sizes.withholds_entries = false;
+        self.sizes.is_replication_paused = false;
         self.core.resume_replication(now_us, &self.sizes);
         self.act(now_us, None);
     }

@@ -37,8 +37,8 @@ impl Engine {
         let members = self.membership();
         let announced = members.members().iter().filter_map(|member| {
             // A member that has never run is in no quorum, so the group loses nothing if it stops.
-            let holds_back = !self.shared.levels.has_never_run(&members, member);
-            let assumed = holds_back.then_some(0);
+            let is_awaited = !self.shared.levels.has_never_run(&members, member);
+            let assumed = is_awaited.then_some(0);
             Some((self.announced_version(member.id).or(assumed)?, member.id))
         });
         // A leader that has removed itself is not among the members.
@@ -56,9 +56,9 @@ impl Engine {
     #[inline]
     pub(super) fn can_raise_version(&mut self) -> bool {
         self.versions.in_log < self.versions.common
-            && self.may_pace()
+            && self.keeps_leading()
             && !self.life_cycle.flags().is_tentative
-            && !self.holds_proposals()
+            && !self.defers_proposals()
             && self.has_bulk_room()
     }
 

@@ -77,29 +77,30 @@ impl FrameBody for Body {
 pub(super) struct Pool {
     kept: Queue<Vec<u8>>,
     /// Bytes of the kept buffers.
-    held: AtomicUsize,
+    kept_bytes: AtomicUsize,
 }
 
 impl Pool {
     pub(super) fn new() -> Self {
         Self {
             kept: Queue::new(POOLED),
-            held: AtomicUsize::new(0),
+            kept_bytes: AtomicUsize::new(0),
         }
     }
 
     fn take(&self) -> Vec<u8> {
         let buffer = self.kept.pop().unwrap_or_default();
-        self.held.fetch_sub(buffer.capacity(), Ordering::Relaxed);
+        self.kept_bytes
+            .fetch_sub(buffer.capacity(), Ordering::Relaxed);
         buffer
     }
 
     fn put(&self, buffer: Vec<u8>) {
         let capacity = buffer.capacity();
-        if self.held.fetch_add(capacity, Ordering::Relaxed) + capacity > POOLED_BYTES
+        if self.kept_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity > POOLED_BYTES
             || self.kept.push(buffer).is_err()
         {
-            self.held.fetch_sub(capacity, Ordering::Relaxed);
+            self.kept_bytes.fetch_sub(capacity, Ordering::Relaxed);
         }
     }
 

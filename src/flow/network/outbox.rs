@@ -22,7 +22,7 @@ use crate::flow::network::pieces::Splitter;
 use crate::raft::Message;
 use crate::wire::{self, Head};
 
-/// The bulk lane gets a frame while it holds less than this: enough for an efficient write.
+/// The bulk lane gets a frame while the lane has fewer bytes than this: enough for an efficient write.
 pub(crate) const LANE_BYTES: usize = 256 << 10;
 /// Limit on the waiting proposals and refusals of all groups: one group's default for commands that
 /// wait. Further proposals get `Busy`.
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn short_frames_that_keep_coming_do_not_hold_a_long_one_back_for_good() {
+    fn short_frames_that_keep_coming_do_not_starve_a_long_one() {
         let mut outbox = Outbox::default();
         push(&mut outbox, 1, DATA, 1, 100_000);
         let passed = (0..100).take_while(|_| {

@@ -14,7 +14,7 @@ use crate::flow::network::link::{Lanes, Outgoing};
 use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::{Head, HeadError};
 
-/// A longer body is split. The kernel holds as much ahead of a small frame in any case.
+/// A longer body is split. The kernel buffers as much ahead of a small frame in any case.
 const MAX_WHOLE_BYTES: usize = 128 << 10;
 const PIECE_BYTES: usize = 32 << 10;
 /// A host asks for pieces for this many heartbeats after the last slow frame: a minute by default.

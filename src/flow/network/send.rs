@@ -278,7 +278,7 @@ enum AppendState {
     Ready(Append),
     /// The append stage has not written all of its entries yet.
     Unwritten,
-    /// The append is of an earlier term: the log may no longer hold its entries.
+    /// The append is of an earlier term: the log may no longer contain its entries.
     Outdated,
 }
 

@@ -127,8 +127,12 @@ pub(crate) fn memory(node: u64, process: &Process, limits: &Config) -> CheckResu
         fail("bytes of received messages", received, most)?;
     }
     // The clock causes at most one write per election timeout, and none while the disk is stalled.
-    if waiting.held_writes > 16 {
-        fail("writes held back by a full ring", waiting.held_writes, 16)?;
+    if waiting.queued_writes > 16 {
+        fail(
+            "writes queued behind a full ring",
+            waiting.queued_writes,
+            16,
+        )?;
     }
     // One batch may exceed the limit, which is checked before the batch is taken.
     let most = limits.group.max_uncommitted_bytes

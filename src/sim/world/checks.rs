@@ -209,7 +209,7 @@ impl World<'_> {
         if !process.shared.intake.is_open() {
             self.counts.add("path: batch paced");
         }
-        if process.stages.consensus.is_held_back() {
+        if process.stages.consensus.is_backpressured() {
             self.counts.add("path: input held back by a full ring");
         }
         let before = std::mem::replace(&mut self.nodes[at].last_role, (role, term));

@@ -219,8 +219,8 @@ pub(crate) struct LifeCycle {
     has_met_earlier_release: bool,
     /// [`Event::PeerKeepsNumber`] has occurred, so no number is drawn.
     keeps_number: bool,
-    holds_commit: bool,
-    holds_proposals: bool,
+    defers_commit: bool,
+    defers_proposals: bool,
     /// Seats are due or uncommitted, so each commit causes a review.
     awaits_commit: bool,
     open_seats: Box<[u64]>,
@@ -249,8 +249,8 @@ impl LifeCycle {
             address: start.address,
             has_met_earlier_release: start.has_met_earlier_release,
             keeps_number: false,
-            holds_commit: false,
-            holds_proposals: false,
+            defers_commit: false,
+            defers_proposals: false,
             awaits_commit: false,
             open_seats: Box::default(),
             requester: start.requester.map(Box::new),
@@ -314,7 +314,7 @@ impl LifeCycle {
         if self.can_leave() {
             return self.leave();
         }
-        self.update_holds(facts);
+        self.update_deferrals(facts);
         if let Some(seats) = self.due_seats(facts) {
             return Some(Action::WriteSeats(seats));
         }
@@ -395,7 +395,7 @@ impl LifeCycle {
 
     /// Whether the ring `in_small` waits for the end of a departure. What it has now is of the new
     /// group, and a peer that is up is not reported again.
-    pub(crate) fn holds_small_ring(&self) -> bool {
+    pub(crate) fn defers_small_ring(&self) -> bool {
         self.leaving.as_ref().is_some_and(|it| it.is_small_drained)
     }
 
@@ -406,13 +406,13 @@ impl LifeCycle {
     }
 
     /// Whether the apply stage gets no entry: it could take a snapshot without the drawn number.
-    pub(crate) fn holds_commit(&self) -> bool {
-        self.holds_commit
+    pub(crate) fn defers_commit(&self) -> bool {
+        self.defers_commit
     }
 
     /// Whether this leader takes no proposal.
-    pub(crate) fn holds_proposals(&self) -> bool {
-        self.holds_proposals
+    pub(crate) fn defers_proposals(&self) -> bool {
+        self.defers_proposals
     }
 
     /// Whether the voter's votes and acknowledgements are dropped.

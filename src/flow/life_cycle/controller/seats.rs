@@ -49,16 +49,16 @@ impl Phase {
 impl LifeCycle {
     /// Decides whether commits and proposals wait, and whose votes are dropped. While a review is
     /// due, the stage calls it after each input: these cannot wait for room in a ring.
-    pub(crate) fn update_holds(&mut self, facts: &Facts<'_>) {
+    pub(crate) fn update_deferrals(&mut self, facts: &Facts<'_>) {
         let phase = Phase::of(facts);
         if self.flags.is_tentative && self.is_number_final(facts, phase) {
             self.flags.is_tentative = false;
             self.flags.has_later_members |= facts.members.index > 0;
         }
         let are_due = self.due_seats(facts).is_some();
-        self.holds_commit =
+        self.defers_commit =
             self.flags.is_tentative && (phase == Phase::Uncommitted || self.may_seat(facts));
-        self.holds_proposals = match phase {
+        self.defers_proposals = match phase {
             Phase::NoSeats => are_due && self.is_new(facts),
             Phase::Uncommitted => facts.leads,
             Phase::Seated => false,

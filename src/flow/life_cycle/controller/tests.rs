@@ -144,7 +144,7 @@ impl Node {
             members: &self.members,
             is_committed: false,
         });
-        self.with_facts(LifeCycle::update_holds);
+        self.with_facts(LifeCycle::update_deferrals);
         self.with_facts(|it, facts| it.on_outcome(0, facts, Outcome::SeatsPending));
         open_seats(&self.members).collect()
     }
@@ -157,20 +157,20 @@ impl Node {
 
 #[test]
 fn proposals_and_commits_wait_for_the_first_seats() {
-    let holds = |it: &LifeCycle| {
+    let deferrals = |it: &LifeCycle| {
         [
-            it.holds_proposals(),
-            it.holds_commit(),
+            it.defers_proposals(),
+            it.defers_commit(),
             it.flags().is_tentative,
         ]
     };
     let mut node = Node::elected();
     assert_eq!(node.write_seats(), [3]);
     assert_ne!(node.members.founding, 0, "a number was drawn");
-    assert_eq!(holds(&node.life_cycle), [true; 3]);
+    assert_eq!(deferrals(&node.life_cycle), [true; 3]);
     node.commit();
     assert_eq!(node.review(), None);
-    assert_eq!(holds(&node.life_cycle), [false; 3]);
+    assert_eq!(deferrals(&node.life_cycle), [false; 3]);
 }
 
 #[test]

@@ -242,7 +242,7 @@ impl Peers {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
-    /// Whether a connected peer is up that these members exclude, or the other way round.
+    /// Whether a connected peer is up that these members exclude, or vice versa.
     pub(crate) fn contradict(&self, members: &Membership) -> bool {
         self.peers.iter().any(|peer| match peer.admission {
             None => false,
@@ -447,7 +447,7 @@ mod tests {
         assert!(!peers.is_up(2) && up(&mut peers).is_empty());
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [2]);
-        // The second update holds what came during the first.
+        // The second update contains what came during the first.
         assert!(peers.is_up(2) && !peers.is_up(3));
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [3]);

@@ -100,9 +100,9 @@ impl StatusExchange {
     pub(super) fn follow_members(&mut self) {
         let (members, id) = (self.shared.report.members.get(), self.shared.id.0.into());
         let address = self.own.own_address;
-        let held = members.member(id).filter(|it| it.has_confirmed_address());
-        let held = held.filter(|it| it.incarnation == self.own.incarnation);
-        let seat = held.map_or(address, |it| address_number(&it.address));
+        let seated = members.member(id).filter(|it| it.has_confirmed_address());
+        let seated = seated.filter(|it| it.incarnation == self.own.incarnation);
+        let seat = seated.map_or(address, |it| address_number(&it.address));
         let is_there = [address, self.alias].contains(&seat);
         let seat = if is_there { seat } else { 0 };
         self.place = Place { address, seat };

@@ -194,7 +194,7 @@ impl Inbound {
         }
     }
 
-    /// The status shows the exclusion once it also holds after a restart.
+    /// The status shows the exclusion once the exclusion would survive a restart.
     fn exclude(&mut self, Reason { by, known, cause }: Reason) {
         if !std::mem::replace(&mut self.statuses.is_excluded, true) {
             let incarnation = self.own.incarnation;

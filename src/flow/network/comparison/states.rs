@@ -16,7 +16,7 @@ use crate::wire::digest::DigestMessage;
 
 /// The known digests of the nodes' states after one entry.
 #[derive(Debug)]
-struct Round {
+struct Tally {
     index: Index,
     version: u32,
     own: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Finding {
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
     /// The latest ones, oldest first.
-    rounds: VecDeque<Round>,
+    tallies: VecDeque<Tally>,
     /// The messages to send, each with its peer.
     pub(crate) outgoing: Vec<(u64, DigestMessage)>,
 }
@@ -52,26 +52,26 @@ impl Comparison {
         members: &Membership,
     ) -> Finding {
         // The group may have become idle at a digest index.
-        self.rounds.retain(|round| round.index != index);
-        if self.rounds.len() == KEPT {
-            self.rounds.pop_front();
+        self.tallies.retain(|tally| tally.index != index);
+        if self.tallies.len() == KEPT {
+            self.tallies.pop_front();
         }
-        let round = Round {
+        let tally = Tally {
             index,
             version: digest.version,
             own: digest.value,
             values: BTreeMap::from([(own, digest.value)]),
         };
         let peers = members.members().iter().filter(|member| member.id != own);
-        let asked = peers.map(|peer| (peer.id, round.message(true)));
+        let asked = peers.map(|peer| (peer.id, tally.message(true)));
         self.outgoing.extend(asked);
-        let finding = round.finding(own, members);
-        self.rounds.push_back(round);
+        let finding = tally.finding(own, members);
+        self.tallies.push_back(tally);
         finding
     }
 
     pub(crate) fn peer_up(&mut self, peer: u64) {
-        let latest = self.rounds.back().map(|round| (peer, round.message(true)));
+        let latest = self.tallies.back().map(|tally| (peer, tally.message(true)));
         self.outgoing.extend(latest);
     }
 
@@ -83,18 +83,18 @@ impl Comparison {
         members: &Membership,
     ) -> Option<Finding> {
         let StateDigest { version, value } = message.digest;
-        let is_same = |round: &&mut Round| round.index == message.index && round.version == version;
-        let round = self.rounds.iter_mut().find(is_same)?;
+        let is_same = |tally: &&mut Tally| tally.index == message.index && tally.version == version;
+        let tally = self.tallies.iter_mut().find(is_same)?;
         if message.asks {
-            self.outgoing.push((peer, round.message(false)));
+            self.outgoing.push((peer, tally.message(false)));
         }
         let is_member = members.members().iter().any(|member| member.id == peer);
-        let is_new = is_member && round.values.insert(peer, value) != Some(value);
-        is_new.then(|| round.finding(peer, members))
+        let is_new = is_member && tally.values.insert(peer, value) != Some(value);
+        is_new.then(|| tally.finding(peer, members))
     }
 }
 
-impl Round {
+impl Tally {
     fn message(&self, asks: bool) -> DigestMessage {
         let (index, version, value) = (self.index, self.version, self.own);
         let digest = StateDigest { version, value };

@@ -5,9 +5,9 @@ use crate::flow::rings::LogOperation;
 use crate::lazy_deque::LazyDeque;
 
 #[derive(Debug, Default)]
-pub(super) struct HeldWrites(LazyDeque<(u64, LogOperation)>);
+pub(super) struct QueuedWrites(LazyDeque<(u64, LogOperation)>);
 
-impl HeldWrites {
+impl QueuedWrites {
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn len(&self) -> usize {
         self.0.len()
@@ -42,14 +42,14 @@ mod tests {
 
     #[test]
     fn they_leave_in_their_order_as_room_appears() {
-        let mut held = HeldWrites::default();
+        let mut queued = QueuedWrites::default();
         for seq in 1..=4 {
-            held.push(seq, LogOperation::Truncate { after: seq });
+            queued.push(seq, LogOperation::Truncate { after: seq });
         }
         let mut sent = Vec::new();
         for room in [0, 1, 2, 5] {
             let mut left = room;
-            held.send(|seq, _| {
+            queued.send(|seq, _| {
                 let has_room = left > 0;
                 if has_room {
                     left -= 1;
@@ -57,9 +57,9 @@ mod tests {
                 }
                 has_room
             });
-            assert_eq!(held.len(), 4 - sent.len());
+            assert_eq!(queued.len(), 4 - sent.len());
         }
         assert_eq!(sent, [1, 2, 3, 4]);
-        assert!(held.is_empty());
+        assert!(queued.is_empty());
     }
 }
