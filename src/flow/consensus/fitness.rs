@@ -40,7 +40,7 @@ pub(super) struct Sampler {
     applied_us: u64,
     was_quiescent: bool,
     /// The last sample has asked for a read index, and the request is not made yet.
-    pub(super) needs_read_index: bool,
+    needs_read_index: bool,
 }
 
 impl Sampler {
@@ -49,6 +49,14 @@ impl Sampler {
             segment_wait,
             ..Self::default()
         }
+    }
+
+    pub(super) fn needs_read_index(&self) -> bool {
+        self.needs_read_index
+    }
+
+    pub(super) fn note_read_index_request(&mut self) {
+        self.needs_read_index = false;
     }
 
     /// Asks for a sample at the end of this turn.

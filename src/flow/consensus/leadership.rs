@@ -7,8 +7,6 @@
 //! A node that shuts down without a way to a quorum is *cut off*. It transfers nothing, and the
 //! apply stage fails the requests that the committed entries do not answer.
 
-use ringbuf::Take;
-
 use crate::error::TransferError;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::Proposal;
@@ -32,17 +30,8 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Engine {
-    /// Takes the request to transfer the leadership, unless other proposals were gathered before
-    /// it: then it waits for the next turn.
-    pub(super) fn transfer_leadership(
-        &mut self,
-        now_us: u64,
-        slot: &Proposal,
-        by_request: bool,
-    ) -> Take {
-        if !self.batch.is_empty() || !self.forwards.is_empty() {
-            return Take::Stop;
-        }
+    /// Takes the request to transfer the leadership.
+    pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal, by_request: bool) {
         let to = self.with_payload(slot, |bytes| bytes.try_into().map(u64::from_le_bytes));
         let to = to.expect("this process has encoded it");
         let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
@@ -51,13 +40,13 @@ impl Engine {
             self.core.keep_leadership(); // It leads already.
             self.publish_role();
             self.answer_transfer(token, Ok(self.shared.id));
-            return Take::Taken;
+            return;
         }
         self.finish_transfer(); // Of an earlier request.
         if let Some(id) = self.core.stalled_successor(to.map(Id::from)) {
             let node = id.node_id();
             self.answer_transfer(token, Err(TransferError::Stalled { node }));
-            return Take::Taken;
+            return;
         }
         match self.core.transfer(now_us, to.map(Id::from)) {
             Ok(()) => {
@@ -72,7 +61,6 @@ impl Engine {
             }
             Err(refused) => self.answer_transfer(token, Err(self.why_not(refused, to))),
         }
-        Take::Taken
     }
 
     fn why_not(&self, refused: TransferRefused, to: Option<NodeId>) -> TransferError {

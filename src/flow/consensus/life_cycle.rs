@@ -161,7 +161,6 @@ impl Engine {
             let (node, group) = self.shared.ids();
             tracing::info!(node, group, "{}", advice::open_seats(&open.join(", ")));
         }
-        self.batch.clear();
         self.append_membership(now_us, seats, Token(0));
     }
 
@@ -176,7 +175,6 @@ impl Engine {
         let (node, group) = self.shared.ids();
         let target = Membership::new(0, public_index(&self.membership()), members);
         let target = target.map_err(|error| error.to_string())?;
-        self.batch.clear();
         match self.begin_change(now_us, Token(0), &target, author) {
             Ok(()) => tracing::info!(
                 node,

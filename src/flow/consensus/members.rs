@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use ringbuf::Take;
 use storage::record::{self, Header};
 use storage::{Author, Membership};
 
@@ -25,10 +24,11 @@ pub(super) struct KnownMembers {
     list: Vec<Arc<Membership>>,
     /// Another one may be in force since the last publication.
     has_changed: bool,
-    /// The change of the voters that this leader has begun: its term, and the request that waits
-    /// for the end.
-    request: Option<(u64, Token)>,
 }
+
+/// The request that waits for the end of the change of the voters that this leader has begun.
+#[derive(Default)]
+pub(super) struct ChangeRequest(Option<Token>);
 
 impl KnownMembers {
     /// `known`: at least the one in force.
@@ -36,7 +36,6 @@ impl KnownMembers {
         Self {
             list: known.to_vec(),
             has_changed: false,
-            request: None,
         }
     }
 
@@ -94,7 +93,10 @@ impl Engine {
     pub(super) fn membership(&self) -> Arc<Membership> {
         let (index, _) = self.core.membership();
         let mut known = self.members.between(index, index);
-        known.next().expect("the core knows it from here").clone()
+        known
+            .next()
+            .expect("the current membership is in the list")
+            .clone()
     }
 
     /// Publishes the membership in force, if that has changed.
@@ -123,12 +125,8 @@ impl Engine {
         self.network.wake(); // It tells the connections whom to dial.
     }
 
-    /// Takes the request to change the members, unless other proposals were gathered before it:
-    /// then it waits for the next turn.
-    pub(super) fn change(&mut self, now_us: u64, slot: &Proposal) -> Take {
-        if !self.batch.is_empty() || !self.forwards.is_empty() {
-            return Take::Stop;
-        }
+    /// Takes the request to change the members.
+    pub(super) fn change(&mut self, now_us: u64, slot: &Proposal) {
         let token = Token(slot.token);
         let target = self.with_payload(slot, Membership::decode);
         let target = target.expect("this process has encoded it");
@@ -136,7 +134,6 @@ impl Engine {
             let failure = Failure::NotChanged(refused);
             self.shared.table.complete(token, Err(failure), &[]);
         }
-        Take::Taken
     }
 
     /// `target` has the public index of the members that the caller has changed. `token`: 0 if
@@ -182,7 +179,8 @@ impl Engine {
             self.shared.table.sent(token, term);
         }
         let is_joint = next.is_joint();
-        self.members.request = is_joint.then_some((term, token));
+        let leader = self.leader.as_mut().expect("only a leader plans a change");
+        leader.change.0 = is_joint.then_some(token);
         let answered = if is_joint { Token(0) } else { token };
         self.append_membership(now_us, membership, answered);
         Ok(())
@@ -205,7 +203,7 @@ impl Engine {
 
     /// Finishes a change of the voters, or takes it back, when that is due.
     pub(super) fn continue_change(&mut self, now_us: u64) -> usize {
-        if !self.has_bulk_room() {
+        if !self.senders.has_bulk_room() {
             return 0;
         }
         let Some(next) = self.core.due_membership() else {
@@ -215,13 +213,9 @@ impl Engine {
         1
     }
 
-    /// Takes the request to take back the change in progress, unless other proposals were gathered
-    /// before it: then it waits for the next turn. It is answered when that is applied. The request
-    /// that began the change is told by the entry.
-    pub(super) fn take_back_change(&mut self, now_us: u64, token: Token) -> Take {
-        if !self.batch.is_empty() || !self.forwards.is_empty() {
-            return Take::Stop;
-        }
+    /// Takes the request to take back the change in progress. The request is answered when the
+    /// entry is applied, which also answers the request that began the change.
+    pub(super) fn take_back_change(&mut self, now_us: u64, token: Token) {
         match self.core.take_back_change() {
             Ok(next) => {
                 self.shared.table.sent(token, self.core.term());
@@ -234,7 +228,6 @@ impl Engine {
                 self.shared.table.complete(token, Err(failure), &[]);
             }
         }
-        Take::Taken
     }
 
     /// Appends the membership with which a change of the voters ends.
@@ -242,11 +235,8 @@ impl Engine {
         let (before, index) = (self.membership(), self.core.last_index() + 1);
         let membership = with_roles(&next, index, (&before, &before), &self.met, before.author());
         let membership = membership.expect("it has no more members than the one before");
-        let term = self.core.term();
-        let request = self.members.request.take();
-        let request = request.filter(|(of_term, _)| *of_term == term);
-        let answered = request.map_or(Token(0), |(_, token)| token);
-        self.batch.clear();
+        let leader = self.leader.as_mut().expect("only a leader ends a change");
+        let answered = leader.change.0.take().unwrap_or(Token(0));
         self.append_membership(now_us, membership, answered);
     }
 
@@ -267,8 +257,7 @@ impl Engine {
         self.act(now_us, None);
     }
 
-    /// Encodes the entry with a membership into `self.batch`, which is empty, and returns its
-    /// length.
+    /// Encodes the entry with a membership as the next batch, and returns its length.
     pub(super) fn encode_membership(
         &mut self,
         now_us: u64,
@@ -284,9 +273,8 @@ impl Engine {
             token: answered.0,
             kind: KIND_MEMBERSHIP,
         };
-        record::encode_into(&mut self.batch, &header, &membership.encode());
-        let bytes = self.batch.len() as u64;
-        self.sizes.push(&self.batch);
+        let bytes =
+            self.encode_batch(|out| record::encode_into(out, &header, &membership.encode()));
         self.members.learn(Arc::new(membership));
         bytes
     }

@@ -1,26 +1,37 @@
-//! Reads: finds the index that each must see, and sends it with that index to the apply stage.
+//! Reads: finds the index that each read must see, and sends both to the apply stage. A
+//! *confirmation* is the ReadIndex exchange with a quorum (`raft/read.rs`).
 //!
-//! Invariant: the read's index is determined, and the clock read, after the read was taken from its
-//! ring.
+//! Invariant: a read's index is determined, and the clock is read, after the read has left its
+//! ring. The simulator's check "linearizability" covers that.
 
 use ringbuf::{Receiver, Take};
 
 use crate::error::Fault;
 use crate::flow::consensus::{Engine, TURN};
 use crate::flow::rings::{ApplyEvent, ReadLevel, ReadRequest};
+use crate::lazy_deque::LazyDeque;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 
-/// Slots of the ring to the apply stage that reads leave to changes of leadership.
-const LEADERSHIP_ROOM: usize = 8;
+pub(super) struct Reads {
+    /// In the order of their request ids.
+    unconfirmed: LazyDeque<Unconfirmed>,
+    /// The leader of the unconfirmed reads has handed over, so the reads wait for the next leader.
+    awaits_leader: bool,
+    /// The reads whose answer depends on the time; empty between two turns.
+    timed: Vec<ReadRequest>,
+    /// The request id of the next confirmation.
+    next_request: u64,
+    state_ahead: Option<Box<StateAhead>>,
+}
 
-/// A read that waits for a round to a quorum.
+/// A read that waits for its confirmation.
 #[derive(Clone, Copy)]
-pub(super) struct Unconfirmed {
-    /// The request id of the round; reads of one turn share it.
+struct Unconfirmed {
+    /// The request id of the confirmation, which the reads of one turn share.
     request: u64,
-    pub(super) token: u64,
-    /// How many of the last entries it may miss.
+    token: u64,
+    /// How many of the last entries the read may miss.
     max_lag: u64,
     /// The read has a query for the state machine.
     has_query: bool,
@@ -28,20 +39,47 @@ pub(super) struct Unconfirmed {
     max_wait: u64,
 }
 
-/// The state machine's own files end with an entry that the log lacks. If they come from this
-/// group, it was committed before the start.
-pub(super) struct StateAhead {
+/// The state machine's own files end with an entry that the log lacks. If the files come from this
+/// group, the entry was committed before the start.
+struct StateAhead {
     applied: u64,
     /// The term whose leader was asked for its commit index.
     asked_in: u64,
 }
 
-impl StateAhead {
-    pub(super) fn new(applied: u64) -> Box<Self> {
-        Box::new(Self {
-            applied,
-            asked_in: 0,
-        })
+impl Reads {
+    /// `nonce` is random, so that an answer to an earlier process confirms no read. `state_ahead`
+    /// is the last applied entry, if the log lacks that entry.
+    pub(super) fn new(nonce: u64, state_ahead: Option<u64>) -> Self {
+        let asked_in = 0;
+        Self {
+            unconfirmed: LazyDeque::default(),
+            awaits_leader: false,
+            timed: Vec::new(),
+            next_request: nonce >> 2,
+            state_ahead: state_ahead.map(|applied| Box::new(StateAhead { applied, asked_in })),
+        }
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn count(&self) -> usize {
+        self.unconfirmed.len()
+    }
+
+    /// Takes the token of the oldest unconfirmed read.
+    pub(super) fn pop_token(&mut self) -> Option<u64> {
+        self.unconfirmed.pop_front().map(|read| read.token)
+    }
+
+    /// Takes the next read that waits for the confirmation `request` or an earlier one.
+    fn next_of(&mut self, request: u64) -> Option<Unconfirmed> {
+        let next = self.unconfirmed.front()?;
+        (next.request <= request).then(|| self.unconfirmed.pop_front())?
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        self.unconfirmed.release_memory();
+        self.timed.shrink_to_fit();
     }
 }
 
@@ -49,36 +87,36 @@ impl Engine {
     pub(super) fn can_ask_for_commit_index(&self) -> bool {
         let is_due =
             |state: &StateAhead| state.asked_in < self.core.term() && self.core.leader().is_some();
-        self.sampler.needs_read_index || self.state_ahead.as_deref().is_some_and(is_due)
+        self.sampler.needs_read_index() || self.reads.state_ahead.as_deref().is_some_and(is_due)
     }
 
-    /// Begins a round without a read. Even if nobody reads or writes, a node then notices that it
-    /// has caught up, or that its state is ahead of the whole group.
+    /// Requests a confirmation without a read. Even if nobody reads or writes, a node then notices
+    /// that it has caught up, or that its state is ahead of the whole group.
     #[cold]
     pub(super) fn ask_for_commit_index(&mut self, now_us: u64) {
-        self.sampler.needs_read_index = false;
-        if let Some(state) = &mut self.state_ahead {
+        self.sampler.note_read_index_request();
+        if let Some(state) = &mut self.reads.state_ahead {
             state.asked_in = self.core.term();
         }
         self.request_confirmation(now_us);
     }
 
     fn request_confirmation(&mut self, now_us: u64) {
-        let request = self.next_read;
-        self.next_read += 1;
+        let request = self.reads.next_request;
+        self.reads.next_request += 1;
         self.core.read(now_us, request);
         self.act(now_us, None);
     }
 
-    /// Takes reads. Those that need a round share one; the others are sent on at once.
+    /// Takes reads. The reads that need a confirmation share one, and the others go on at once.
     pub(super) fn reads(&mut self, now_us: u64, ring: &mut Receiver<ReadRequest>) -> usize {
-        if !self.has_room() || ring.is_empty() && !self.can_repeat_reads() {
+        if !self.senders.has_room() || ring.is_empty() && !self.can_repeat_reads() {
             return 0;
         }
-        let waited = self.unconfirmed.len();
+        let waited = self.reads.unconfirmed.len();
         let mut wants_confirmation = false;
         let taken = ring.drain_while(8 * TURN, |slot| {
-            let committed = self.publisher.committed;
+            let committed = self.publisher.committed();
             match slot.level {
                 _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}
                 ReadLevel::Linearizable => self.confirm(slot, 0, true),
@@ -94,16 +132,16 @@ impl Engine {
                     slot.token,
                 ),
                 ReadLevel::Lease | ReadLevel::BoundedStaleness { .. } => {
-                    self.timed.push(*slot);
+                    self.reads.timed.push(*slot);
                 }
             }
             Take::Taken
         });
-        if !self.timed.is_empty() {
+        if !self.reads.timed.is_empty() {
             // The turn's time is too old: this thread may have been paused since, and the reads
             // have arrived after it. See `raft/lease.rs`.
             let now_us = self.shared.clock.now_us();
-            let mut timed = std::mem::take(&mut self.timed);
+            let mut timed = std::mem::take(&mut self.reads.timed);
             for read in timed.drain(..) {
                 let (known, max_lag) = match read.level {
                     ReadLevel::BoundedStaleness {
@@ -124,10 +162,10 @@ impl Engine {
                     None => self.confirm(&read, max_lag, true),
                 }
             }
-            self.timed = timed;
+            self.reads.timed = timed;
         }
-        if wants_confirmation || self.unconfirmed.len() > waited || self.can_repeat_reads() {
-            self.reads_wait = false;
+        if wants_confirmation || self.reads.unconfirmed.len() > waited || self.can_repeat_reads() {
+            self.reads.awaits_leader = false;
             self.request_confirmation(now_us);
         }
         taken
@@ -148,20 +186,20 @@ impl Engine {
         true
     }
 
-    /// Lets the read wait for the next round.
+    /// Lets the read wait for the next confirmation.
     fn confirm(&mut self, read: &ReadRequest, max_lag: u64, has_query: bool) {
         let token = read.token;
         if self.is_out() {
             self.refuse(Token(token));
             return;
         }
-        if self.unconfirmed.len() == self.limits.max_reads {
+        if self.reads.unconfirmed.len() == self.limits.max_reads {
             let table = &self.shared.table;
             table.complete(Token(token), Err(Failure::Busy), &[]);
             return;
         }
-        self.unconfirmed.push_back(Unconfirmed {
-            request: self.next_read,
+        self.reads.unconfirmed.push_back(Unconfirmed {
+            request: self.reads.next_request,
             token,
             max_lag,
             has_query,
@@ -169,18 +207,18 @@ impl Engine {
         });
     }
 
-    /// The round `request`, and every earlier one, is confirmed at `index`.
+    /// The confirmation `request`, and every earlier one, has succeeded with `index`.
     pub(super) fn reads_ready(&mut self, request: u64, index: u64) {
-        if let Some(applied) = self.state_ahead.as_ref().map(|state| state.applied) {
+        if let Some(applied) = self.reads.state_ahead.as_ref().map(|state| state.applied) {
             if applied > index {
                 return self.shared.fail(Fault::ForeignState { applied });
             }
-            self.state_ahead = None;
+            self.reads.state_ahead = None;
         }
         if let Some((when_us, index)) = self.core.commit_bound() {
             self.shared.commit_bound.set(when_us, index);
         }
-        while let Some(read) = self.next_of(request) {
+        while let Some(read) = self.reads.next_of(request) {
             let index = index.saturating_sub(read.max_lag);
             let token = read.token;
             if self.refuses_to_wait(token, index, read.max_wait) {
@@ -195,19 +233,19 @@ impl Engine {
         }
     }
 
-    /// Whether reads that were asked of an earlier leader can be asked of the next one. A later
-    /// round confirms them, too.
+    /// Whether reads that were asked of an earlier leader can be asked of the next leader. A later
+    /// confirmation also covers earlier reads.
     pub(super) fn can_repeat_reads(&self) -> bool {
-        self.reads_wait && !self.core.is_paused()
+        self.reads.awaits_leader && !self.core.is_paused()
     }
 
-    /// The round `request`, and every earlier one, has failed.
+    /// The confirmation `request`, and every earlier one, has failed.
     pub(super) fn reads_failed(&mut self, request: u64) {
         if self.core.is_changing_leader() {
-            self.reads_wait = true;
+            self.reads.awaits_leader = true;
             return;
         }
-        while let Some(read) = self.next_of(request) {
+        while let Some(read) = self.reads.next_of(request) {
             let (table, token) = (&self.shared.table, Token(read.token));
             match self.core.leader() {
                 None => self.refuse(token),
@@ -216,21 +254,12 @@ impl Engine {
         }
     }
 
-    /// Takes the next read that waits for the round `request` or an earlier one.
-    fn next_of(&mut self, request: u64) -> Option<Unconfirmed> {
-        let next = self.unconfirmed.front()?;
-        (next.request <= request).then(|| self.unconfirmed.pop_front())?
-    }
-
     fn answer_at(&mut self, index: u64, token: u64) {
         self.send_to_apply(ApplyEvent::Read { index, token }, token);
     }
 
     pub(super) fn send_to_apply(&mut self, event: ApplyEvent, token: u64) {
-        let ring = &mut self.outputs.apply;
-        let sent =
-            ring.has_room(LEADERSHIP_ROOM + 1) && ring.try_send(|slot| *slot = event).is_ok();
-        if !sent {
+        if !self.senders.try_send_read(event) {
             let table = &self.shared.table;
             table.complete(Token(token), Err(Failure::Busy), &[]);
         }

@@ -27,7 +27,7 @@ use storage::Membership;
 use crate::error::ResetError;
 use crate::flow::consensus::Engine;
 use crate::flow::life_cycle::controller::{Departure, Event};
-use crate::flow::rings::{BulkMessage, Order};
+use crate::flow::rings::Order;
 use crate::raft::ResetRefused;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -61,7 +61,7 @@ impl Engine {
             number: founding,
             token,
         }));
-        self.send_bulk(0, BulkMessage::Order(Order::Reset { founding }), |_| {});
+        self.order(Order::Reset { founding });
     }
 
     /// A peer with history outranks this node.
@@ -71,7 +71,7 @@ impl Engine {
         if is_empty {
             self.notify(Event::Leaving(Departure::GivesUpFounding));
         }
-        self.send_bulk(0, BulkMessage::Order(Order::Yield { is_empty }), |_| {});
+        self.order(Order::Yield { is_empty });
     }
 
     /// Forgets the members, once nothing of them is left.
@@ -109,7 +109,6 @@ impl Engine {
         let members = self.membership();
         let alone = members.reduced_to(own.id, own.incarnation, founding, index);
         let alone = alone.expect("it is a member, as checked above");
-        self.batch.clear();
         self.encode_membership(now_us, alone, token);
         let placed = self.core.reset_members(now_us);
         assert_eq!(placed.first, index, "it was encoded for this index");

@@ -117,7 +117,7 @@ impl Engine {
         if !self.can_compact() && now_us < self.retention_due_us() {
             return 0;
         }
-        if !self.has_room_to_compact() {
+        if !self.senders.has_room_to_compact() {
             self.retention.due_us = now_us + REVIEW_US;
             return 0;
         }
@@ -163,7 +163,8 @@ impl Engine {
             || 0 < segments && retention.purge_after_write.is_some();
         retention.purge_after_write = is_long.then(|| self.core.last_write());
         let before = retention.compacted + 1;
-        self.send_write(0, LogOperation::Purge { before }, |_| {});
+        self.senders
+            .send_write(0, LogOperation::Purge { before }, |_| {});
     }
 
     /// The index after which the followers that catch up need the log; `allowed` at most.

@@ -16,7 +16,6 @@ use crate::error::ChangeError;
 use crate::flow::consensus::Engine;
 use crate::types::NodeId;
 
-/// A leader's versions. Both are 0 on other nodes.
 #[derive(Debug, Default)]
 pub(super) struct LeaderVersions {
     /// The version that all members have announced.
@@ -30,7 +29,6 @@ impl Engine {
     pub(super) fn follow_versions(&mut self) {
         let own = &self.shared.versions;
         if !self.core.is_leader() {
-            self.versions = LeaderVersions::default();
             own.set_lacking(None);
             return;
         }
@@ -49,32 +47,30 @@ impl Engine {
             .fold(own.newest, u16::max);
         own.set_lacking((common < newest).then_some((NodeId::from_wide(member), newest)));
         let in_log = self.version_in_log();
-        self.versions = LeaderVersions { common, in_log };
+        if let Some(leader) = &mut self.leader {
+            leader.versions = LeaderVersions { common, in_log };
+        }
     }
 
     /// Whether this leader has to append a version, and can do so now.
     #[inline]
     pub(super) fn can_raise_version(&mut self) -> bool {
-        self.versions.in_log < self.versions.common
+        (self.leader.as_ref()).is_some_and(|it| it.versions.in_log < it.versions.common)
             && self.keeps_leading()
             && !self.life_cycle.flags().is_tentative
             && !self.defers_proposals()
-            && self.has_bulk_room()
+            && self.senders.has_bulk_room()
     }
 
     #[cold]
     pub(super) fn raise_version(&mut self, now_us: u64) {
-        let version = self.versions.common;
-        self.versions.in_log = version;
+        let versions = &mut self.leader.as_mut().expect("this node leads").versions;
+        let version = versions.common;
+        versions.in_log = version;
         if self.core.is_quiescent() {
             self.wake(now_us);
         }
-        let time_us = self.stamp(now_us);
-        let mut writer = self.writer(time_us, self.shared.origin);
-        let index = writer.next_index();
-        self.batch.clear();
-        writer.push(&mut self.batch, KIND_VERSION, 0, &version.to_le_bytes());
-        self.append(now_us, index, writer);
+        self.append_entry(now_us, KIND_VERSION, &version.to_le_bytes());
     }
 
     /// Refuses a new member or voter that is known to lack the version in the log: it would stop.
@@ -96,7 +92,8 @@ impl Engine {
     }
 
     fn version_in_log(&self) -> u16 {
-        self.versions.in_log.max(self.shared.versions.in_force())
+        let in_log = self.leader.as_ref().map_or(0, |it| it.versions.in_log);
+        in_log.max(self.shared.versions.in_force())
     }
 
     /// `None`: the node is not connected.

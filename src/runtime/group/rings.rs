@@ -6,7 +6,7 @@ use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
 use crate::config::Config;
 use crate::config::group::GroupConfig;
 use crate::flow::consensus;
-use crate::flow::consensus::room::SEND_ROOM;
+use crate::flow::consensus::senders::SEND_ROOM;
 use crate::flow::network;
 use crate::flow::rings::{
     ApplyEvent, InBulk, InSmall, InTransfer, Ingress, LogWrite, Proposal, ReadRequest, SendBulk,
@@ -324,7 +324,7 @@ impl Ends {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flow::consensus::room::BULK_ENTRY_ROOM;
+    use crate::flow::consensus::senders::BULK_ENTRY_ROOM;
     use crate::flow::network::backlog::max_waiting_bytes;
     use crate::types::NodeId;
 
