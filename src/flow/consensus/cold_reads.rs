@@ -2,6 +2,8 @@
 //! (`transfer/read_ahead.rs`), and which it has to read next.
 //!
 //! Invariant: a peer has at most one request in flight, and each request gets an answer.
+//! `on_requested` and `on_loaded` assert the first half, and the simulator's check "liveness"
+//! covers the second.
 
 use crate::types::Index;
 
@@ -37,10 +39,12 @@ impl ColdReads {
     }
 
     pub(super) fn on_requested(&mut self, peer: u64) {
+        debug_assert!(!self.is_requested(peer), "a second request for peer {peer}");
         self.set(peer, State::Requested);
     }
 
     pub(super) fn on_loaded(&mut self, peer: u64, first: Index, last: Index) {
+        debug_assert!(self.is_requested(peer), "no request for peer {peer}");
         self.set(peer, State::Loaded { first, last });
     }
 
@@ -52,6 +56,10 @@ impl ColdReads {
     pub(super) fn release_memory(&mut self) {
         self.0.retain(|it| !matches!(it.1, State::Loaded { .. }));
         self.0.shrink_to_fit();
+    }
+
+    fn is_requested(&self, peer: u64) -> bool {
+        self.0.contains(&(peer, State::Requested))
     }
 
     fn set(&mut self, peer: u64, state: State) {

@@ -3,7 +3,8 @@
 //!
 //! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every
 //! `Follows` by `StoppedFollowing`, also when the stage has panicked: dropping the recorder ends
-//! the pair.
+//! the pair. The simulator's check "each leadership ends before the next begins" covers the pairs,
+//! and `tests/it/api/events.rs` the drop.
 
 use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;

@@ -17,7 +17,7 @@
 //!   middle one counts, because log time can catch up, and never goes back.
 //!
 //! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the
-//! whole log.
+//! whole log: the simulator's reference history checks that for each entry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -11,7 +11,8 @@
 //! entries could go that were committed after its last progress.
 //!
 //! Invariant: beyond that part, the log has at most `catch_up_bytes`, or the limit of a subscriber,
-//! and one segment.
+//! and one segment. `compact` asserts the limit for followers, and `needed_by_subscribers` applies
+//! the other limit.
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::LogOperation;
@@ -126,6 +127,11 @@ impl Engine {
         let needed = self.needed_by_followers(now_us, allowed);
         let without_followers = self.needed_by_subscribers(allowed);
         let upto = needed.min(without_followers).max(forced);
+        let catch_up_from = |bytes| self.sizes.extent().back_from(allowed, bytes);
+        debug_assert!(
+            without_followers <= upto || catch_up_from(self.retention.catch_up_bytes) <= upto + 1,
+            "the log after entry {upto} exceeds catch_up_bytes"
+        );
         let freed = |upto: Index| self.sizes.extent().file_bytes_before(upto + 1);
         let held_bytes = if upto < without_followers {
             freed(without_followers).saturating_sub(freed(upto))

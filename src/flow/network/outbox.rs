@@ -10,7 +10,8 @@
 //! transfers to the peer share (`util/shared_window.rs`). Forwarded proposals have
 //! [`MAX_COPIED_BYTES`].
 //!
-//! Invariant: the frames of a group leave in their order.
+//! Invariant: the frames of a group leave in their order. The simulator's check "commands keep
+//! their order" covers forwarded proposals.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

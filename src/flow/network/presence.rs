@@ -10,9 +10,10 @@
 //!  open there ──its announcement──────┘
 //! ```
 //!
-//! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets it
-//! before any frame of the group. While both sides have a group open, each reports one `Up` per
-//! connection, whatever the order of the openings.
+//! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets the
+//! announcement before any frame of the group. While both sides have a group open, each reports one
+//! `Up` per connection, whatever the order of the openings. `presence/tests.rs` checks both, in
+//! random interleavings.
 //!
 //! A founder amends its announcement when its tentative history gets another number, or is settled.
 //! The group stays up with the peers that still fit.

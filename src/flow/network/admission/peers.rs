@@ -12,7 +12,8 @@
 //!
 //! Invariant: nothing that a peer says counts before a restart of this node would remember who said
 //! it. Otherwise a peer that loses its directory could promise the opposite, and this node would
-//! not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
+//! not notice. The simulator's check "peers are stored before they count" covers that. The transfer
+//! stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
