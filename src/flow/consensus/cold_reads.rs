@@ -1,5 +1,5 @@
 //! Tracks which cold entries the transfer stage has read into memory for each peer
-//! (`transfer/read_ahead.rs`), and which it has to read next.
+//! (`transfer/read_ahead.rs`), and which entries are to be read next.
 //!
 //! Invariant: a peer has at most one request in flight, and each request gets an answer.
 //! `on_requested` and `on_loaded` assert the first half, and the simulator's check "liveness"

@@ -24,7 +24,8 @@ pub(super) struct EventRecorder {
     leadership: Option<Leadership>,
     /// The target of the transfer in progress, as of `Core::transfer_target`.
     transfer: Option<Option<Id>>,
-    /// Committed members are reported up to this index. Whether the last ones include this node.
+    /// Committed members are reported up to this index. `is_member`: those members include this
+    /// node.
     members: u64,
     is_member: bool,
     peers: Vec<Peer>,
@@ -47,7 +48,7 @@ impl EventRecorder {
         self.members
     }
 
-    /// `commit`: members up to there are known already. `is_member`: whether the last of them
+    /// `commit`: members up to there are known already. `is_member`: whether the latest members
     /// include this node.
     pub(super) fn new(writer: EventWriter, commit: u64, is_member: bool) -> Self {
         Self {
@@ -148,9 +149,9 @@ impl Engine {
         }
     }
 
-    /// Records the members if others were committed since the last call, unless these are joint:
-    /// then the change goes on. Of many that were committed in one turn, on a node that lagged,
-    /// only the last: otherwise they would push out the other events.
+    /// Records the latest membership that was committed since the last call, unless the membership
+    /// is joint. A node that lagged commits many in one turn, which would push out the other
+    /// events.
     pub(super) fn record_members(&mut self) {
         let (commit, reported) = (self.core.commit(), self.events.members);
         if self.core.membership().0 <= reported || commit <= reported {
@@ -194,8 +195,8 @@ impl Engine {
     }
 
     /// Records which peers have come and gone in this turn and, as a leader, which members have the
-    /// log now. A peer whose connection was lost many times in one turn is reported once: otherwise
-    /// it would push out the other events.
+    /// log now. A peer whose connection was lost many times in one turn is reported once, so that
+    /// the other events stay in the log of events.
     pub(super) fn record_peers(&mut self) {
         let Self {
             core, events, met, ..

@@ -1,11 +1,11 @@
-//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The
-//! core does it (`raft/leader_transfer.rs`).
+//! Starts a leadership transfer on a caller's request, and before this node shuts down. The core
+//! runs the transfer (`raft/leader_transfer.rs`).
 //!
-//! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in
-//! order.
+//! Meanwhile proposals wait in the ring. Once the new leader is known, the proposals are forwarded
+//! in order.
 //!
-//! A node that shuts down without a way to a quorum is *cut off*. It transfers nothing, and the
-//! apply stage fails the requests that the committed entries do not answer.
+//! A node that shuts down without a way to a quorum is *cut off*. Such a node transfers nothing,
+//! and the apply stage fails the requests that the committed entries do not answer.
 
 use crate::error::TransferError;
 use crate::flow::consensus::Engine;
@@ -145,7 +145,7 @@ impl Engine {
     }
 
     /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
-    /// then. It does not wait for later ones: under load, a follower always has some in flight.
+    /// then. Later entries do not count: under load, a follower always has some in flight.
     pub(super) fn has_left(&mut self) -> bool {
         if self.is_leaving() && !self.shared.is_cut_off() {
             self.leadership.final_write = None;

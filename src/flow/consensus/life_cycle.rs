@@ -1,5 +1,5 @@
-//! Drives the controller of the life cycle (`life_cycle/controller`): gives it events and facts,
-//! publishes its flags, and carries out its actions.
+//! Drives the controller of the life cycle (`life_cycle/controller`): passes events and facts in,
+//! publishes the flags, and carries out the actions.
 
 use std::sync::Arc;
 
@@ -92,7 +92,7 @@ impl Engine {
         };
         let deferred_commit = self.life_cycle.defers_commit();
         let result = call(&mut self.life_cycle, &facts);
-        // First the flags: the apply stage reads them when it gets entries.
+        // The flags come first, because the apply stage reads them with the entries.
         self.publish_flags();
         if deferred_commit && !self.life_cycle.defers_commit() {
             self.publish_commit();

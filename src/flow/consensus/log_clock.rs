@@ -5,12 +5,12 @@
 //! when it was the present one.
 //!
 //! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a
-//!   snapshot gives none: its timestamp may have any age, and nothing in it tells an old one from a
-//!   wall clock that is ahead. It asks again on each new connection: the monotonic clock of a
-//!   virtual machine may miss a pause.
+//!   snapshot gives none: its timestamp may have any age, and an old timestamp cannot be told from
+//!   a wall clock that is ahead. The node asks again on each new connection: the monotonic clock of
+//!   a virtual machine may miss a pause.
 //! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its
-//!   monotonic clock. It ignores a difference of more than [`TOLERANCE_US`] until that has lasted
-//!   for [`GRACE_US`].
+//!   monotonic clock. The leader ignores a difference of more than [`TOLERANCE_US`] until the
+//!   difference has lasted for [`GRACE_US`].
 //! - A leader without a reference begins with the median of the voters' wall clocks. That is the
 //!   case after all nodes were down: a node without a reference answers with its wall clock. The
 //!   answers arrive during the election, which never waits for them. Of an even number the earlier
@@ -45,8 +45,8 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
-    /// This node leads, or its leader has answered since the last new connection. Until then it
-    /// repeats the question.
+    /// This node leads, or its leader has answered since the last new connection. Until then the
+    /// node repeats the question.
     is_confirmed: bool,
     /// The latest answer of each voter, while this node has no reference.
     wall_clocks: Vec<WallClock>,

@@ -1,13 +1,13 @@
-//! Proposals that this node has forwarded over a connection that ended. The leader may have
-//! appended them, or never got them. Mostly their entries come, or the first one of the next term
-//! tells that they are lost. If the leader goes on, neither happens: so after an election timeout
-//! their callers learn that the outcome is unknown, long before their own timeout.
+//! Proposals that this node has forwarded over a connection that ended. The leader may or may not
+//! have received these proposals. Usually the entries arrive, or the first entry of the next term
+//! shows that the proposals are lost. If the leader stays, neither happens. So the callers get an
+//! unknown outcome after an election timeout, long before the proposal timeout.
 
 use crate::flow::consensus::Engine;
 use crate::raft::Id;
 
-/// The proposals that were forwarded in `term` before `before_us`. They are given up unless
-/// answered by `due_us`.
+/// The proposals that were forwarded in `term` before `before_us`. The unanswered proposals fail at
+/// `due_us`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LostForwards {
     term: u64,
@@ -22,7 +22,7 @@ impl Engine {
             return;
         }
         let term = self.core.term();
-        // Connections that end again and again must not put it off.
+        // Connections that end again and again must not postpone the deadline.
         let earlier = self.lost_forwards.take().filter(|lost| lost.term == term);
         let due_us = earlier.map_or(now_us + self.limits.election_timeout_us, |lost| lost.due_us);
         self.lost_forwards = Some(Box::new(LostForwards {
@@ -32,8 +32,7 @@ impl Engine {
         }));
     }
 
-    /// When to give up what has no answer by then; `u64::MAX`: there is nothing, or the next term
-    /// tells.
+    /// When the unanswered proposals fail; `u64::MAX` if there are none, or a new term decides.
     pub(super) fn lost_forwards_due_us(&self) -> u64 {
         let lost = self.lost_forwards.as_ref();
         let lost = lost.filter(|lost| lost.term == self.core.term());
@@ -44,7 +43,10 @@ impl Engine {
         if now_us < self.lost_forwards_due_us() {
             return 0;
         }
-        let lost = self.lost_forwards.take().expect("it is due");
+        let lost = self
+            .lost_forwards
+            .take()
+            .expect("a deadline belongs to lost proposals");
         let table = &self.shared.table;
         table.give_up_sent(lost.term, lost.before_us);
         1

@@ -22,7 +22,7 @@ use crate::types::NodeId;
 pub(super) struct KnownMembers {
     /// In the order of their entries.
     list: Vec<Arc<Membership>>,
-    /// Another one may be in force since the last publication.
+    /// Another membership may be in force since the last publication.
     has_changed: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct KnownMembers {
 pub(super) struct ChangeRequest(Option<Token>);
 
 impl KnownMembers {
-    /// `known`: at least the one in force.
+    /// `known` has at least the membership in force.
     pub(super) fn new(known: &[Arc<Membership>]) -> Self {
         Self {
             list: known.to_vec(),
@@ -166,8 +166,8 @@ impl Engine {
         let author = before.author().and(Some(author));
         let membership = with_roles(&next, index, (target, &before), &self.met, author)
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
-        // If this leader failed in the joint step, such voters could elect no other, and so never
-        // fill their open seats.
+        // If this leader failed in the joint step, such voters could elect no other leader, and so
+        // never fill their open seats.
         let open =
             Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(&Id(*id))));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
@@ -240,7 +240,7 @@ impl Engine {
         self.append_membership(now_us, membership, answered);
     }
 
-    /// Appends a membership; the request `answered`, if it is not 0, gets its answer when that is
+    /// Appends a membership. The request `answered`, unless 0, is answered when the entry is
     /// applied.
     pub(super) fn append_membership(
         &mut self,
@@ -252,7 +252,7 @@ impl Engine {
         let (index, ids) = (membership.index, ids_of(&membership));
         let bytes = self.encode_membership(now_us, membership, answered);
         let placed = self.core.append_membership(now_us, ids, bytes, &self.sizes);
-        assert_eq!(placed.first, index, "it was encoded for this index");
+        assert_eq!(placed.first, index, "the entry was encoded for this index");
         self.write_batch(placed.write, index, index);
         self.act(now_us, None);
     }

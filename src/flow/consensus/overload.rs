@@ -2,19 +2,20 @@
 //!
 //! A limit in bytes cannot ensure that. The default of 64 MiB takes a minute on a link of 8 Mbit/s,
 //! so every command would be committed after its caller has given up. Instead the *backlog*, the
-//! bytes that are not committed, may be as large as those that were committed in the last three
-//! tenths of that timeout. Unless the links are full, it may also fill the window of a follower: a
-//! slow disk or a far link needs that much to reach its rate.
+//! bytes that are not committed, may be as large as the bytes that were committed in the last three
+//! tenths of that timeout. Unless the links are full, the backlog may also fill the window of a
+//! follower: a slow disk or a far link needs that much to reach its rate.
 //!
 //! Beyond this limit the leader's own commands wait in their ring, which slows down a caller with a
 //! window of its own. A command gets `Busy` only when it has waited for another three tenths of the
-//! timeout. Forwarded commands cannot wait here. They get `Busy` if the backlog is also old, and if
-//! their node has had as many bytes as the others have got within the limit. Otherwise the leader,
-//! or the follower whose commands happen to arrive after each commit, would take all the room.
+//! timeout. Forwarded commands cannot wait here. A forwarded command gets `Busy` if the backlog is
+//! also old, and if its node has had as many bytes as the other nodes have got within the limit.
+//! Otherwise the leader, or the follower whose commands happen to arrive after each commit, would
+//! take all the room.
 //!
 //! Many callers repeat a refused command at once, which must not add load. So a follower whose
 //! leader has refused commands forwards none for a short pause, and answers `Busy` at the end of
-//! it.
+//! the pause.
 
 use crate::config::group::GroupConfig;
 use crate::request::token::Token;
@@ -28,9 +29,9 @@ const OLD_INTERVALS: u64 = 4;
 /// The facts of a leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
-    /// All bytes that it has committed so far.
+    /// All bytes that the leader has committed so far.
     pub(super) committed_bytes: u64,
-    /// When it appended the oldest batch of the backlog.
+    /// When the leader appended the oldest batch of the backlog.
     pub(super) oldest_us: Option<u64>,
     pub(super) is_congested: bool,
 }
@@ -49,14 +50,14 @@ pub(super) struct Overload {
     /// The limit of the backlog, and whether that was old, as of the last review.
     max_bytes: u64,
     is_old: bool,
-    /// For each node that was refused: the bytes that it may forward beyond the limit; negative if
-    /// it was ahead.
+    /// The bytes that each refused node may forward beyond the limit; negative for a node that was
+    /// ahead.
     credits: Vec<(u64, i64)>,
-    /// A *sweep* is due: it refuses the commands in the ring that have waited too long.
+    /// A *sweep* is due, which refuses the commands in the ring that have waited too long.
     is_sweep_due: bool,
     next_sweep_us: u64,
     pause_us: u64,
-    /// As a follower: it refuses commands until then.
+    /// A follower refuses commands until this time.
     leader_busy_until_us: u64,
     /// The refused commands, and when they are answered; `u64::MAX` if there are none.
     refused: Vec<Token>,
@@ -85,8 +86,8 @@ impl Overload {
         }
     }
 
-    /// Whether the next decision needs a review. Most turns need none. While proposals are deferred,
-    /// only a commit or the deadline leads to one.
+    /// Whether the next decision needs a review. Most turns need none. While proposals are
+    /// deferred, only a commit or the deadline leads to one.
     pub(super) fn needs_review(&self, now_us: u64, backlog_bytes: u64) -> bool {
         let is_outdated = self.due_us <= now_us || self.max_bytes < backlog_bytes || self.is_old;
         is_outdated && !self.defers(backlog_bytes)
@@ -138,7 +139,7 @@ impl Overload {
     }
 
     /// Whether a sweep refuses a command that was proposed at this time. If not, the sweep ends.
-    /// `None`: its caller no longer waits, so it is as old as the backlog for all that is known.
+    /// `None`: the caller no longer waits, and the command counts as being as old as the backlog.
     pub(super) fn sweeps(&mut self, now_us: u64, proposed_us: Option<u64>) -> bool {
         self.is_sweep_due =
             proposed_us.map_or(self.is_old, |at_us| at_us + self.max_wait_us <= now_us);

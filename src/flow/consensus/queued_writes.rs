@@ -1,5 +1,5 @@
-//! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all
-//! later ones, in their order.
+//! A queue for the log writes that timeouts have caused while ring 3 was full. Queued writes leave
+//! in order, and before all later writes.
 
 use crate::flow::rings::LogOperation;
 use crate::lazy_deque::LazyDeque;
@@ -21,7 +21,7 @@ impl QueuedWrites {
         self.0.push_back((seq, operation));
     }
 
-    /// Sends them until one finds no room. `try_send`: whether it did.
+    /// Sends the writes until `try_send` returns false for lack of room.
     pub(super) fn send(&mut self, mut try_send: impl FnMut(u64, LogOperation) -> bool) {
         while let Some(&(seq, operation)) = self.0.front() {
             if !try_send(seq, operation) {

@@ -1,6 +1,7 @@
-//! The reset of the members, by which this node leaves its group. Either it continues alone, by
-//! order of its operator, because most members are permanently lost (`raft/lost_majority.rs`); or
-//! it gives up founding, and waits to join (`network/admission/verdicts.rs` has these steps).
+//! The reset of the members, by which this node leaves its group. Either the node continues alone,
+//! by order of its operator, because most members are permanently lost (`raft/lost_majority.rs`);
+//! or the node gives up founding, and waits to join (`network/admission/verdicts.rs` has these
+//! steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and
 //! the node follows the old group again. So the network stage goes first:
@@ -16,8 +17,8 @@
 //!    │  appends the membership, campaigns    │                                    │
 //! ```
 //!
-//! If the node stops in between, it belongs to the new group, but its log says nothing of it: it
-//! can reach nobody, and the reset has to be repeated.
+//! A node that stops in between belongs to the new group, but has no entry that says so. The node
+//! can then reach no peer, and the reset has to be repeated.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -74,7 +75,7 @@ impl Engine {
         self.order(Order::Yield { is_empty });
     }
 
-    /// Forgets the members, once nothing of them is left.
+    /// Forgets the members, once no message of a member is left.
     pub(super) fn wait_to_join(&mut self, now_us: u64) {
         self.events.forget_membership();
         self.end_healing();
@@ -94,7 +95,7 @@ impl Engine {
         })
     }
 
-    /// Makes this node the only member, once nothing of its former peers is left.
+    /// Makes this node the only member, once no message of a former peer is left.
     pub(super) fn reset_members(&mut self, now_us: u64, founding: u64, token: Token) {
         // A snapshot of the former leader may have been installed meanwhile.
         if let Err(refused) = self.check_reset(now_us) {
@@ -111,7 +112,7 @@ impl Engine {
         let alone = alone.expect("it is a member, as checked above");
         self.encode_membership(now_us, alone, token);
         let placed = self.core.reset_members(now_us);
-        assert_eq!(placed.first, index, "it was encoded for this index");
+        assert_eq!(placed.first, index, "the entry was encoded for this index");
         self.write_batch(placed.write, index, index);
         self.act(now_us, None);
     }

@@ -1,10 +1,11 @@
 //! Compacts the log as far as the snapshots allow, except for what a follower or a subscriber still
 //! needs.
 //!
-//! A follower that gets a snapshot needs the entries after it. Without them it would need the next
-//! snapshot, and might never catch up. So the leader keeps the log from the offer of a snapshot
-//! until the follower has reached the part that is kept anyway, and all committed entries are on
-//! their way to it. Otherwise the next compaction could overtake it again.
+//! A follower that gets a snapshot needs the entries after the snapshot. Otherwise the follower
+//! would need the next snapshot, and might never catch up. So the leader keeps the log from the
+//! offer of a snapshot until the follower has reached the part that is kept anyway, and all
+//! committed entries are in flight. After a shorter hold, the next compaction could overtake the
+//! follower again.
 //!
 //! That *hold* ends earlier if the host needs the space (`flow/space`), or the follower is silent
 //! or stuck. On a thin link one message may take minutes. So a follower counts as stuck only when
@@ -22,13 +23,15 @@ use crate::types::Index;
 /// How often a log that is held back is compacted further.
 const REVIEW_US: u64 = 100_000;
 /// A quiescent group reviews its holds after so many election timeouts. A shortage of space still
-/// ends them at once.
+/// ends the holds at once.
 const QUIESCENT_TIMEOUTS: u64 = 3;
 /// The log is not kept for a follower that has been silent for so many election timeouts.
 const SILENT_TIMEOUTS: u64 = 30;
-/// Nor for one that is stuck, after so many. They allow for the flush of a large snapshot.
+/// The election timeouts without progress after which a follower is stuck. The time allows for the
+/// flush of a large snapshot.
 const STUCK_TIMEOUTS: u64 = 10;
-/// Or after so many without an answer to the offer: a stuck follower gets one offer after another.
+/// The election timeouts without an answer to the offer after which a follower is stuck. Such a
+/// follower gets one offer after another.
 const OFFER_TIMEOUTS: u64 = 2;
 /// After a restart, a follower verifies its part before it goes on. A slow disk reads 50 MB/s.
 const VERIFIED_BYTES_PER_US: u64 = 50;
@@ -54,7 +57,8 @@ struct CatchingUp {
     /// The follower needs the entries after this one.
     after: Index,
     heard_us: u64,
-    /// The time from which it may count as stuck, and the commit index at its last progress.
+    /// The time from which the follower may count as stuck, and the commit index at its last
+    /// progress.
     stuck_us: u64,
     commit_then: Index,
 }
@@ -101,7 +105,8 @@ impl Engine {
                 .any(|it| it.after < watermarks.compact_past_followers.get())
     }
 
-    /// The log of a quiescent group does not grow, so it can wait unless it has space to release.
+    /// The log of a quiescent group does not grow, so a review can wait unless there is space to
+    /// release.
     pub(super) fn retention_due_us(&self) -> u64 {
         let retention = &self.retention;
         if !self.core.is_quiescent() || retention.purge_after_write.is_some() {

@@ -5,9 +5,9 @@
 //! earlier program. A node that announces a version also reads its entry, so no format level is
 //! checked.
 //!
-//! These rules only keep members from being stopped. The states stay equal without them, because
-//! each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is ignored,
-//! so a new leader need not wait until it has applied its log.
+//! These rules only keep members from being stopped. The states stay equal without the rules,
+//! because each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is
+//! ignored, so a new leader need not wait until it has applied its log.
 
 use storage::{Member, Membership};
 
@@ -73,7 +73,8 @@ impl Engine {
         self.append_entry(now_us, KIND_VERSION, &version.to_le_bytes());
     }
 
-    /// Refuses a new member or voter that is known to lack the version in the log: it would stop.
+    /// Refuses a new member or voter that is known to lack the version in the log, and so would
+    /// stop.
     pub(super) fn check_versions(&self, target: &Membership) -> Result<(), ChangeError> {
         let (before, version) = (self.membership(), self.version_in_log());
         let is_refused = |member: &&Member| {

@@ -3,11 +3,11 @@
 //! The bulk lane of a connection is kept short. Further frames wait here, in one queue for each
 //! group, and the groups get equal shares in bytes (fair queueing). The next frame is the one that
 //! would end first if all queues sent at once. So a group with little to send waits neither for the
-//! windows of the others nor for a chunk of each.
+//! windows of the other groups nor for a chunk of each group.
 //!
-//! No entry and no chunk is dropped for want of room, since it would have to be sent again. Entries
-//! stay in the mapped log, within the window of their group. Chunks are within the window that the
-//! transfers to the peer share (`util/shared_window.rs`). Forwarded proposals have
+//! No entry and no chunk is dropped for want of room, since a dropped frame would have to be sent
+//! again. Entries stay in the mapped log, within the window of their group. Chunks are within the
+//! window that the transfers to the peer share (`util/shared_window.rs`). Forwarded proposals have
 //! [`MAX_COPIED_BYTES`].
 //!
 //! Invariant: the frames of a group leave in their order. The simulator's check "commands keep
@@ -23,7 +23,8 @@ use crate::flow::network::pieces::Splitter;
 use crate::raft::Message;
 use crate::wire::{self, Head};
 
-/// The bulk lane gets a frame while the lane has fewer bytes than this: enough for an efficient write.
+/// The bulk lane gets a frame while the lane has fewer bytes than this: enough for an efficient
+/// write.
 pub(crate) const LANE_BYTES: usize = 256 << 10;
 /// Limit on the waiting proposals and refusals of all groups: one group's default for commands that
 /// wait. Further proposals get `Busy`.

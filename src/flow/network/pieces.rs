@@ -1,9 +1,9 @@
 //! Long frames cross a slow link in pieces, so that acknowledgements and commit indexes can pass
 //! between them.
 //!
-//! Pieces cost a copy on each side. So a host asks for them, in its heartbeats, only after it has
-//! seen one frame arrive for a whole interval between two of those. No other bulk frame is sent
-//! between the pieces of a frame, so the receiver assembles one frame for each peer.
+//! Pieces cost a copy on each side. So a host's heartbeats ask for pieces only after one frame has
+//! taken a whole interval between two heartbeats to arrive. No other bulk frame is sent between the
+//! pieces of a frame, so the receiver assembles one frame for each peer.
 
 use std::sync::Arc;
 

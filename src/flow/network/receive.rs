@@ -446,9 +446,9 @@ fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
     }
 }
 
-/// Checks that the body contains the entries that the message names, complete and undamaged. The first
-/// record may be a run that begins earlier. Fills in their terms, and their log time and members in
-/// `records`.
+/// Checks that the body contains the entries that the message names, complete and undamaged. The
+/// first record may be a run that begins earlier. Fills in their terms, and their log time and
+/// members in `records`.
 fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Result<(), String> {
     let mut index = append.prev_index;
     let mut term = append.prev_term;

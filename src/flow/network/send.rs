@@ -1,12 +1,12 @@
 //! The sending half of the network stage.
 //!
-//! An append names its entries by index. Their bytes are read from the mapped log when it is sent,
-//! without a copy, as soon as the append stage has written them; the leader's own flush runs
-//! meanwhile. Small messages have a ring and a lane of their own.
+//! An append names its entries by index. The entries are sent from the mapped log, without a copy,
+//! as soon as the append stage has written them; the leader's own flush runs meanwhile. Small
+//! messages have a ring and a lane of their own.
 //!
 //! A frame can wait beyond the end of its term, and a later leader can overwrite its records
-//! meanwhile. The receiver rejects torn records by their checksums, and others by index and term.
-//! The few frames for which that is not enough get a copy ([`needs_copy`]).
+//! meanwhile. The receiver rejects torn records by their checksums, and foreign records by index
+//! and term. The few frames for which that is not enough get a copy ([`needs_copy`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};

@@ -1,6 +1,6 @@
 //! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log
-//! names the directories of the voters. Until it does, and for other nodes, the directory counts
-//! with which the peer has connected first.
+//! names the directories of the voters. Until the log has these names, and for other nodes, the
+//! directory counts with which the peer has connected first.
 //!
 //! ```text
 //!            ┌─ admitted, and met before ───────▶ up

@@ -1,8 +1,9 @@
 //! Tells the peers this node's member status: its history, members and list.
 //!
-//! A member status goes to every peer that is refused, in either direction. Peers that are up get
-//! it only if it asks for something, if they have joined the group, or if they are at another
-//! address. So a host with many groups sends the other founders none when it connects.
+//! A member status goes to every peer that is refused, in either direction. A peer that is up gets
+//! the status only if the status asks for something, if the peer has joined the group, or if the
+//! peer is at another address. So a host with many groups sends the other founders none when it
+//! connects.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Compares the digests of this node's state with those of its peers. All apply the same entries,
 //! so all have the same state, unless memory, disk or code has failed.
 //!
-//! A node that has a new digest sends it to every member. One that has reached the same index
-//! before answers with its own, so the later one of each pair causes the comparison on both sides.
-//! Each node decides for itself, with no leader and no entry: the group stays quiescent. A lost
-//! message is not repeated, but a peer that connects gets the latest digest.
+//! A node that has a new digest sends it to every member. A member that has reached the same index
+//! before answers with its own digest, so the later node of each pair causes the comparison on both
+//! sides. Each node decides for itself, with no leader and no entry: the group stays quiescent. A
+//! lost message is not repeated, but a peer that connects gets the latest digest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,7 +37,7 @@ pub(crate) struct Finding {
 
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// The latest ones, oldest first.
+    /// The latest tallies, oldest first.
     tallies: VecDeque<Tally>,
     /// The messages to send, each with its peer.
     pub(crate) outgoing: Vec<(u64, DigestMessage)>,
@@ -75,7 +75,7 @@ impl Comparison {
         self.outgoing.extend(latest);
     }
 
-    /// Takes the digest of a peer. `None`: it shows nothing new.
+    /// Takes the digest of a peer. `None`: the digest shows nothing new.
     pub(crate) fn hear(
         &mut self,
         peer: u64,
