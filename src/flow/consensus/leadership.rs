@@ -1,13 +1,11 @@
-//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The
-//! core does it (`raft/leader_transfer.rs`).
+//! Starts a leadership transfer on a caller's request, and before this node shuts down. The core
+//! runs the transfer (`raft/leader_transfer.rs`).
 //!
-//! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in
-//! order.
+//! Meanwhile proposals wait in the ring. Once the new leader is known, the proposals are forwarded
+//! in order.
 //!
-//! A node that shuts down without a way to a quorum is *cut off*. It transfers nothing, and the
-//! apply stage fails the requests that the committed entries do not answer.
-
-use ringbuf::Take;
+//! A node that shuts down without a way to a quorum is *cut off*. Such a node transfers nothing,
+//! and the apply stage fails the requests that the committed entries do not answer.
 
 use crate::error::TransferError;
 use crate::flow::consensus::Engine;
@@ -32,17 +30,8 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Engine {
-    /// Takes the request to transfer the leadership, unless other proposals were gathered before
-    /// it: then it waits for the next turn.
-    pub(super) fn transfer_leadership(
-        &mut self,
-        now_us: u64,
-        slot: &Proposal,
-        by_request: bool,
-    ) -> Take {
-        if !self.batch.is_empty() || !self.forwards.is_empty() {
-            return Take::Stop;
-        }
+    /// Takes the request to transfer the leadership.
+    pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal, by_request: bool) {
         let to = self.with_payload(slot, |bytes| bytes.try_into().map(u64::from_le_bytes));
         let to = to.expect("this process has encoded it");
         let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
@@ -51,13 +40,13 @@ impl Engine {
             self.core.keep_leadership(); // It leads already.
             self.publish_role();
             self.answer_transfer(token, Ok(self.shared.id));
-            return Take::Taken;
+            return;
         }
         self.finish_transfer(); // Of an earlier request.
         if let Some(id) = self.core.stalled_successor(to.map(Id::from)) {
             let node = id.node_id();
             self.answer_transfer(token, Err(TransferError::Stalled { node }));
-            return Take::Taken;
+            return;
         }
         match self.core.transfer(now_us, to.map(Id::from)) {
             Ok(()) => {
@@ -72,7 +61,6 @@ impl Engine {
             }
             Err(refused) => self.answer_transfer(token, Err(self.why_not(refused, to))),
         }
-        Take::Taken
     }
 
     fn why_not(&self, refused: TransferRefused, to: Option<NodeId>) -> TransferError {
@@ -131,7 +119,7 @@ impl Engine {
         if !leads || self.leadership.attempts == ATTEMPTS {
             return 0;
         }
-        if self.life_cycle.holds_proposals() {
+        if self.life_cycle.defers_proposals() {
             return 0; // They are appended when the seats are committed.
         }
         match self.core.transfer(now_us, None) {
@@ -157,7 +145,7 @@ impl Engine {
     }
 
     /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
-    /// then. It does not wait for later ones: under load, a follower always has some in flight.
+    /// then. Later entries do not count: under load, a follower always has some in flight.
     pub(super) fn has_left(&mut self) -> bool {
         if self.is_leaving() && !self.shared.is_cut_off() {
             self.leadership.final_write = None;

@@ -1,5 +1,5 @@
-//! Drives the controller of the life cycle (`life_cycle/controller`): gives it events and facts,
-//! publishes its flags, and carries out its actions.
+//! Drives the controller of the life cycle (`life_cycle/controller`): passes events and facts in,
+//! publishes the flags, and carries out the actions.
 
 use std::sync::Arc;
 
@@ -90,11 +90,11 @@ impl Engine {
                 shown.iter().any(|one| u64::from(one.peer.0) == id)
             },
         };
-        let held_commit = self.life_cycle.holds_commit();
+        let deferred_commit = self.life_cycle.defers_commit();
         let result = call(&mut self.life_cycle, &facts);
-        // First the flags: the apply stage reads them when it gets entries.
+        // The flags come first, because the apply stage reads them with the entries.
         self.publish_flags();
-        if held_commit && !self.life_cycle.holds_commit() {
+        if deferred_commit && !self.life_cycle.defers_commit() {
             self.publish_commit();
         }
         result
@@ -161,7 +161,6 @@ impl Engine {
             let (node, group) = self.shared.ids();
             tracing::info!(node, group, "{}", advice::open_seats(&open.join(", ")));
         }
-        self.batch.clear();
         self.append_membership(now_us, seats, Token(0));
     }
 
@@ -176,7 +175,6 @@ impl Engine {
         let (node, group) = self.shared.ids();
         let target = Membership::new(0, public_index(&self.membership()), members);
         let target = target.map_err(|error| error.to_string())?;
-        self.batch.clear();
         match self.begin_change(now_us, Token(0), &target, author) {
             Ok(()) => tracing::info!(
                 node,

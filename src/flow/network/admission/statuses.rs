@@ -1,8 +1,9 @@
 //! Tells the peers this node's member status: its history, members and list.
 //!
-//! A member status goes to every peer that is refused, in either direction. Peers that are up get
-//! it only if it asks for something, if they have joined the group, or if they are at another
-//! address. So a host with many groups sends the other founders none when it connects.
+//! A member status goes to every peer that is refused, in either direction. A peer that is up gets
+//! the status only if the status asks for something, if the peer has joined the group, or if the
+//! peer is at another address. So a host with many groups sends the other founders none when it
+//! connects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,9 +101,9 @@ impl StatusExchange {
     pub(super) fn follow_members(&mut self) {
         let (members, id) = (self.shared.report.members.get(), self.shared.id.0.into());
         let address = self.own.own_address;
-        let held = members.member(id).filter(|it| it.has_confirmed_address());
-        let held = held.filter(|it| it.incarnation == self.own.incarnation);
-        let seat = held.map_or(address, |it| address_number(&it.address));
+        let seated = members.member(id).filter(|it| it.has_confirmed_address());
+        let seated = seated.filter(|it| it.incarnation == self.own.incarnation);
+        let seat = seated.map_or(address, |it| address_number(&it.address));
         let is_there = [address, self.alias].contains(&seat);
         let seat = if is_there { seat } else { 0 };
         self.place = Place { address, seat };
