@@ -2,12 +2,12 @@
 //! the nodes compare. All nodes have to choose the same entries without asking each other:
 //!
 //! - Under a light load: the last entry in each second of log time. A node that is many entries or
-//!   seconds behind leaves these out, which costs only a comparison.
+//!   seconds behind leaves these digests out, which costs only a comparison.
 //! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second
-//!   than that of the multiple before.
+//!   than the log time of the multiple before.
 //! - When nothing was applied for a while, the last entry. All nodes of an idle group end there,
-//!   also one that has just started. This comes before the group quiesces, and no timer is left
-//!   afterwards.
+//!   also a node that has just started. This digest comes before the group quiesces, and no timer
+//!   is left afterwards.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,9 @@ use storage::record::Record;
 
 use crate::config::group::GroupConfig;
 use crate::error::Fault;
-use crate::flow::apply::{Apply, guard, here};
+use crate::flow::apply::state::State;
+use crate::flow::context::StartState;
+use crate::flow::shared::Shared;
 use crate::flow::shared::digests::OwnDigests;
 use crate::types::{Index, StateDigest};
 use crate::util::clock::micros;
@@ -42,22 +44,22 @@ pub(crate) struct DigestTrigger {
     /// False once the state machine has said that it has no digests.
     has_state: bool,
     /// The sum of the outputs begins after this entry.
-    pub(super) outputs_after: Index,
+    outputs_after: Index,
     network: Waker,
 }
 
 impl DigestTrigger {
     /// The first digest is due at once, and shows whether the state machine has any.
-    pub(crate) fn new(config: &GroupConfig, applied: Index, network: Waker) -> Self {
+    pub(crate) fn new(config: &GroupConfig, start: &StartState, network: Waker) -> Self {
         let before_quiescence_us = config.rest_after.map_or(NEVER, micros) / 4;
         Self {
             is_off: false,
             second: NEVER,
-            seen: applied,
+            seen: start.meta.index,
             due_us: 0,
             idle_us: before_quiescence_us.min(micros(config.election_timeout) / 2),
             has_state: true,
-            outputs_after: applied,
+            outputs_after: start.notes_after,
             network,
         }
     }
@@ -72,34 +74,39 @@ impl DigestTrigger {
     pub(super) fn deadline_us(&self) -> u64 {
         self.due_us
     }
-}
 
-impl Apply {
+    /// The sum of the outputs begins anew after entry `index`.
+    pub(super) fn restored(&mut self, index: Index) {
+        self.outputs_after = index;
+    }
+
     /// Takes a digest if the next entry begins a new second of log time. Returns the last entry of
     /// that entry's second, or `target`.
     #[inline]
-    pub(super) fn digest_between_seconds(&mut self, target: Index) -> Result<Index, Fault> {
-        let trigger = &self.digests;
-        if trigger.is_off || target - self.applied > MAX_SEARCHED {
+    pub(super) fn between_seconds(
+        &mut self,
+        shared: &Shared,
+        state: &mut State,
+        target: Index,
+    ) -> Result<Index, Fault> {
+        let applied = state.applied();
+        if self.is_off || target - applied > MAX_SEARCHED {
             return Ok(target);
         }
         // SAFETY: as in `apply_committed`; these entries are committed, and not applied yet.
-        let slice = unsafe {
-            self.reader
-                .slice_in_place(self.applied + 1, target, u64::MAX)
-        };
+        let slice = unsafe { state.reader().slice_in_place(applied + 1, target, u64::MAX) };
         let Some(slice) = slice else {
             return Ok(target);
         };
         let mut records = slice.records().map(|record| record.header);
         let second = records.next().map_or(0, |next| next.time_us / SECOND_US);
-        let was_idle = trigger.seen == self.applied && trigger.due_us == NEVER;
+        let was_idle = self.seen == applied && self.due_us == NEVER;
         let is_recent = |last: Record<'_>| last.header.time_us / SECOND_US <= second + 1;
-        if second != self.time_us / SECOND_US
+        if second != state.stamp().time_us / SECOND_US
             && !was_idle
             && slice.records().last().is_some_and(is_recent)
         {
-            self.take_digest()?;
+            self.take_digest(shared, state)?;
         }
         let end_us = (second + 1).saturating_mul(SECOND_US);
         let later = records.find(|header| header.time_us >= end_us);
@@ -108,89 +115,93 @@ impl Apply {
 
     /// A batch has ended at a digest index.
     #[cold]
-    pub(super) fn reach_digest_index(&mut self) -> Result<(), Fault> {
-        let second = self.time_us / SECOND_US;
-        if std::mem::replace(&mut self.digests.second, second) == second {
+    pub(super) fn reach_index(&mut self, shared: &Shared, state: &mut State) -> Result<(), Fault> {
+        let second = state.stamp().time_us / SECOND_US;
+        if std::mem::replace(&mut self.second, second) == second {
             Ok(())
         } else {
-            self.take_digest()
+            self.take_digest(shared, state)
         }
     }
 
     /// Takes a digest when the state machine has become idle.
     #[inline]
-    pub(super) fn digest_when_idle(&mut self, now_us: u64) -> Result<(), Fault> {
-        if self.begins_to_compare() {
-            self.digests.is_off = false;
-            self.digests.due_us = now_us;
+    pub(super) fn when_idle(
+        &mut self,
+        shared: &Shared,
+        state: &mut State,
+        now_us: u64,
+    ) -> Result<(), Fault> {
+        if self.begins_to_compare(shared, state) {
+            self.is_off = false;
+            self.due_us = now_us;
         }
-        let trigger = &mut self.digests;
-        let is_waiting = trigger.due_us != NEVER;
-        if trigger.is_off || is_waiting && now_us < trigger.due_us {
+        let is_waiting = self.due_us != NEVER;
+        if self.is_off || is_waiting && now_us < self.due_us {
             return Ok(());
         }
-        if std::mem::replace(&mut trigger.seen, self.applied) != self.applied {
-            trigger.due_us = now_us + trigger.idle_us;
+        if std::mem::replace(&mut self.seen, state.applied()) != state.applied() {
+            self.due_us = now_us + self.idle_us;
         } else if is_waiting {
-            trigger.due_us = NEVER;
-            self.take_digest()?;
+            self.due_us = NEVER;
+            self.take_digest(shared, state)?;
         }
         Ok(())
     }
 
     /// Whether a group without digests of its state has turned out to have outputs.
     #[inline]
-    pub(super) fn begins_to_compare(&self) -> bool {
-        self.digests.is_off && self.has_outputs()
-    }
-
-    #[inline]
-    fn has_outputs(&self) -> bool {
-        self.effects.feed.output_sum() != 0
-            || self.shared.digests.has_peer_outputs.load(Ordering::Relaxed)
+    pub(super) fn begins_to_compare(&self, shared: &Shared, state: &State) -> bool {
+        self.is_off && has_outputs(shared, state)
     }
 
     #[cold]
-    fn take_digest(&mut self) -> Result<(), Fault> {
-        let (state, index) = (self.digest_of_state()?, self.applied);
-        let has_outputs = self.has_outputs();
-        let trigger = &mut self.digests;
-        if !trigger.has_state && !has_outputs {
-            trigger.is_off = true;
-            trigger.due_us = NEVER;
+    fn take_digest(&mut self, shared: &Shared, state: &mut State) -> Result<(), Fault> {
+        let (of_state, index) = (self.digest_of_state(shared, state)?, state.applied());
+        let has_outputs = has_outputs(shared, state);
+        if !self.has_state && !has_outputs {
+            self.is_off = true;
+            self.due_us = NEVER;
         }
         // Before the first entry each node has its own settings.
-        if (state.is_some() || has_outputs) && index >= self.replays_to.max(1) {
+        if (of_state.is_some() || has_outputs) && index >= state.contained().max(1) {
             let outputs = OutputDigest {
-                after: trigger.outputs_after,
-                sum: self.effects.feed.output_sum(),
+                after: self.outputs_after,
+                sum: state.effects().feed.output_sum(),
             };
-            self.shared.digests.push(OwnDigests {
+            shared.digests.push(OwnDigests {
                 index,
-                state,
+                state: of_state,
                 outputs,
             });
-            trigger.network.wake();
+            self.network.wake();
         }
         Ok(())
     }
 
-    fn digest_of_state(&mut self) -> Result<Option<StateDigest>, Fault> {
-        let (machine, index) = (here(&mut self.machine), self.applied);
-        let mut digest = Err(io::ErrorKind::Unsupported.into());
-        if self.digests.has_state {
-            guard("digest", index, || digest = machine.digest())?;
+    fn digest_of_state(
+        &mut self,
+        shared: &Shared,
+        state: &mut State,
+    ) -> Result<Option<StateDigest>, Fault> {
+        if !self.has_state {
+            return Ok(None);
         }
+        let mut digest = state.guard("digest", |machine| machine.digest())?;
         match &mut digest {
-            Ok(digest) => digest.value ^= self.effects.timers.digest(),
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                self.digests.has_state = false
-            }
+            Ok(digest) => digest.value ^= state.effects().timers.digest(),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => self.has_state = false,
             Err(error) => {
-                let (node, group) = self.shared.ids();
+                let ((node, group), index) = (shared.ids(), state.applied());
                 tracing::debug!(node, group, index, "state not compared: {error}");
             }
         }
         Ok(digest.ok())
     }
+}
+
+#[inline]
+fn has_outputs(shared: &Shared, state: &State) -> bool {
+    state.effects().feed.output_sum() != 0
+        || shared.digests.has_peer_outputs.load(Ordering::Relaxed)
 }

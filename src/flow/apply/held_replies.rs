@@ -5,13 +5,15 @@
 
 use storage::feed::Note;
 
-use crate::flow::apply::KEEP_REPLY_BYTES;
 use crate::request::table::Table;
 use crate::request::table::run::Replies;
 use crate::request::token::Token;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, End, Entry, Lend};
 use crate::types::Index;
+
+/// Maximum capacity of a buffer for replies or queries while the stage is idle.
+pub(super) const KEEP_REPLY_BYTES: usize = 1 << 20;
 
 /// The replies to this node's callers, in the order of their commands. The buffers are reused.
 #[derive(Default)]

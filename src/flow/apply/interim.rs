@@ -1,22 +1,18 @@
 //! Decides when a state in memory takes an *interim* snapshot (`Builder::quick_restart`). Like an
-//! interim checkpoint (`on_disk.rs`), it only shortens the next start: the regular snapshots keep
-//! their schedule, and the log stays for followers and subscribers (`flow/space`).
+//! interim checkpoint (`on_disk.rs`), such a snapshot only shortens the next start: the regular
+//! snapshots keep their schedule, and the log stays for followers and subscribers (`flow/space`).
 //!
-//! One is taken when a replay would take too long, and a last one at a shutdown:
+//! An interim snapshot is taken when a replay would take too long, and at a shutdown:
 //!
 //! 1. The apply stage drains, and waits until a running snapshot is abandoned.
-//! 2. It captures the state when it closes. So no thread that groups share waits for the file.
-//! 3. The background worker writes it when consensus has ended, after the leadership transfer.
+//! 2. The stage captures the state as it closes. So no thread that groups share waits for the file.
+//! 3. The background worker writes the file when consensus has ended, after the leadership transfer.
 
 use storage::Dir;
 
-use crate::error::Fault;
-use crate::flow::apply::Apply;
 use crate::flow::context::Context;
-use crate::flow::handoff::Purpose;
-use crate::flow::handoff::interim::WriteCost;
 use crate::flow::handoff::space_signals::Haste;
-use crate::flow::shared::Stop;
+use crate::flow::shared::Shared;
 use crate::types::Index;
 
 /// The pause after a snapshot is so many times its CPU time, which leaves it a tenth of one core.
@@ -24,7 +20,7 @@ const PAUSE_FACTOR: u64 = 9;
 /// A shutdown takes a snapshot from this fraction of the usual replay time on, since the start is
 /// then certain to follow.
 const STOP_FRACTION: u64 = 10;
-/// The assumed speed of a snapshot until one was measured: 200 MB/s.
+/// The assumed speed of a snapshot before the first measurement: 200 MB/s.
 const BYTES_PER_US: u64 = 200;
 /// The pause after a snapshot was put off, or has failed.
 const RETRY_US: u64 = 1_000_000;
@@ -47,7 +43,7 @@ pub(super) struct InterimSchedule {
 struct Running {
     begin_us: u64,
     capture_us: u64,
-    /// The part of the replay that it saves if it succeeds.
+    /// The part of the replay that the snapshot saves if it succeeds.
     replay_us: u64,
 }
 
@@ -67,7 +63,7 @@ impl InterimSchedule {
         })
     }
 
-    /// A batch took this long. One that is too quick for the clock counts too.
+    /// A batch took this long. A batch that is too quick for the clock counts too.
     pub(super) fn count_batch(&mut self, took_us: u64) {
         self.replay_us += took_us.max(1);
     }
@@ -86,12 +82,17 @@ impl InterimSchedule {
         self.replay_us = 0;
     }
 
-    fn written(&mut self, running: &Running, cost: WriteCost) {
-        self.replay_us = self.replay_us.saturating_sub(running.replay_us);
-        self.cost_us = running.capture_us + cost.cpu_us;
-        // A slow disk rests for as long as it has worked.
-        let took_us = cost.end_us.saturating_sub(running.begin_us);
-        self.pause_end_us = cost.end_us + took_us.max(PAUSE_FACTOR * self.cost_us);
+    /// Accounts for a snapshot that the background worker has finished.
+    pub(super) fn note_end_of_snapshot(&mut self, shared: &Shared) {
+        if let Some(running) = self.running.take_if(|_| !shared.handoff.is_taking())
+            && let Some(cost) = shared.interim.as_ref().and_then(|it| it.take_written())
+        {
+            self.replay_us = self.replay_us.saturating_sub(running.replay_us);
+            self.cost_us = running.capture_us + cost.cpu_us;
+            // A slow disk rests for as long as it has worked.
+            let took_us = cost.end_us.saturating_sub(running.begin_us);
+            self.pause_end_us = cost.end_us + took_us.max(PAUSE_FACTOR * self.cost_us);
+        }
     }
 
     /// The replay time that justifies a snapshot. A large state is not rewritten for a replay that
@@ -99,76 +100,41 @@ impl InterimSchedule {
     fn limit_us(&self) -> u64 {
         (self.max_replay_us - self.lead_us).max(self.cost_us)
     }
-}
-
-impl Apply {
-    /// Accounts for a snapshot that the background worker has finished.
-    pub(super) fn note_end_of_snapshot(&mut self) {
-        let shared = &self.shared;
-        if let (Some(schedule), Some(handoff)) = (&mut self.interim, &shared.interim)
-            && let Some(running) = schedule.running.take_if(|_| !shared.handoff.is_taking())
-            && let Some(cost) = handoff.take_written()
-        {
-            schedule.written(&running, cost);
-        }
-    }
 
     /// When an interim snapshot is due without further entries.
-    pub(super) fn interim_due_us(&self) -> u64 {
-        let is_wanted = |schedule: &&InterimSchedule| {
-            schedule.limit_us() < schedule.replay_us
-                && schedule.first_index <= self.applied
-                && schedule.running.is_none()
-                && !self.trigger.is_disabled()
-                && !self.shared.is_stopping()
-        };
-        let schedule = self.interim.as_deref().filter(is_wanted);
-        schedule.map_or(u64::MAX, |it| it.pause_end_us)
+    pub(super) fn due_us(&self, shared: &Shared, applied: Index) -> u64 {
+        let is_wanted = self.limit_us() < self.replay_us
+            && self.first_index <= applied
+            && self.running.is_none()
+            && !shared.is_stopping();
+        if is_wanted {
+            self.pause_end_us
+        } else {
+            u64::MAX
+        }
     }
 
+    /// Begins the pause before the next attempt. Returns whether the snapshot that is due may be
+    /// taken.
     #[cold]
-    pub(super) fn take_interim_snapshot(&mut self, now_us: u64) -> Result<(), Fault> {
+    pub(super) fn attempt(&mut self, shared: &Shared, now_us: u64) -> bool {
+        self.pause_end_us = now_us + RETRY_US;
         // An interrupted transfer would begin anew with the newer file.
-        let is_sending = !self.shared.report.snapshots().sending.is_empty();
-        let is_transferring = is_sending || self.shared.awaits_snapshot();
-        // A failed snapshot has retries of its own.
-        if !is_transferring && self.has_space() && !self.last_snapshot_failed() {
-            self.capture_for(Purpose::Interim, now_us, None)?;
-        }
-        if let Some(schedule) = &mut self.interim {
-            schedule.pause_end_us = now_us + RETRY_US;
-        }
-        Ok(())
+        let is_sending = !shared.report.snapshots().sending.is_empty();
+        !is_sending && !shared.awaits_snapshot() && has_space(shared)
     }
 
-    /// Whether a shutdown has to wait with its capture: there is one snapshot at a time.
-    pub(crate) fn awaits_snapshot_writer(&self) -> bool {
-        self.interim.is_some() && self.shared.handoff.is_taking()
+    /// Whether a snapshot at this shutdown is useful, and fits.
+    pub(super) fn wants_last(&self, shared: &Shared) -> bool {
+        let deadline_us = shared.interim.as_ref().map_or(0, |it| it.deadline_us());
+        self.limit_us() / STOP_FRACTION < self.replay_us
+            && self.running.is_none()
+            && shared.clock.now_us() + self.cost_us < deadline_us
+            && has_space(shared)
     }
+}
 
-    /// Captures the state at a shutdown, so that the next start applies nothing again.
-    pub(super) fn capture_last_snapshot(&mut self) -> Result<(), Fault> {
-        self.note_end_of_snapshot();
-        let (Some(schedule), Some(handoff)) = (&self.interim, &self.shared.interim) else {
-            return Ok(());
-        };
-        let now_us = self.shared.clock.now_us();
-        let is_useful = schedule.limit_us() / STOP_FRACTION < schedule.replay_us;
-        let is_possible = self.shared.stop() == Stop::Drain
-            && self.machine.is_some()
-            && self.next_restore().is_none()
-            && schedule.running.is_none()
-            && !self.trigger.is_disabled()
-            && self.can_capture();
-        let fits = now_us + schedule.cost_us < handoff.deadline_us() && self.has_space();
-        if is_useful && is_possible && fits {
-            self.capture_for(Purpose::Last, now_us, None)?;
-        }
-        Ok(())
-    }
-
-    /// On a disk that is low on space, any snapshot costs the followers their log.
-    fn has_space(&self) -> bool {
-        !self.shared.space.has(Haste::SpaceLow)
-    }
+/// On a disk that is low on space, any snapshot costs the followers their log.
+fn has_space(shared: &Shared) -> bool {
+    !shared.space.has(Haste::SpaceLow)
 }

@@ -1,79 +1,103 @@
 //! Writes notes for the subscribers: facts about applied entries that the log lacks, such as
 //! outputs (`storage/src/feed`).
 //!
-//! Invariants: an entry's notes are written before it is published as applied, and durable before a
-//! snapshot or checkpoint that contains it. So the stage *waits for its notes* while the disk
-//! refuses them: it applies nothing further, and captures no snapshot. If the process ends
-//! meanwhile, the next one applies these entries again.
+//! Invariants: an entry's notes are written before the entry is published as applied (asserted in
+//! `mod.rs`), and durable before a snapshot or checkpoint that contains the entry (checked across
+//! power cuts by `sim/subscriber.rs`). So the stage *waits for its notes* while the disk refuses
+//! the write: the stage applies nothing further, and captures no snapshot. If the process ends
+//! meanwhile, the next process applies these entries again.
 
-use storage::StorageError;
+use storage::{Reader, StorageError};
 
 use crate::error::Fault;
-use crate::flow::apply::Apply;
-use crate::flow::apply::held_replies::HeldReplies;
-use crate::flow::apply::history::stamp_in;
+use crate::flow::apply::state::State;
 use crate::flow::handoff::space_signals::SpaceNews;
-use crate::state_machine::EntryStamp;
-use crate::types::Index;
+use crate::flow::shared::Shared;
+use crate::util::log_limiter::LogLimiter;
 
 /// The pause after a failed write. Well below the time after which a node counts as stalled.
 const RETRY_US: u64 = 50_000;
 /// After so many failures, five seconds, a full disk is not expected to get room by itself.
 const FAILURES_UNTIL_COMPACTION: u64 = 100;
 
-/// The wait for notes that the disk has refused.
-#[derive(Default)]
-pub(super) struct NotesWait {
-    pub(super) retry_us: u64,
-    failures: u64,
+pub(super) struct Notes {
+    /// Made at the first failure, which most groups never have.
+    wait: Option<Box<Wait>>,
 }
 
-impl Apply {
-    /// Publishes the state of the start as applied. The notes of its entries after `after` have
-    /// come from its stored changes, and are written first.
-    pub(super) fn resume_notes(&mut self, after: Index) {
-        self.digests.outputs_after = after;
-        let mut applied = self.applied;
-        if self.effects.feed.has_notes() && self.write_notes().is_err() {
-            (applied, self.notes_wait) = (after, Some(Box::default()));
+/// The wait for notes that the disk has refused.
+#[derive(Default)]
+struct Wait {
+    /// `None` while the stage does not wait.
+    retry_us: Option<u64>,
+    failures: u64,
+    log_limiter: LogLimiter,
+}
+
+impl Notes {
+    /// Writes the notes that the start has found in the stored changes.
+    pub(super) fn resume(shared: &Shared, state: &mut State) -> Self {
+        if let Some(what) = state.effects_mut().feed.take_loss() {
+            shared.report_lost_notes(what);
         }
-        self.watermarks
-            .set_applied(applied.min(self.reader.written()));
+        let has_failed = state.effects().feed.has_notes() && state.write_notes().is_err();
+        let mut wait = has_failed.then(Box::<Wait>::default);
+        if let Some(wait) = &mut wait {
+            wait.retry_us = Some(0);
+        }
+        Self { wait }
     }
 
-    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait for
-    /// them.
+    /// Whether the stage waits for its notes.
+    pub(super) fn are_refused(&self) -> bool {
+        self.retry_us().is_some()
+    }
+
+    pub(super) fn retry_us(&self) -> Option<u64> {
+        self.wait.as_ref()?.retry_us
+    }
+
+    /// The notes are written, or a snapshot has replaced their entries.
+    pub(super) fn end_wait(&mut self) {
+        if let Some(wait) = &mut self.wait {
+            wait.retry_us = None;
+            wait.failures = 0;
+        }
+    }
+
+    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait.
     #[inline(never)]
-    pub(super) fn write_notes_or_wait(&mut self, now_us: u64) -> Result<bool, Fault> {
-        self.effects.feed.check().map_err(Fault::Storage)?;
-        if self
-            .notes_wait
-            .as_ref()
-            .is_some_and(|it| now_us < it.retry_us)
-        {
+    pub(super) fn write_or_wait(
+        &mut self,
+        shared: &Shared,
+        state: &mut State,
+        now_us: u64,
+    ) -> Result<bool, Fault> {
+        state.effects_mut().feed.check().map_err(Fault::Storage)?;
+        if self.retry_us().is_some_and(|retry_us| now_us < retry_us) {
             return Ok(false);
         }
-        match self.write_notes() {
-            Ok(()) => self.notes_wait = None,
-            Err(error) => self.wait_for_notes(&error, now_us),
+        match state.write_notes() {
+            Ok(()) => self.end_wait(),
+            Err(error) => self.count_failure(shared, state.reader(), &error, now_us),
         }
-        Ok(self.notes_wait.is_none())
+        Ok(!self.are_refused())
     }
 
     #[cold]
-    fn wait_for_notes(&mut self, error: &StorageError, now_us: u64) {
-        let wait = self.notes_wait.get_or_insert_default();
-        wait.retry_us = now_us + RETRY_US;
+    fn count_failure(&mut self, shared: &Shared, log: &Reader, error: &StorageError, now_us: u64) {
+        let wait = self.wait.get_or_insert_default();
+        wait.retry_us = Some(now_us + RETRY_US);
         wait.failures += 1;
-        // That compaction overrides the holds, and would lose other outputs in place of these.
+        // That compaction overrides the holds, and would lose other outputs in place of these notes.
         if wait.failures.is_multiple_of(FAILURES_UNTIL_COMPACTION)
             && error.is_disk_full()
-            && !self.is_log_held()
+            && !is_log_held(shared, log)
         {
-            self.shared.space.announce(SpaceNews::LogFull);
+            shared.space.announce(SpaceNews::LogFull);
         }
-        if let Some(suppressed) = self.log_limiter.allow(now_us, 0) {
-            let (node, group) = self.shared.ids();
+        if let Some(suppressed) = wait.log_limiter.allow(now_us, 0) {
+            let (node, group) = shared.ids();
             tracing::warn!(
                 node,
                 group,
@@ -82,45 +106,25 @@ impl Apply {
             );
         }
     }
+}
 
-    /// Whether a hold, within its bound, needs entries that the newest snapshot covers.
-    fn is_log_held(&self) -> bool {
-        let snapshot = self.shared.report.snapshots().index.unwrap_or(0);
-        let earliest = |bytes| self.reader.extent().back_from(snapshot, bytes);
-        let held = self.shared.subscribers.first_held(earliest);
-        held.is_some_and(|held| held < snapshot)
-    }
+/// Whether a hold, within its bound, needs entries that the newest snapshot covers.
+fn is_log_held(shared: &Shared, log: &Reader) -> bool {
+    let snapshot = shared.report.snapshots().index.unwrap_or(0);
+    let earliest = |bytes| log.extent().back_from(snapshot, bytes);
+    let held = shared.subscribers.first_held(earliest);
+    held.is_some_and(|held| held < snapshot)
+}
 
-    /// Covers the applied entries with blocks of notes.
-    pub(super) fn write_notes(&mut self) -> Result<(), StorageError> {
-        let (term, time_us) = (self.term, self.time_us);
-        let stamp_of = |index| {
-            // A state that is ahead of the log has entries without a known stamp.
-            if index == self.applied && term > 0 {
-                EntryStamp { term, time_us }.hash()
-            } else {
-                stamp_in(&self.reader, index).map_or(0, EntryStamp::hash)
-            }
-        };
-        self.effects.feed.check()?;
-        self.effects.feed.write(self.applied, stamp_of)
+/// Writes the notes for a snapshot, and logs a failure. With `flushes` the notes
+/// become durable on this thread: a state machine may make a checkpoint durable at once.
+pub(super) fn save(shared: &Shared, state: &mut State, flushes: bool) -> Result<(), StorageError> {
+    let mut saved = state.write_notes();
+    if saved.is_ok() && flushes {
+        saved = shared.flush_notes(state.effects_mut().feed.take_flush());
     }
-
-    /// Writes the notes for a snapshot. With `flushes` they become durable on this thread: a state
-    /// machine may make a checkpoint durable as soon as it gets one.
-    pub(super) fn save_notes(&mut self, flushes: bool) -> Result<(), StorageError> {
-        self.write_notes()?;
-        if flushes {
-            self.shared.flush_notes(self.effects.feed.take_flush())?;
-        }
-        Ok(())
-    }
-
-    pub(crate) fn release_memory(&mut self) {
-        self.effects.feed.release_memory();
-        self.leadership.release_memory();
-        if let Some(held) = &mut self.held_replies {
-            **held = HeldReplies::default();
-        }
-    }
+    saved.inspect_err(|error| {
+        let ((node, group), index) = (shared.ids(), state.applied());
+        tracing::warn!(node, group, index, "snapshot failed: {error}");
+    })
 }

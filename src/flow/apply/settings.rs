@@ -80,8 +80,8 @@ fn before_the_file(shared: &Shared) -> &[u8] {
 pub(crate) struct OwnSettings {
     /// The settings of the first start, if they have changed since. A log whose first entry has
     /// none was applied with them.
-    pub(super) first: Vec<u8>,
-    pub(super) change: Option<Box<Change>>,
+    first: Vec<u8>,
+    change: Option<Box<Change>>,
 }
 
 impl OwnSettings {
@@ -155,6 +155,14 @@ impl OwnSettings {
         Self { first, change }
     }
 
+    /// The settings that the log's first entry stands for.
+    pub(super) fn founding<'a>(&'a self, payload: &'a [u8]) -> &'a [u8] {
+        match payload {
+            [] => &self.first,
+            list => list,
+        }
+    }
+
     pub(super) fn deadline_us(&self) -> u64 {
         self.change
             .as_ref()
@@ -172,7 +180,7 @@ impl OwnSettings {
 
 /// Settings that are proposed one after the other, each until it is applied. One that is applied
 /// twice does no harm.
-pub(super) struct Change {
+struct Change {
     /// The next one is the last.
     commands: Vec<Vec<u8>>,
     pending: Option<Pending>,

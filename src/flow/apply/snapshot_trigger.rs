@@ -24,7 +24,7 @@ pub(crate) struct SnapshotTrigger {
     random_lead: u16,
     /// The state machine does not support snapshots.
     is_disabled: bool,
-    /// The next one is due with the next entry.
+    /// The next snapshot is due with the next entry.
     is_urgent: bool,
 }
 
@@ -81,7 +81,8 @@ impl SnapshotTrigger {
     pub(crate) fn captured(&mut self, index: Index, now_us: u64) {
         self.last = index;
         self.lead = 0;
-        (self.bytes, self.is_urgent) = (0, false);
+        self.bytes = 0;
+        self.is_urgent = false;
         self.due_us = now_us.saturating_add(self.every_us);
     }
 
@@ -91,8 +92,8 @@ impl SnapshotTrigger {
         self.is_urgent = true;
     }
 
-    /// No snapshot is due any more; callers may still request one. Returns false if it was so
-    /// before.
+    /// No snapshot is due any more; callers may still request one. Returns false if snapshots were
+    /// already disabled.
     pub(crate) fn disable(&mut self) -> bool {
         !std::mem::replace(&mut self.is_disabled, true)
     }

@@ -1,9 +1,9 @@
 //! Timers on the apply stage: the leader's apply stage proposes an entry for each timer that is due
 //! (`state_machine/timers.rs`).
 //!
-//! It proposes them in rounds, and begins the next one when all entries of the last are applied. A
-//! leader that loses its proposals has lost its leadership too, and the next one begins anew. An
-//! entry that comes too early fires nothing, and is proposed again.
+//! The stage proposes the timers in waves, and begins a wave when all entries of the last wave are
+//! applied. A leader that loses its proposals has lost its leadership too, and the next leader
+//! begins anew. An entry that comes too early fires nothing, and is proposed again.
 
 use std::io;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use std::sync::atomic::Ordering;
 use ringbuf::ManySender;
 
 use crate::error::{Fault, StateMachineFailure};
-use crate::flow::apply::{Apply, machine_fault};
+use crate::flow::apply::state::{State, machine_fault};
 use crate::flow::rings::{Proposal, ProposalKind};
 use crate::flow::shared::Shared;
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::level::Level;
 
-/// The most entries in a round. They take at most a quarter of the propose ring.
-const ROUND: usize = 1024;
+/// The most entries in a wave. A wave takes at most a quarter of the propose ring.
+const MAX_WAVE_ENTRIES: usize = 1024;
 /// The pause after the propose ring was full.
 const RETRY_US: u64 = 1_000;
 /// The pause while a member does not read the entries of timers.
@@ -36,10 +36,11 @@ pub(crate) struct TimerProposer {
     /// The state has continued from the machine's own files, without a checkpoint.
     has_lost_timers: bool,
     /// Only on a leader with timers.
-    round: Option<Box<Round>>,
+    wave: Option<Box<Wave>>,
 }
 
-struct Round {
+#[derive(Default)]
+struct Wave {
     /// Entries that were proposed and are not applied yet.
     in_flight: u32,
     due_us: u64,
@@ -47,7 +48,7 @@ struct Round {
     is_held_back: bool,
 }
 
-impl Round {
+impl Wave {
     /// Whether all members read the entries of timers.
     fn may_begin(&mut self, shared: &Shared) -> bool {
         let checked = shared.check_level(Level::TIMERS_AND_SETTINGS);
@@ -65,16 +66,69 @@ impl TimerProposer {
         Self {
             propose,
             has_lost_timers,
-            round: None,
+            wave: None,
         }
     }
 
     pub(super) fn deadline_us(&self) -> u64 {
-        self.round.as_ref().map_or(u64::MAX, |round| round.due_us)
+        self.wave.as_ref().map_or(u64::MAX, |wave| wave.due_us)
     }
 
     pub(super) fn end_leadership(&mut self) {
-        self.round = None;
+        self.wave = None;
+    }
+
+    /// Stops a node whose timers are not those of the other nodes.
+    #[cold]
+    pub(super) fn check(&self, state: &State) -> Result<(), Fault> {
+        if !self.has_lost_timers {
+            return Ok(());
+        }
+        let failure = StateMachineFailure::Error(Arc::new(io::Error::other(NOT_DURABLE)));
+        Err(machine_fault("apply", state.applied(), failure))
+    }
+
+    /// Proposes the timers that are due. Returns their number.
+    #[cold]
+    pub(super) fn propose(&mut self, shared: &Shared, state: &mut State) -> usize {
+        let applied_entries = std::mem::take(&mut state.effects_mut().timer_entries);
+        let Self { propose, wave, .. } = self;
+        if shared.machine_term().is_none() || shared.is_stopping() {
+            *wave = None;
+            return 0;
+        }
+        let (now_us, wall_us) = (shared.clock.now_us(), shared.clock.unix_us());
+        let wave = wave.get_or_insert_default();
+        wave.in_flight = wave.in_flight.saturating_sub(applied_entries);
+        wave.due_us = u64::MAX;
+        if wave.in_flight > 0 {
+            return 0;
+        }
+        let offset_us = shared.log_offset_us.load(Ordering::Relaxed);
+        let reference_us = shared.log_reference_us.load(Ordering::Relaxed);
+        let log_us = reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us);
+        let mut pause_us = u64::MAX;
+        let most = MAX_WAVE_ENTRIES.min(propose.gauge().capacity() / 4);
+        for (due_us, key) in state.effects().timers.by_time().take(most) {
+            let fill = |slot: &mut Proposal| {
+                (slot.kind, slot.token, slot.is_large) = (ProposalKind::Timer, key, false);
+                slot.inline.clear();
+            };
+            pause_us = match delay_us(due_us, state.stamp().time_us, log_us) {
+                0 if wave.in_flight == 0 && !wave.may_begin(shared) => HELD_BACK_US,
+                0 if propose.try_send(fill).is_ok() => 0,
+                0 => RETRY_US,
+                delay_us => delay_us.min(LONGEST_SLEEP_US),
+            };
+            if pause_us > 0 {
+                break;
+            }
+            wave.in_flight += 1;
+        }
+        if wave.in_flight == 0 {
+            wave.due_us = now_us.saturating_add(pause_us);
+        }
+        wave.in_flight as usize
     }
 }
 
@@ -95,67 +149,6 @@ fn delay_us(due_us: u64, applied_us: u64, reached_us: u64) -> u64 {
         0
     } else {
         due_us.saturating_sub(reached_us)
-    }
-}
-
-impl Apply {
-    /// Stops a node whose timers are not those of the others.
-    #[cold]
-    pub(super) fn check_timers(&self) -> Result<(), Fault> {
-        if !self.timer_proposer.has_lost_timers {
-            return Ok(());
-        }
-        let failure = StateMachineFailure::Error(Arc::new(io::Error::other(NOT_DURABLE)));
-        Err(machine_fault("apply", self.applied, failure))
-    }
-
-    /// Proposes the timers that are due. Returns their number.
-    #[cold]
-    pub(super) fn propose_timers(&mut self) -> usize {
-        let applied_entries = std::mem::take(&mut self.effects.timer_entries);
-        let TimerProposer { propose, round, .. } = &mut self.timer_proposer;
-        if self.shared.machine_term().is_none() || self.shared.is_stopping() {
-            *round = None;
-            return 0;
-        }
-        let (now_us, wall_us) = (self.shared.clock.now_us(), self.shared.clock.unix_us());
-        let round = round.get_or_insert_with(|| {
-            Box::new(Round {
-                in_flight: 0,
-                due_us: u64::MAX,
-                is_held_back: false,
-            })
-        });
-        round.in_flight = round.in_flight.saturating_sub(applied_entries);
-        round.due_us = u64::MAX;
-        if round.in_flight > 0 {
-            return 0;
-        }
-        let offset_us = self.shared.log_offset_us.load(Ordering::Relaxed);
-        let reference_us = self.shared.log_reference_us.load(Ordering::Relaxed);
-        let log_us = reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us);
-        let mut pause_us = u64::MAX;
-        let most = ROUND.min(propose.gauge().capacity() / 4);
-        for (due_us, key) in self.effects.timers.by_time().take(most) {
-            let fill = |slot: &mut Proposal| {
-                (slot.kind, slot.token, slot.is_large) = (ProposalKind::Timer, key, false);
-                slot.inline.clear();
-            };
-            pause_us = match delay_us(due_us, self.time_us, log_us) {
-                0 if round.in_flight == 0 && !round.may_begin(&self.shared) => HELD_BACK_US,
-                0 if propose.try_send(fill).is_ok() => 0,
-                0 => RETRY_US,
-                delay_us => delay_us.min(LONGEST_SLEEP_US),
-            };
-            if pause_us > 0 {
-                break;
-            }
-            round.in_flight += 1;
-        }
-        if round.in_flight == 0 {
-            round.due_us = now_us.saturating_add(pause_us);
-        }
-        round.in_flight as usize
     }
 }
 

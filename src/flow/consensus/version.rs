@@ -6,7 +6,7 @@
 //! checked.
 //!
 //! These rules only keep members from being stopped. The states stay equal without the rules,
-//! because each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is
+//! because each node checks the entry itself (`apply/state.rs`). An entry that raises nothing is
 //! ignored, so a new leader need not wait until it has applied its log.
 
 use storage::{Member, Membership};

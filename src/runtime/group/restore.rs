@@ -11,7 +11,7 @@
 //!
 //! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not
 //! come from this log. The apply stage makes the comparison that has to wait for the entry
-//! (`flow/apply/history.rs`).
+//! (`flow/apply/state.rs`).
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -22,8 +22,8 @@ use storage::{Dir, Log, Membership, Reader, Recovered, SnapshotMeta, StorageErro
 use crate::config::Config;
 use crate::entry::{KIND_COMMAND, KIND_VERSION};
 use crate::error::{StartError, StateMachineError, StateMachineFailure};
-use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
+use crate::flow::apply::state::stamp_in;
 use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
 use crate::flow::context::{StartState, replaces_lost_directory};
