@@ -24,7 +24,7 @@
 
 use std::sync::Arc;
 
-use crate::raft::{Core, Role};
+use crate::raft::{Core, Id, Role};
 
 /// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
 /// so may the timer or the flush that precedes it.
@@ -52,14 +52,14 @@ impl Core {
     }
 
     /// The lag of a peer's host, if any host lags and this one is alive.
-    pub(super) fn lag_of(&self, id: u64) -> Option<u64> {
+    pub(super) fn lag_of(&self, id: Id) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
-        let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
+        let at = peers.binary_search_by_key(&id.0, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
-    pub(super) fn has_slow_host(&self, id: u64) -> bool {
-        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id))
+    pub(super) fn has_slow_host(&self, id: Id) -> bool {
+        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id.0))
     }
 
     /// How much longer than usual a message may take, from a peer with this lag.
@@ -94,8 +94,8 @@ impl Core {
     }
 
     /// How much longer than usual a message of the peer may take.
-    fn allowance_us(&self, id: u64) -> u64 {
-        let is_excused = |lag_us: &u64| self.role == Role::Leader || !self.lags_alone(*lag_us);
+    fn allowance_us(&self, id: Id) -> u64 {
+        let is_excused = |lag_us: &u64| self.is_leader() || !self.lags_alone(*lag_us);
         let lag_us = self.lag_of(id).filter(is_excused);
         lag_us.map_or(0, |lag_us| self.allow_for(lag_us))
     }
@@ -112,31 +112,34 @@ impl Core {
     }
 
     /// How long a peer counts as heard after its last message.
-    pub(super) fn timeout_of(&self, id: u64) -> u64 {
+    pub(super) fn timeout_of(&self, id: Id) -> u64 {
         self.config.election_timeout_us + self.allowance_us(id)
     }
 
     /// Whether lag explains why the election timer has expired.
     pub(super) fn is_late_by_lag(&self) -> bool {
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
         // If all live voters have answered, the vote is split, and no message is late.
-        let is_awaited = |id: &u64| {
-            self.role != Role::Candidate
+        let is_awaited = |id: &Id| {
+            self.role() != Role::Candidate
                 || self.memberships.current().is_voter(*id)
-                    && self.votes.iter().all(|vote| vote.0 != *id)
+                    && self
+                        .role
+                        .votes()
+                        .is_some_and(|votes| votes.of(*id).is_none())
         };
         let awaited = self.peers.iter().map(|peer| peer.id).filter(is_awaited);
         let allowance_us = awaited.map(|id| self.allowance_us(id)).max().unwrap_or(0);
         let is_open = |due_us| self.now_us < due_us + allowance_us;
-        allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
+        allowance_us > 0 && self.timer.outcome_due_us().is_some_and(is_open)
     }
 
     /// Postpones the election only briefly: the allowance ends as soon as a host falls silent.
     pub(super) fn postpone_election(&mut self) {
         let fifth = self.config.election_timeout_us.div_ceil(5);
-        self.election_due_us = self.now_us + fifth + self.rng.below(fifth);
+        self.set_election_timer(self.now_us + fifth, fifth);
     }
 
     /// Whether a peer gets the periodic heartbeat or offer that is due now; notes it if so.

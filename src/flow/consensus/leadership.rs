@@ -1,19 +1,17 @@
-//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The
-//! core does it (`raft/leader_transfer.rs`).
+//! Starts a leadership transfer on a caller's request, and before this node shuts down. The core
+//! runs the transfer (`raft/leader_transfer.rs`).
 //!
-//! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in
-//! order.
+//! Meanwhile proposals wait in the ring. Once the new leader is known, the proposals are forwarded
+//! in order.
 //!
-//! A node that shuts down without a way to a quorum is *cut off*. It transfers nothing, and the
-//! apply stage fails the requests that the committed entries do not answer.
-
-use ringbuf::Take;
+//! A node that shuts down without a way to a quorum is *cut off*. Such a node transfers nothing,
+//! and the apply stage fails the requests that the committed entries do not answer.
 
 use crate::error::TransferError;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
-use crate::raft::TransferRefused;
+use crate::raft::{Id, TransferRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
@@ -32,34 +30,25 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Engine {
-    /// Takes the request to transfer the leadership, unless other proposals were gathered before
-    /// it: then it waits for the next turn.
-    pub(super) fn transfer_leadership(
-        &mut self,
-        now_us: u64,
-        slot: &Proposal,
-        by_request: bool,
-    ) -> Take {
-        if !self.batch.is_empty() || !self.forwards.is_empty() {
-            return Take::Stop;
-        }
+    /// Takes the request to transfer the leadership.
+    pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal, by_request: bool) {
         let to = self.with_payload(slot, |bytes| bytes.try_into().map(u64::from_le_bytes));
         let to = to.expect("this process has encoded it");
-        let to = Some(NodeId(to as u32)).filter(|to| to.0 > 0);
+        let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
         let token = Token(slot.token);
         if self.core.is_leader() && to == Some(self.shared.id) {
             self.core.keep_leadership(); // It leads already.
             self.publish_role();
             self.answer_transfer(token, Ok(self.shared.id));
-            return Take::Taken;
+            return;
         }
         self.finish_transfer(); // Of an earlier request.
-        if let Some(id) = self.core.stalled_successor(to.map(|to| to.0.into())) {
-            let node = NodeId(id as u32);
+        if let Some(id) = self.core.stalled_successor(to.map(Id::from)) {
+            let node = id.node_id();
             self.answer_transfer(token, Err(TransferError::Stalled { node }));
-            return Take::Taken;
+            return;
         }
-        match self.core.transfer(now_us, to.map(|to| to.0.into())) {
+        match self.core.transfer(now_us, to.map(Id::from)) {
             Ok(()) => {
                 if by_request {
                     self.core.mark_transfer_as_requested();
@@ -72,13 +61,12 @@ impl Engine {
             }
             Err(refused) => self.answer_transfer(token, Err(self.why_not(refused, to))),
         }
-        Take::Taken
     }
 
     fn why_not(&self, refused: TransferRefused, to: Option<NodeId>) -> TransferError {
         match refused {
             TransferRefused::NotLeader => TransferError::NotLeader {
-                leader: self.core.leader().map(|leader| NodeId(leader as u32)),
+                leader: self.core.leader().map(Id::node_id),
             },
             TransferRefused::InProgress => TransferError::InProgress,
             TransferRefused::NotVoter => TransferError::NotVoter {
@@ -94,7 +82,7 @@ impl Engine {
             return;
         };
         let outcome = match self.core.leader() {
-            Some(leader) if self.core.term() > term => Ok(NodeId(leader as u32)),
+            Some(leader) if self.core.term() > term => Ok(leader.node_id()),
             Some(_) if self.core.is_leader() && !self.core.is_transferring() => {
                 Err(TransferError::NotElected)
             }
@@ -131,7 +119,7 @@ impl Engine {
         if !leads || self.leadership.attempts == ATTEMPTS {
             return 0;
         }
-        if self.life_cycle.holds_proposals() {
+        if self.life_cycle.defers_proposals() {
             return 0; // They are appended when the seats are committed.
         }
         match self.core.transfer(now_us, None) {
@@ -150,14 +138,14 @@ impl Engine {
     /// Whether this node is connected to a leader or to a quorum, or is about to continue alone.
     fn can_learn_of_commits(&self) -> bool {
         let (own, members) = (self.life_cycle.own().id, self.core.membership().1);
-        let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id));
-        let is_reachable = |id| u64::from(id == own || self.met.is_up(id));
+        let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id.0));
+        let is_reachable = |Id(id)| u64::from(id == own || self.met.is_up(id));
         let has_quorum = !members.voters.is_empty() && members.quorum_index(is_reachable) > 0;
         (has_leader || has_quorum) && !self.is_out() || self.life_cycle.departure().is_some()
     }
 
     /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
-    /// then. It does not wait for later ones: under load, a follower always has some in flight.
+    /// then. Later entries do not count: under load, a follower always has some in flight.
     pub(super) fn has_left(&mut self) -> bool {
         if self.is_leaving() && !self.shared.is_cut_off() {
             self.leadership.final_write = None;

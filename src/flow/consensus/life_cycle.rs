@@ -1,5 +1,5 @@
-//! Drives the controller of the life cycle (`life_cycle/controller`): gives it events and facts,
-//! publishes its flags, and carries out its actions.
+//! Drives the controller of the life cycle (`life_cycle/controller`): passes events and facts in,
+//! publishes the flags, and carries out the actions.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::flow::life_cycle::controller::{
 use crate::flow::members::{Own, ids_of, open_seats};
 use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
+use crate::raft::Id;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::level::Level;
@@ -61,7 +62,7 @@ impl Engine {
         call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T,
     ) -> T {
         let (core, shared) = (&self.core, &self.shared);
-        let is_in_force = core.membership().1.has(self.life_cycle.own().id);
+        let is_in_force = core.membership().1.has(Id(self.life_cycle.own().id));
         let facts = Facts {
             ids: shared.ids(),
             timeouts: Timeouts {
@@ -72,7 +73,7 @@ impl Engine {
             members: self.membership(),
             last_index: core.last_index(),
             commit: core.commit(),
-            leader: core.leader(),
+            leader: core.leader().map(|id| id.0),
             leads: core.is_leader(),
             votes: core.votes(),
             is_member: is_in_force && !core.is_excluded() && !shared.is_removed(),
@@ -82,18 +83,18 @@ impl Engine {
             met: &self.met,
             levels: &shared.levels,
             published: &shared.life_cycle,
-            has_caught_up: &|id| core.has_caught_up(id),
-            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == id),
+            has_caught_up: &|id| core.has_caught_up(Id(id)),
+            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == Id(id)),
             is_refused: &|id| {
                 let shown = shared.report.refusals.shown(shared.clock.now_us());
                 shown.iter().any(|one| u64::from(one.peer.0) == id)
             },
         };
-        let held_commit = self.life_cycle.holds_commit();
+        let deferred_commit = self.life_cycle.defers_commit();
         let result = call(&mut self.life_cycle, &facts);
-        // First the flags: the apply stage reads them when it gets entries.
+        // The flags come first, because the apply stage reads them with the entries.
         self.publish_flags();
-        if held_commit && !self.life_cycle.holds_commit() {
+        if deferred_commit && !self.life_cycle.defers_commit() {
             self.publish_commit();
         }
         result
@@ -135,7 +136,7 @@ impl Engine {
                 changed.err().map(Outcome::ChangeImpossible)
             }
             Some(Action::TransferLeadership { to }) => {
-                let has_begun = self.core.transfer(now_us, Some(to)).is_ok();
+                let has_begun = self.core.transfer(now_us, Some(Id(to))).is_ok();
                 self.act(now_us, None);
                 has_begun.then_some(Outcome::TransferBegun)
             }
@@ -160,7 +161,6 @@ impl Engine {
             let (node, group) = self.shared.ids();
             tracing::info!(node, group, "{}", advice::open_seats(&open.join(", ")));
         }
-        self.batch.clear();
         self.append_membership(now_us, seats, Token(0));
     }
 
@@ -175,7 +175,6 @@ impl Engine {
         let (node, group) = self.shared.ids();
         let target = Membership::new(0, public_index(&self.membership()), members);
         let target = target.map_err(|error| error.to_string())?;
-        self.batch.clear();
         match self.begin_change(now_us, Token(0), &target, author) {
             Ok(()) => tracing::info!(
                 node,

@@ -5,9 +5,9 @@
 //! earlier program. A node that announces a version also reads its entry, so no format level is
 //! checked.
 //!
-//! These rules only keep members from being stopped. The states stay equal without them, because
-//! each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is ignored,
-//! so a new leader need not wait until it has applied its log.
+//! These rules only keep members from being stopped. The states stay equal without the rules,
+//! because each node checks the entry itself (`apply/state.rs`). An entry that raises nothing is
+//! ignored, so a new leader need not wait until it has applied its log.
 
 use storage::{Member, Membership};
 
@@ -16,7 +16,6 @@ use crate::error::ChangeError;
 use crate::flow::consensus::Engine;
 use crate::types::NodeId;
 
-/// A leader's versions. Both are 0 on other nodes.
 #[derive(Debug, Default)]
 pub(super) struct LeaderVersions {
     /// The version that all members have announced.
@@ -30,15 +29,14 @@ impl Engine {
     pub(super) fn follow_versions(&mut self) {
         let own = &self.shared.versions;
         if !self.core.is_leader() {
-            self.versions = LeaderVersions::default();
             own.set_lacking(None);
             return;
         }
         let members = self.membership();
         let announced = members.members().iter().filter_map(|member| {
             // A member that has never run is in no quorum, so the group loses nothing if it stops.
-            let holds_back = !self.shared.levels.has_never_run(&members, member);
-            let assumed = holds_back.then_some(0);
+            let is_awaited = !self.shared.levels.has_never_run(&members, member);
+            let assumed = is_awaited.then_some(0);
             Some((self.announced_version(member.id).or(assumed)?, member.id))
         });
         // A leader that has removed itself is not among the members.
@@ -47,37 +45,36 @@ impl Engine {
         let newest = announced
             .map(|(version, _)| version)
             .fold(own.newest, u16::max);
-        own.set_lacking((common < newest).then_some((NodeId(member as u32), newest)));
+        own.set_lacking((common < newest).then_some((NodeId::from_wide(member), newest)));
         let in_log = self.version_in_log();
-        self.versions = LeaderVersions { common, in_log };
+        if let Some(leader) = &mut self.leader {
+            leader.versions = LeaderVersions { common, in_log };
+        }
     }
 
     /// Whether this leader has to append a version, and can do so now.
     #[inline]
     pub(super) fn can_raise_version(&mut self) -> bool {
-        self.versions.in_log < self.versions.common
-            && self.may_pace()
+        (self.leader.as_ref()).is_some_and(|it| it.versions.in_log < it.versions.common)
+            && self.keeps_leading()
             && !self.life_cycle.flags().is_tentative
-            && !self.holds_proposals()
-            && self.has_bulk_room()
+            && !self.defers_proposals()
+            && self.senders.has_bulk_room()
     }
 
     #[cold]
     pub(super) fn raise_version(&mut self, now_us: u64) {
-        let version = self.versions.common;
-        self.versions.in_log = version;
+        let versions = &mut self.leader.as_mut().expect("this node leads").versions;
+        let version = versions.common;
+        versions.in_log = version;
         if self.core.is_quiescent() {
             self.wake(now_us);
         }
-        let time_us = self.stamp(now_us);
-        let mut writer = self.writer(time_us, self.shared.origin);
-        let index = writer.next_index();
-        self.batch.clear();
-        writer.push(&mut self.batch, KIND_VERSION, 0, &version.to_le_bytes());
-        self.append(now_us, index, writer);
+        self.append_entry(now_us, KIND_VERSION, &version.to_le_bytes());
     }
 
-    /// Refuses a new member or voter that is known to lack the version in the log: it would stop.
+    /// Refuses a new member or voter that is known to lack the version in the log, and so would
+    /// stop.
     pub(super) fn check_versions(&self, target: &Membership) -> Result<(), ChangeError> {
         let (before, version) = (self.membership(), self.version_in_log());
         let is_refused = |member: &&Member| {
@@ -91,12 +88,13 @@ impl Engine {
         let Some(refused) = target.members().iter().find(is_refused) else {
             return Ok(());
         };
-        let node = NodeId(refused.id as u32);
+        let node = NodeId::from_wide(refused.id);
         Err(ChangeError::TooOld { node, version })
     }
 
     fn version_in_log(&self) -> u16 {
-        self.versions.in_log.max(self.shared.versions.in_force())
+        let in_log = self.leader.as_ref().map_or(0, |it| it.versions.in_log);
+        in_log.max(self.shared.versions.in_force())
     }
 
     /// `None`: the node is not connected.

@@ -47,8 +47,9 @@ use std::path::Path;
 
 use super::cluster::{Cluster, Envelope, Members, config};
 use crate::raft::Membership;
+use crate::raft::tests::ids;
 
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/raft/testdata");
+const DATA: &str = "src/raft/testdata";
 
 #[derive(Default)]
 struct Script {
@@ -137,9 +138,9 @@ impl Script {
         config.lease_us = words.get("lease").map(|ms| 1000 * ms);
         config.quiesce_after_us = words.get("rest").map_or(u64::MAX, |ms| 1000 * ms);
         let membership = Membership {
-            voters: (1..=words.number(0)).collect(),
-            outgoing: words.list("outgoing"),
-            learners: words.list("learners"),
+            voters: ids(1..=words.number(0)),
+            outgoing: ids(words.list("outgoing")),
+            learners: ids(words.list("learners")),
             ..Membership::default()
         };
         self.cluster = Some(Cluster::new(membership, &words.list("joining"), config));
@@ -199,9 +200,9 @@ impl Script {
             }
             "change" => {
                 let target = Membership {
-                    voters: words.list("voters"),
+                    voters: ids(words.list("voters")),
                     outgoing: Vec::new(),
-                    learners: words.list("learners"),
+                    learners: ids(words.list("learners")),
                     ..Membership::default()
                 };
                 let id = words.number(0);
@@ -376,20 +377,22 @@ fn status(cluster: &mut Cluster, id: u64) {
         "{id} {} term={} vote={} leader={} commit={} last={}",
         core.role(),
         core.term(),
-        none(core.vote),
-        none(core.leader()),
-        core.commit,
+        none(core.vote().map(|id| id.0)),
+        none(core.leader().map(|id| id.0)),
+        core.commit(),
         core.last_index()
     );
     if core.is_leader() {
         for peer in &core.peers {
-            let (sent, bytes) = (peer.window.messages(), peer.window.bytes());
+            let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let _ = write!(
                 line,
                 " | {} matched={} next={}",
-                peer.id, peer.matched, peer.next
+                peer.id,
+                peer.matched(),
+                peer.next()
             );
-            let _ = write!(line, " {:?} in flight {sent}, {bytes} bytes", peer.mode);
+            let _ = write!(line, " {:?} in flight {sent}, {bytes} bytes", peer.mode());
         }
     }
     if core.is_quiescent() {
@@ -443,7 +446,10 @@ fn replay(text: &str) -> String {
 #[test]
 fn scenarios_happen_as_recorded() {
     let update = std::env::var_os("UPDATE").is_some();
-    let mut files: Vec<_> = std::fs::read_dir(Path::new(DATA))
+    // The package is the library, or `tests/core` below the library.
+    let roots = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let folder = roots.map(|root| root.join(DATA)).find(|it| it.is_dir());
+    let mut files: Vec<_> = std::fs::read_dir(folder.expect("the folder of the scripts"))
         .expect("the directory of the scenarios")
         .map(|entry| entry.expect("a directory entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::{Cluster, Envelope, config};
 use crate::raft::lag::MAX_ALLOWED_TIMEOUTS;
-use crate::raft::{Core, CoreConfig, Lags, Membership, Message, Sample};
+use crate::raft::{Core, CoreConfig, Id, Lags, Membership, Message, Sample};
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -24,7 +24,7 @@ struct Lagging {
 impl Lagging {
     fn new(config: CoreConfig, round_ms: [u64; 3]) -> Self {
         let membership = Membership {
-            voters: IDS.into(),
+            voters: IDS.map(Id).into(),
             ..Membership::default()
         };
         let mut group = Self {
@@ -117,7 +117,10 @@ impl Lagging {
                 };
                 core.check_fitness(now_us, sample);
                 if let Some((leader, delays)) = core.due_report() {
-                    cluster.input(leader).0.peer_delays(now_us, id, delays);
+                    cluster
+                        .input(leader.0)
+                        .0
+                        .peer_delays(now_us, Id(id), delays);
                 }
             }
         }
@@ -288,7 +291,9 @@ fn an_election_that_has_failed_is_repeated_without_an_allowance() {
             group.cluster.peer_down(id, 1);
             group.cluster.campaign(id);
             if is_split {
-                group.cluster.call(id, |core, _, _| core.become_candidate());
+                group
+                    .cluster
+                    .call(id, |core, _, _| core.become_candidate(None));
             } else {
                 group.run(5); // Node 3 ignores the first request.
             }
@@ -351,7 +356,11 @@ fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
         );
         group.run(TIMEOUT_MS + 6 * round);
         let leader = group.core(leads(&group).expect("the successor stays"));
-        assert_eq!(leader.stalled_successor(Some(1)), Some(1), "{round_ms:?}");
+        assert_eq!(
+            leader.stalled_successor(Some(Id(1))),
+            Some(Id(1)),
+            "{round_ms:?}"
+        );
     }
 }
 
@@ -364,7 +373,7 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
         slow: vec![2],
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
-    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(id));
+    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(Id(id)));
     assert_eq!(is_fit, [false, true]);
 }
 

@@ -8,11 +8,11 @@
 //!   lease, at any moment.
 //! - The limits of messages and windows are kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Cluster;
 use super::node::{Entry, Log, Node, spans_of};
-use crate::raft::{Append, Message, Outcome};
+use crate::raft::{Append, Id, Message, Outcome};
 
 /// The past events that the invariants refer to.
 #[derive(Debug, Default)]
@@ -21,6 +21,8 @@ pub(crate) struct History {
     leaders: BTreeMap<u64, (u64, Log)>,
     /// The vote that a node sent in a term: `(node, term)` → candidate.
     votes: BTreeMap<(u64, u64), u64>,
+    /// The candidates, each with the term, whose leader has asked for the election.
+    transfers: BTreeSet<(u64, u64)>,
     /// The entry at an index and a term, on any node.
     entries: BTreeMap<(u64, u64), Entry>,
     max_entry_bytes: u64,
@@ -38,7 +40,7 @@ impl Cluster {
         let is_complete = node.log.chain(last) == self.committed.chain(last);
         assert!(is_complete, "leader {id} lacks entries up to {last}");
         assert_eq!(node.disk.term, term, "the durable term of leader {id}");
-        let is_asked = node.core().asked_to_lead.is_some_and(|it| it.0 == term);
+        let is_asked = self.history.transfers.contains(&(id, term));
         self.count("transfers", is_asked);
         self.count("elections", true);
     }
@@ -82,7 +84,7 @@ impl Cluster {
         assert!(index <= log.last(), "{id} commits {index}, beyond its log");
         if self.has_led(id, term) {
             assert_eq!(log.term(index), term, "{id} commits an earlier term");
-            let holds = |peer| u64::from(self.node(peer).has_durable(log, index));
+            let holds = |peer: Id| u64::from(self.node(peer.0).has_durable(log, index));
             let on_quorum = self.membership_of(id).1.quorum_index(holds) == 1;
             assert!(on_quorum, "{id} commits {index} without a durable quorum");
         } else {
@@ -104,8 +106,8 @@ impl Cluster {
     pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();
         let (_, members) = self.membership_after(&self.committed);
-        let has = |id: &&u64| self.node(**id).has_durable(&self.committed, last);
-        let has_majority = |voters: &[u64]| 2 * voters.iter().filter(has).count() > voters.len();
+        let has = |id: &&Id| self.node(id.0).has_durable(&self.committed, last);
+        let has_majority = |voters: &[Id]| 2 * voters.iter().filter(has).count() > voters.len();
         let is_durable = has_majority(&members.voters) || has_majority(&members.outgoing);
         assert!(is_durable, "{last} is on no majority of {members:?}");
     }
@@ -148,9 +150,12 @@ impl Cluster {
         assert!(!is_early, "{from} sends {message}, durable term {durable}");
         let leads = self.has_led(from, term) && term == node.core().term();
         match *message {
-            Message::Vote { pre, .. } => {
-                let possible = self.memberships_since(from, node.commit);
-                let votes = possible.iter().any(|(_, one)| one.is_voter(from));
+            Message::Vote { pre, transfer, .. } => {
+                self.history
+                    .transfers
+                    .extend(transfer.map(|_| (from, term)));
+                let possible = self.memberships_since(from, self.node(from).commit);
+                let votes = possible.iter().any(|(_, one)| one.is_voter(Id(from)));
                 assert!(votes, "{from} does not vote, but campaigns");
                 if !pre {
                     self.on_vote(from, term, from);
@@ -245,14 +250,14 @@ impl Cluster {
         assert!(is_close, "{id} counts {counted} open bytes, not {open}");
         let is_latest = history.leaders.keys().next_back() == Some(&core.term());
         for peer in &core.peers {
-            let (sent, bytes) = (peer.window.messages(), peer.window.bytes());
+            let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let is_one_entry = sent <= 1 && bytes <= history.max_entry_bytes;
             let fits = bytes <= config.max_inflight_bytes || is_one_entry;
             assert!(fits && sent <= config.max_inflight_messages, "{peer:?}");
-            assert!(peer.matched < peer.next, "{peer:?}");
-            assert!(peer.next <= log.last() + 1, "{peer:?}");
+            assert!(peer.matched() < peer.next(), "{peer:?}");
+            assert!(peer.next() <= log.last() + 1, "{peer:?}");
             // Entries that the latest leader counts as matched are not truncated.
-            let has = peer.matched == 0 || self.has_acknowledged(peer.id, log, peer.matched);
+            let has = peer.matched() == 0 || self.has_acknowledged(peer.id.0, log, peer.matched());
             assert!(has || !is_latest, "{id} counts too much of {peer:?}");
         }
     }
