@@ -307,7 +307,7 @@ impl<T: HasGroup> Builder<T> {
 
     /// Enables lease reads: answers [`Consistency::Lease`](crate::Consistency::Lease) from a leader
     /// lease while this node leads, and grants leases to other leaders. Default: `None`, such reads
-    /// are confirmed by a ReadIndex round.
+    /// need a confirmation by a quorum (ReadIndex).
     ///
     /// The price: a voter that has granted a lease votes for no other node for one election
     /// timeout, so a crashed leader is not replaced sooner. A node does not vote for one election
@@ -324,7 +324,7 @@ impl<T: HasGroup> Builder<T> {
     /// heartbeats, and its threads do not poll it. The nodes still notice at once that another one
     /// is gone, because each [`Host`](crate::Host) sends the others one heartbeat for all of its
     /// groups. Any request wakes the group, and is answered as fast as usual. Only a lease read
-    /// takes a ReadIndex round then. Default: 5 s. `None`: never.
+    /// needs a confirmation then. Default: 5 s. `None`: never.
     #[doc(alias("quiesce", "hibernate", "quiescence"))]
     pub fn rest_after(mut self, value: impl Into<Option<Duration>>) -> Self {
         self.config.group.rest_after = value.into();

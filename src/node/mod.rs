@@ -58,19 +58,21 @@ use crate::wire::level::Level;
 #[non_exhaustive]
 pub enum Consistency {
     /// A ReadIndex read: sees every write that any node acknowledged before the read began. The
-    /// leader confirms its leadership with one round to a quorum, shared by all reads that wait;
-    /// other nodes ask the leader, and answer from their own state (follower reads).
+    /// leader confirms its leadership by one exchange with a quorum (a *confirmation*), shared by
+    /// all reads that wait; other nodes ask the leader, and answer from their own state (follower
+    /// reads).
     #[doc(alias("read_index", "follower_read"))]
     Linearizable,
-    /// A lease read: like [`Linearizable`](Consistency::Linearizable), but without the round while
-    /// this node leads and holds a lease ([`Builder::lease`](crate::Builder::lease)). The guarantee
-    /// then assumes that no clock drifts more than configured there. Without a lease, the read
-    /// takes the round.
+    /// A lease read: like [`Linearizable`](Consistency::Linearizable), but without the confirmation
+    /// while this node leads and has a lease ([`Builder::lease`](crate::Builder::lease)). The
+    /// guarantee then assumes that no clock drifts more than configured there. Without a lease, the
+    /// read takes the confirmation.
     Lease,
     /// Every write that any node acknowledged more than `max_age` before the read began, except
-    /// those in the last `max_lag` entries before that time. The read takes no round if this node
-    /// learned the commit index from one within `max_age`; later reads share the result of a round.
-    /// So one round per `max_age` serves any number of reads, on any node.
+    /// those in the last `max_lag` entries before that time. The read takes no confirmation if this
+    /// node learned the commit index from a confirmation within `max_age`; later reads share the
+    /// result of a confirmation. So one confirmation per `max_age` serves any number of reads, on
+    /// any node.
     BoundedStaleness {
         /// The longest time by which the state may be out of date, by this node's clock.
         max_age: Duration,
@@ -81,8 +83,8 @@ pub enum Consistency {
     /// The state that this node has applied, of unknown age.
     Stale,
     /// Like [`Linearizable`](Consistency::Linearizable), but the query becomes an entry in the log:
-    /// the read costs a write instead of a round, and is ordered after the commands that this
-    /// thread proposed on this node before.
+    /// the read costs a write instead of a confirmation, and is ordered after the commands that
+    /// this thread proposed on this node before.
     /// [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) limits the length of the
     /// query.
     Log,
@@ -425,7 +427,7 @@ impl Node {
 
     /// A read barrier: completes when this node has applied everything that any node had
     /// acknowledged before the call: it has caught up, and reads with [`Consistency::Stale`] see at
-    /// least that. Costs a ReadIndex round like a linearizable read, and asks the state machine
+    /// least that. Costs a confirmation like a linearizable read, and asks the state machine
     /// nothing. The reply is like that of [`until_applied`](Node::until_applied).
     ///
     /// # Errors
@@ -641,9 +643,10 @@ impl Node {
         shared.wake_all();
     }
 
-    /// Returns the age and the index of the last ReadIndex round that a majority has confirmed.
-    /// That long ago, nothing beyond the index was committed, and no later leader was elected. So a
-    /// node that has [`applied`](Node::applied) the index is behind by that age at most.
+    /// Returns the age and the index of the last confirmation (ReadIndex) that a majority has
+    /// answered. That long ago, nothing beyond the index was committed, and no later leader was
+    /// elected. So a node that has [`applied`](Node::applied) the index is behind by that age at
+    /// most.
     ///
     /// Takes no lock. The age grows also while the node's threads hang.
     pub fn commit_bound(&self) -> Option<(Duration, Index)> {
@@ -653,9 +656,9 @@ impl Node {
         Some((Duration::from_micros(age_us), index))
     }
 
-    /// Begins a round that renews [`commit_bound`](Node::commit_bound), and wakes a quiescent
-    /// group. Unlike a read, it works while commands take all room for requests. The round may fail
-    /// without notice, so repeat the call while the bound is too old.
+    /// Begins a confirmation that renews [`commit_bound`](Node::commit_bound), and wakes a
+    /// quiescent group. Unlike a read, it works while commands take all room for requests. The
+    /// confirmation may fail without notice, so repeat the call while the bound is too old.
     pub fn renew_commit_bound(&self) {
         let _ = self.inner.ingress.read.try_send(|slot| {
             slot.level = ReadLevel::Confirmation;

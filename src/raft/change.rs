@@ -1,34 +1,36 @@
 //! Membership changes, by the leader (thesis §4.2.1, §4.3). One change at a time:
 //!
 //! 1. A new node becomes a learner: one entry, since no quorum changes.
-//! 2. It catches up. [`Core::plan_change`] lets it vote only when it has.
-//! 3. A change of voters begins with a joint membership, which needs a majority of the voters
-//!    before and one of those after. So it begins only when the latter can commit.
-//! 4. When that is committed, the current leader appends the final membership.
+//! 2. The learner catches up. [`Core::plan_change`] lets only a learner vote that has caught up.
+//! 3. A change of voters begins with a joint membership, which needs a majority of the old voters
+//!    and a majority of the new voters. So the change begins only when the new voters can commit.
+//! 4. When the joint membership is committed, the current leader appends the final membership.
 //!
-//! The core names the membership that is due ([`Core::due_membership`]), and the caller appends it:
-//! only the caller knows the addresses that the entry holds besides.
+//! The core names the membership that is due ([`Core::due_membership`]), and the caller appends the
+//! entry: only the caller knows the members' addresses.
 //!
 //! # Taking a change back
 //!
 //! If the new voters are silent, nothing can be committed. So a leader that hears no majority of
-//! them for an election timeout takes the change back: it appends the outgoing voters again as the
-//! sole set (`testdata/change_taken_back.txt`). Then three memberships may be in force on different
-//! nodes: the outgoing voters, the joint membership, the outgoing voters again. A majority of the
-//! outgoing voters is needed in all three, so two leaders of one term remain impossible.
+//! the new voters for an election timeout takes the change back, and appends the outgoing voters
+//! again as the sole set (`testdata/change_taken_back.txt`). Then three memberships may be in force
+//! on different nodes: the outgoing voters, the joint membership, the outgoing voters again. A
+//! majority of the outgoing voters is needed in all three, so two leaders of one term remain
+//! impossible.
 //!
 //! An operator can ask for the same before that time ([`Core::take_back_change`]).
 //!
-//! Only the leader that appended the joint membership may do that, while it is uncommitted. With a
-//! joint membership of an earlier term it cannot know whether an earlier leader had committed it
-//! and appended the final one, with which the new voters could elect a leader among themselves
+//! Only the leader that appended the joint membership may take the change back, while that
+//! membership is uncommitted. With a joint membership of an earlier term, the leader cannot know
+//! whether a predecessor had committed the joint membership and appended the final membership, with
+//! which the new voters could elect a leader among themselves
 //! (`testdata/change_of_an_earlier_term_stays.txt`).
 //!
 //! # A leader that removes itself
 //!
-//! It leads until the final membership is committed, without counting itself, and then transfers
-//! its leadership (`testdata/leader_removed.txt`). Followers that learn of this commit do not wait
-//! for their full election timeout either.
+//! The leader leads until the final membership is committed, without counting itself, and then
+//! transfers its leadership (`testdata/leader_removed.txt`). Followers that learn of this commit do
+//! not wait for their full election timeout either.
 
 use crate::raft::quorum::contains_all;
 use crate::raft::trace::Step;
@@ -41,25 +43,27 @@ pub(crate) enum ChangeRefused {
     /// Another change or a transfer is in progress, or the leader does not know yet what its
     /// predecessors have committed.
     InProgress,
-    /// The membership in force is that of entry `index`, and the caller expected another one.
+    /// The membership in force is that of entry `index`, and the caller expected another
+    /// membership.
     Unexpected {
         index: u64,
     },
     /// Nobody would vote.
     NoVoter,
     /// This node must be a learner, and have caught up, before it votes. Or the new voters cannot
-    /// commit without it, and it lags.
+    /// commit without the node, which lags.
     NotCaughtUp {
         id: Id,
     },
-    /// No change of the voters is in progress that this leader has begun, or it is committed.
+    /// No change of the voters is in progress that this leader has begun, or the change is
+    /// committed.
     NothingToTakeBack,
 }
 
 impl Core {
-    /// The membership to append now in order to reach `target`, which is not joint: itself if the
-    /// voters stay the same, otherwise the joint membership that leads to it. `expected`: the index
-    /// of the membership that the caller has changed.
+    /// The membership to append now in order to reach `target`, which is not joint: `target` itself
+    /// if the voters stay the same, otherwise the joint membership that leads there. `expected`:
+    /// the index of the membership that the caller has changed.
     pub(crate) fn plan_change(
         &mut self,
         now_us: u64,
@@ -105,7 +109,8 @@ impl Core {
         Ok(next)
     }
 
-    /// The membership that this leader must append now, to finish a change or to take it back.
+    /// The membership that this leader must append now, to finish a change or to take a change
+    /// back.
     pub(crate) fn due_membership(&self) -> Option<Membership> {
         let (index, current) = self.membership();
         if !self.is_leader() || !current.is_joint() {
@@ -128,7 +133,7 @@ impl Core {
         }
     }
 
-    /// As a leader: the membership to which it may return from the joint one that it has appended.
+    /// As a leader: the membership to return to from a joint membership of the leader's own term.
     pub(super) fn before_change(&self) -> Option<Membership> {
         let (index, current) = self.membership();
         let may_return = current.is_joint() && self.commit() < index && self.term_start() <= index;
@@ -159,14 +164,14 @@ impl Core {
         }
     }
 
-    /// Whether this node does not vote any more, and that is committed.
+    /// Whether this node does not vote any more, by a committed membership.
     pub(super) fn is_removed(&self) -> bool {
         let (index, current) = self.membership();
         self.commit() >= index && !current.is_voter(self.id())
     }
 
-    /// As a leader that does not vote any more: lets another node lead, once everybody else can
-    /// know that.
+    /// As a leader that does not vote any more: lets another node lead, once all members can know
+    /// of the removal.
     pub(super) fn step_down_if_removed(&mut self) {
         let is_due = self.is_removed() && self.has_committed_in_term() && !self.is_transferring();
         if self.is_leader() && is_due && self.transfer(self.now_us, None).is_err() {

@@ -1,8 +1,8 @@
 //! The commit rule (thesis §3.6.2, figure 3.7).
 //!
-//! An entry is committed when a quorum holds it durably *and* it is of the leader's own term.
-//! Entries before it are committed with it. `testdata/figure_8.txt` shows why counting is not
-//! enough for an entry of an earlier term.
+//! An entry is committed when a quorum has the entry durably *and* the entry is of the leader's own
+//! term. All earlier entries are committed at the same time. `testdata/figure_8.txt` shows why
+//! counting is not enough for an entry of an earlier term.
 //!
 //! The leader's disk is one voter among the others (§10.2.1): an entry can be committed before the
 //! leader's own flush.
@@ -164,12 +164,12 @@ impl Core {
             self.commit.own_bytes += bytes;
         }
         self.outputs.push_back(Output::Commit { index });
-        self.begin_read_round(); // For the reads that waited for the first entry of this term.
+        self.begin_confirmation(); // For the reads that waited for the first entry of this term.
         true
     }
 
-    /// As a leader: whether an entry of its own term is committed. Before that its commit index may
-    /// be behind those of its predecessors (§6.4).
+    /// As a leader: whether an entry of its own term is committed. Until then the leader's commit
+    /// index may be behind the indexes of its predecessors (§6.4).
     pub(super) fn has_committed_in_term(&self) -> bool {
         self.commit() >= self.term_start()
     }
@@ -187,7 +187,7 @@ impl Core {
             self.check_healed();
             self.update_follower_role();
             if could_lead && !may_lead(&self.memberships) {
-                // It was removed. It answers what it has been asked, and steps down.
+                // The leader was removed. It answers its open requests, and steps down.
                 self.expect_election();
             }
         }

@@ -2,26 +2,27 @@
 //! which assumes stable storage (thesis §3.8).
 //!
 //! A node that returns from an earlier copy of its directory has lost entries, and its recovery
-//! cannot see that. Its peers can:
+//! cannot see the loss. Its peers can:
 //!
-//! - **Its leader** finds a conflict below what the node had acknowledged, and reports it
-//!   ([`Output::FollowerLost`]). Its heartbeats carry a commit index only as far as the node had
-//!   acknowledged. So a node whose log ends before that index knows of its loss, and heals like one
-//!   that has found damage (`heal.rs`).
+//! - **Its leader** finds a conflict below what the node had acknowledged, and reports the conflict
+//!   ([`Output::FollowerLost`]). The leader's heartbeats carry a commit index only as far as the
+//!   node had acknowledged. So a node whose log ends before that index knows of its loss, and heals
+//!   like a node that has found damage (`heal.rs`).
 //! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader
-//!   without them. That cannot be undone. The node excludes itself (`exclusion.rs`), and keeps its
-//!   log for the operator. After a restart it knows these entries by its stored commit index.
+//!   without the entries. That election cannot be undone. The node excludes itself
+//!   (`exclusion.rs`), and keeps its log for the operator. After a restart the node knows the
+//!   entries by its stored commit index.
 //! - **The copy itself**, if it was the only voter then and leads again, in a term that the group
 //!   has given to a later voter.
-//! - **A follower with entries of a term that the copy has led again.** The core cannot tell these
-//!   from the leader's, see `flow/network/comparison/term_check.rs`.
-//! - **A follower whose leader has only the front of one of its records.** Logs take records whole,
-//!   so the leader has either led a term again, or has a snapshot inside a committed record whose
-//!   rest a majority has lost.
+//! - **A follower with entries of a term that the copy has led again.** The core cannot tell such
+//!   entries from the leader's, see `flow/network/comparison/term_check.rs`.
+//! - **A follower whose leader has only the front of one of the follower's records.** Logs take
+//!   records whole, so the leader has either led a term again, or has a snapshot inside a committed
+//!   record whose rest a majority has lost.
 //!
 //! A conflict with a committed entry alone proves nothing: a deposed leader may still send entries
 //! that were never committed (figure 3.7). So such an append is ignored, and the node stops only if
-//! its sender has committed the conflicting entry too.
+//! the sender has committed the conflicting entry too.
 //!
 //! Tests: `tests/divergence.rs`.
 
@@ -44,14 +45,14 @@ impl Core {
     }
 
     /// Whether a valid append of the leader contradicts an entry that is committed here. If the
-    /// leader has committed its own, this node excludes itself.
+    /// leader has committed its own entry, this node excludes itself.
     pub(super) fn rejects_as_diverged(&mut self, from: Id, append: &Append) -> bool {
         let commit = self.commit.highest_ever();
         if append.prev_index > commit {
             return false;
         }
         let spans = append.spans.as_slice();
-        // Terms never fall along a log, so both ends of a span stand for all of it.
+        // Terms never fall along a log, so both ends of a span stand for the whole span.
         let ends = spans.iter().enumerate().flat_map(|(at, &(term, first))| {
             let last = spans.get(at + 1).map_or(append.last, |next| next.1 - 1);
             [(first, term), (last.min(commit).max(first), term)]
@@ -66,8 +67,8 @@ impl Core {
         conflict.is_some()
     }
 
-    /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so
-    /// this node then excludes itself.
+    /// Whether a snapshot contradicts the committed entries. The snapshot's last entry is committed
+    /// too, so this node then excludes itself.
     pub(super) fn rejects_snapshot_as_diverged(&mut self, index: u64, term: u64) -> bool {
         let commit = self.commit.highest_ever();
         let is_older = index > commit && Some(term) < self.log.term(commit);
@@ -97,9 +98,9 @@ impl Core {
         inside.inspect(|index| self.diverge(from, *index)).is_some()
     }
 
-    /// Another node leads this node's term, so a voter has forgotten its vote. If the other one is
-    /// no voter here, the members have changed since this log ends: this is the earlier copy.
-    /// Otherwise nothing tells which of the two is.
+    /// Another node leads this node's term, so a voter has forgotten its vote. If the other leader
+    /// is no voter here, the members have changed since this log ends: this node is the earlier
+    /// copy. Otherwise nothing tells which of the two leaders is the copy.
     pub(super) fn meet_second_leader(&mut self, other: Id) {
         if !self.is_voter(other) {
             self.diverge(other, self.commit());
@@ -130,7 +131,7 @@ impl Core {
     }
 
     /// The leader says that this node has acknowledged the entries up to `index`. A voter that
-    /// lacks them begins to heal.
+    /// lacks the entries begins to heal.
     pub(super) fn check_acknowledged(&mut self, index: u64) {
         if index <= self.log.last() || index >= MAX_INDEX || self.is_healing() || !self.votes() {
             return;

@@ -1,17 +1,17 @@
 //! Elections: timer, pre-vote, candidacy (thesis §3.4, §9.6). The voter's side is `vote.rs`.
 //!
-//! A node that does not hear from a leader first asks whether it could win (pre-vote). That raises
-//! no term, so a partitioned node deposes no leader when it returns. If a quorum would vote for it,
-//! it adopts a new term, saves its vote for itself, and requests the votes when that write is
-//! durable.
+//! A node that does not hear from a leader first asks whether it could win (pre-vote). A pre-vote
+//! raises no term, so a partitioned node deposes no leader when it returns. If a quorum would grant
+//! its votes, the node adopts a new term, saves its vote for itself, and requests the votes when
+//! that write is durable.
 //!
 //! Only a granted vote and a message from the leader reset the election timer. The end of the
-//! connection to the leader and split votes shorten it.
+//! connection to the leader and split votes shorten the timer.
 //!
 //! An election takes two flushes and two round trips, which may be longer than any fixed timeout.
-//! So the timer does not run while the node saves its vote. Then it allows for the flushes of the
-//! others, and it doubles with each term that has found no leader. Pre-votes raise no term, so a
-//! node that was cut off returns with the short timeout. Tests: `tests/slow.rs`.
+//! So the timer does not run while the node saves its vote. Then the timeout allows for the flushes
+//! of the other voters, and doubles with each term that has found no leader. Pre-votes raise no
+//! term, so a node that was cut off returns with the short timeout. Tests: `tests/slow.rs`.
 
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
@@ -19,8 +19,8 @@ use crate::raft::{Core, EntrySizes, Id, Message, Role};
 
 /// The timeout of an election doubles this often at most: to half a minute, by default.
 const MAX_DOUBLINGS: u32 = 5;
-/// The most election timeouts that a node allows for the flushes of others. One stall of its own
-/// disk must not keep it waiting for long.
+/// The most election timeouts that a node allows for the flushes of other voters. One stall of the
+/// node's own disk must not keep the node waiting for long.
 const MAX_FLUSH_TIMEOUTS: u64 = 8;
 
 /// The election timer of a node that does not lead.
@@ -106,8 +106,8 @@ impl Core {
         self.timer.outcome_due_us = Some(self.timer.due_us);
     }
 
-    /// A peer has connected. The earlier terms may have failed for want of it, so the next one does
-    /// not wait for a grown timeout.
+    /// A peer has connected. The earlier terms may have failed for want of that peer, so the next
+    /// election does not wait for a grown timeout.
     pub(super) fn cut_grown_timeout(&mut self) {
         if self.leader().is_none() && self.leaderless_terms() > 1 && !self.is_excluded() {
             let timeout = self.config.election_timeout_us;
@@ -121,19 +121,19 @@ impl Core {
     }
 
     /// The time for another voter to save its vote, judged by this node's disk: a flush that is
-    /// running, and the next one.
+    /// running, and the next flush.
     fn flush_allowance_us(&self) -> u64 {
         (2 * self.writes.vote_took_us()).min(MAX_FLUSH_TIMEOUTS * self.config.election_timeout_us)
     }
 
-    /// The connection to the leader broke, or the leader was removed: it may lead no more, so the
-    /// election timeout is cut short.
+    /// The connection to the leader broke, or the leader was removed. The leader may be gone, so
+    /// the election timeout is cut short.
     ///
-    /// The node waits for an eighth of it at least: a connection that only broke is made again by
-    /// then, and the other followers of a leader that has ended know of it too. The random part is
-    /// longer than a pre-vote takes, so that two nodes seldom split the votes. If the leader still
-    /// leads, a campaign does no harm: nodes that hear from it ignore the pre-vote, which raises no
-    /// term.
+    /// The node waits for an eighth of the timeout at least: a connection that only broke is made
+    /// again by then, and the other followers of a leader that has ended have noticed the end too.
+    /// The random part is longer than a pre-vote takes, so that two nodes seldom split the votes.
+    /// If the leader still leads, a campaign does no harm: nodes that hear from the leader ignore
+    /// the pre-vote, which raises no term.
     pub(super) fn expect_election(&mut self) {
         self.contact.set_heard(None);
         self.quiescence.end();
@@ -150,8 +150,8 @@ impl Core {
 
 /// Campaigning.
 impl Core {
-    /// Whether this node is in a state to lead: it votes, its disk works, and it lacks nothing that
-    /// is known to be committed.
+    /// Whether this node is in a state to lead: the node votes, has a working disk, and lacks
+    /// nothing that is known to be committed.
     pub(super) fn can_campaign(&self) -> bool {
         let is_disk_stalled = self.writes.stalled_us(self.now_us) >= self.config.disk_stall_us;
         let must_wait = self.is_healing() || self.awaits_refusal() || self.lacks_committed();
@@ -186,18 +186,18 @@ impl Core {
         }
     }
 
-    /// A voter that lacks committed entries waits for a leader to bring them, and none would if it
-    /// was removed. So it asks for pre-votes all the same, and counts none: the members answer a
-    /// former one with `Removed`.
+    /// A voter that lacks committed entries waits for a leader to send the entries, and no leader
+    /// would if the voter was removed. So the voter asks for pre-votes all the same, and counts
+    /// none: the members answer a former member with `Removed`.
     fn ask_whether_removed(&mut self) {
         if self.lacks_committed() && self.role() == Role::Follower && !self.is_healing() {
             self.request_votes(true);
         }
     }
 
-    /// Ends this node's pre-vote in favour of a rival to which it has granted one, if that has a
-    /// later log or else a lower id. On a far link two pre-votes often cross, and both nodes would
-    /// go on to split the votes.
+    /// Ends this node's pre-vote in favour of a rival to which the node has granted a pre-vote, if
+    /// the rival has a later log or else a lower id. On a far link two pre-votes often cross, and
+    /// both nodes would go on to split the votes.
     pub(super) fn yield_to_rival(&mut self, rival: Id, last: (u64, u64)) {
         let is_better = (self.log.last_term(), self.log.last()) < last || rival < self.id();
         if self.role() == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
@@ -213,10 +213,10 @@ impl Core {
         }
     }
 
-    /// Counts the candidate's vote for itself, now durable, and requests the others.
+    /// Counts the candidate's vote for itself, now durable, and requests the other votes.
     pub(super) fn start_election(&mut self, sizes: &impl EntrySizes) {
         if self.role() != Role::Candidate {
-            return; // It follows a leader of the same term by now.
+            return; // The node follows a leader of the same term by now.
         }
         self.record(Step::CountOwnVote);
         self.count_vote(self.id(), true);
@@ -255,9 +255,9 @@ impl Core {
             self.become_follower(term, None);
         } else if is_expected {
             if !granted && self.role() == Role::Candidate {
-                // The voter has another candidate, or is one. If none of them wins, the next
-                // attempt need not wait for the whole timeout; it only leaves them the time for
-                // their flushes.
+                // The voter has another candidate, or campaigns itself. If no candidate wins, the
+                // next attempt need not wait for the whole timeout, but leaves the voters only the
+                // time for their flushes.
                 let timeout = self.grown_timeout_us();
                 self.campaign_within(self.flush_allowance_us() + timeout / 4, timeout / 2);
             }
@@ -266,9 +266,9 @@ impl Core {
         }
     }
 
-    /// Says whether the peer has replaced a member whose promises it does not know. While the
-    /// group has its first members, the vote of such a peer counts only if all voters grant theirs.
-    /// A leader steps down if the peer `is_new`: the member may have deposed it.
+    /// Says whether the peer has replaced a member whose promises the peer does not know. While the
+    /// group has its first members, the vote of such a peer counts only if all voters grant their
+    /// votes. A leader steps down if the peer `is_new`: the member may have deposed the leader.
     pub(crate) fn set_empty_voter(
         &mut self,
         now_us: u64,
@@ -298,7 +298,8 @@ impl Core {
         }
     }
 
-    /// Moves on if the votes so far decide the pre-vote or the election; returns whether they do.
+    /// Moves on if the votes so far decide the pre-vote or the election; returns whether the votes
+    /// decide.
     fn tally_votes(&mut self, sizes: &impl EntrySizes) -> bool {
         let votes = self.role.votes().expect("the node campaigns");
         let members = self.memberships.current();

@@ -3,30 +3,30 @@
 //!
 //! A node that starts with an empty directory cannot know whether its cluster is new or the volume
 //! with its log is not mounted. Its peers can: each has recorded the incarnations of its peers'
-//! directories, and refuses a member with a different one (`src/flow/network/admission/peers.rs`).
-//! Two rules build on that.
+//! directories, and refuses a member with a different incarnation
+//! (`src/flow/network/admission/peers.rs`). Two rules build on that.
 //!
 //! **Exclusion.** A node that a peer has refused for its incarnation may have made promises, in
-//! another directory, that this one does not record. It takes no part from then on: it steps down,
-//! neither campaigns nor votes, follows no leader and acknowledges nothing, and messages that wait
-//! for its disk are never sent. The core gets the refusal at once; the status shows it once it is
-//! durable. Only the operator lifts it.
+//! another directory, that the present directory does not record. The node takes no part from then
+//! on: it steps down, neither campaigns nor votes, follows no leader and acknowledges nothing, and
+//! messages that wait for its disk are never sent. The core gets the refusal at once; the status
+//! shows the exclusion once the exclusion is durable. Only the operator lifts an exclusion.
 //!
 //! **Founding.** A node that has never met a peer with its directory first waits for a refusal that
 //! may still come. The directory may have been created just now, empty or from a backup, in the
-//! place of another one. So the node neither campaigns nor votes until it has been connected to
-//! every peer for a quarter of an election timeout (a refusal comes at once), or until
-//! `founding_wait_us` has passed. It also waits for as long as a listed node answers and has not
-//! shown whether it has history: that one may still be reading its log. It follows a leader at
-//! once.
+//! place of another directory. So the node neither campaigns nor votes until it has been connected
+//! to every peer for a quarter of an election timeout (a refusal comes at once), or until
+//! `founding_wait_us` has passed. The node also waits for as long as a listed peer answers without
+//! showing whether it has history: that peer may still be reading its log. A waiting node follows a
+//! leader at once.
 //!
 //! **Waiting to join.** A node without entries has promised nothing with this directory that the
-//! log of any group depends on. So instead of staying excluded it can forget its members, and wait
-//! until a leader adds it as a new one ([`Core::wait_to_join`]).
+//! log of any group depends on. So instead of staying excluded the node can forget its members, and
+//! wait until a leader adds it as a new member ([`Core::wait_to_join`]).
 //!
 //! One case remains: a majority of empty directories that can reach none of the other members for
-//! that long elects a leader and acknowledges writes. They find out when they reach the first of
-//! the others.
+//! that long elects a leader and acknowledges writes. These nodes find out when they reach the
+//! first of the other members.
 //!
 //! Tests: `tests/exclusion.rs`.
 
@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// Whether this node has never taken part in anything with this directory and a peer may still
-    /// refuse it.
+    /// refuse the node.
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);

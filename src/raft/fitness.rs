@@ -4,17 +4,17 @@
 //! caller takes a sample about twice per heartbeat, so an entry costs nothing.
 //!
 //! - A node compares its delays with a fixed limit, and the verdict is only shown ([`Unfit`]).
-//! - A leader compares the delays of the voters with each other (`successor.rs`), and acts on that.
-//!   So a group whose nodes are all equally slow behaves like a fast one.
+//! - A leader compares the delays of the voters with each other (`successor.rs`), and acts on the
+//!   result. So a group whose nodes are all equally slow behaves like a fast group.
 //!
-//! A follower reports its delays to the leader only while they are notable. A healthy follower is
-//! therefore silent, and one of an earlier release stays eligible. A node does not quiesce while
-//! work waits, so heartbeats keep the samples coming.
+//! A follower reports its delays to the leader only while the delays are notable. A healthy
+//! follower is therefore silent, and a follower of an earlier release stays eligible. A node does
+//! not quiesce while work waits, so heartbeats keep the samples coming.
 //!
 //! A follower has caught up once it has applied the leader's commit index. Appends carry that
 //! index; heartbeats carry only what the follower has acknowledged. An idle leader may send no
-//! append, as after a snapshot that ends with its last entry. So a follower that has none within an
-//! election timeout asks for a read index, which leaders of all releases give.
+//! append, as after a snapshot that ends with its last entry. So a follower that gets no append
+//! within an election timeout asks for a read index, which leaders of all releases give.
 
 use crate::raft::progress::Progress;
 use crate::raft::{Core, Id};
@@ -23,7 +23,7 @@ use crate::unfit::Unfit;
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
 /// vote of several flushes of two seconds still fits.
 pub(crate) const LIMIT_TIMEOUTS: u64 = 10;
-/// A report is repeated this often in an election timeout, in case that one is lost.
+/// A report is repeated this often in an election timeout, in case a report is lost.
 const REPORTS_PER_TIMEOUT: u64 = 4;
 /// A delay below this fraction of an election timeout counts as none: the flushes of a leadership
 /// transfer then fit into one timeout.
@@ -39,7 +39,7 @@ const MAX_STALLED_WRITES: u8 = 11;
 pub(crate) struct Delays {
     /// How long the disk has finished nothing, with writes outstanding.
     pub(crate) disk_us: u64,
-    /// The duration of the last finished write, up to the limit: a longer one was an outage.
+    /// The duration of the last finished write, up to the limit: a longer write was an outage.
     pub(crate) write_us: u64,
     /// How long committed entries or reads have waited for the state machine.
     pub(crate) apply_us: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Sample {
     pub(crate) applied: u64,
     /// The number of reads and notices that were passed to the apply stage.
     pub(crate) reads_sent: u64,
-    /// The number of those that the apply stage has taken.
+    /// The number of reads and notices that the apply stage has taken.
     pub(crate) reads_taken: u64,
     pub(crate) awaits_snapshot: bool,
     /// The disk has finished one of several steps of a write.
@@ -88,7 +88,7 @@ struct Lag {
     previous_us: u64,
     /// For so long before the mark, items may have arrived unseen.
     unseen_us: u64,
-    /// The items up to the followed one: when it was marked, and at the last sample.
+    /// The items up to the followed item: when that item was marked, and at the last sample.
     marked_count: u64,
     waiting_count: u64,
     is_waiting: bool,
@@ -96,7 +96,7 @@ struct Lag {
 
 impl Lag {
     /// The items up to `done` have left the queue, which ends with `last`. Returns whether the
-    /// followed item is among them.
+    /// followed item has left.
     fn observe(&mut self, now_us: u64, done: u64, last: u64) -> bool {
         if done >= last {
             *self = Self::default();
@@ -120,8 +120,8 @@ impl Lag {
         std::mem::replace(self, next).is_waiting
     }
 
-    /// Estimates the wait of the oldest item. The items before the followed one have arrived during
-    /// the previous wait, so that counts less as they leave.
+    /// Estimates the wait of the oldest item. The items before the followed item have arrived
+    /// during the previous wait, so that wait counts less as the items leave.
     fn delay_us(&self) -> u64 {
         let oldest_us = |span_us: u64| {
             let earlier_us = span_us.saturating_mul(self.waiting_count) / self.marked_count.max(1);
@@ -134,7 +134,7 @@ impl Lag {
 }
 
 /// A follower whose disk acknowledges nothing soon gets no appends, and hears of no more commits.
-/// It falls behind during that time, and not only from the next append on.
+/// The follower falls behind during that time, and not only from the next append on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Silence {
     /// The commit index of the last append.
@@ -143,7 +143,7 @@ struct Silence {
     writing_us: u64,
 }
 
-/// The waits in progress on a node. The default: there is none.
+/// The waits in progress on a node. The default: nothing waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Waits {
     /// From appended to committed.
@@ -222,13 +222,13 @@ impl Fitness {
     }
 }
 
-/// Measures for how long a condition has held.
+/// Measures for how long a condition has been true.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stopwatch(Option<u64>);
 
 impl Stopwatch {
-    fn observe(&mut self, now_us: u64, holds: bool) -> u64 {
-        self.0 = self.0.or(Some(now_us)).filter(|_| holds);
+    fn observe(&mut self, now_us: u64, is_true: bool) -> u64 {
+        self.0 = self.0.or(Some(now_us)).filter(|_| is_true);
         self.0.map_or(0, |since_us| now_us.saturating_sub(since_us))
     }
 }
@@ -268,7 +268,7 @@ impl Core {
             .commit_stall
             .observe(now_us, is_uncommitted && is_same_commit);
         let leaderless_us = waits.leaderless.observe(now_us, !has_leader);
-        // The others may have gone on meanwhile.
+        // The other members may have gone on meanwhile.
         own.has_caught_up &= leaderless_us < self.config.election_timeout_us;
         own.set_waits(waits);
 
@@ -291,7 +291,7 @@ impl Core {
         ];
         self.fitness.verdict = reasons
             .into_iter()
-            .find_map(|(reason, holds)| holds.then_some(reason));
+            .find_map(|(reason, is_true)| is_true.then_some(reason));
         if self.is_quiescent() && (delays.apply_us > 0 || self.fitness.verdict.is_some()) {
             self.wake(now_us); // Stale reads reach the state machine of a quiescent node too.
         }
@@ -404,9 +404,9 @@ impl Core {
         };
     }
 
-    /// An idle disk cannot show that its stall is over. So after a while it counts as only slow.
-    /// That time doubles with each stall in a row, so that a bad disk seldom gets the leadership
-    /// back.
+    /// An idle disk cannot show that its stall is over. So after a while the disk counts as only
+    /// slow. That time doubles with each stall in a row, so that a bad disk seldom gets the
+    /// leadership back.
     fn expected_write_us(&self) -> u64 {
         let limit_us = self.fitness_limit_us();
         let took_us = self.writes.last_took_us().min(limit_us);
@@ -426,7 +426,7 @@ impl Core {
         commit_us.min(self.fitness_limit_us())
     }
 
-    /// Returns the leader and the delays to send to it, if a report is due. Called after a sample.
+    /// Returns the leader and the delays to send there, if a report is due. Called after a sample.
     pub(crate) fn due_report(&mut self) -> Option<(Id, Delays)> {
         let leader = self
             .leader()

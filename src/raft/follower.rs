@@ -1,9 +1,9 @@
 //! Log matching: how a follower accepts its leader's entries (thesis §3.5).
 //!
-//! - Only entries that differ from the leader's are truncated, and never committed ones
+//! - Only entries that differ from the leader's are truncated, and never committed entries
 //!   (`testdata/overlap_no_truncate.txt`).
 //! - A reply vouches for the log up to the end of the message that it answers, not for what else is
-//!   in the log, and is sent when all of that is durable (`ack_is_end_of_message.txt`).
+//!   in the log, and is sent when that part of the log is durable (`ack_is_end_of_message.txt`).
 //! - The commit index follows the leader's only as far as this very message has shown the logs to
 //!   be the same (`stale_tail_commit.txt`).
 //!
@@ -18,7 +18,7 @@ use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
 pub(super) struct LeaderContact {
     /// When this node last heard from its leader; `None` if the leader may be gone since.
     heard_us: Option<u64>,
-    /// Term and round of the last heartbeat that this node has answered.
+    /// Term and confirmation of the last heartbeat that this node has answered.
     answered: (u64, u64),
 }
 
@@ -50,8 +50,8 @@ impl Core {
             self.become_follower(term, Some(from));
         }
         // Entries wait in other queues than the end of the connection that has brought them, so
-        // they may come later. Then they are no sign of life, and the next election does not wait
-        // for them.
+        // entries may come later. Such entries are no sign of life, and do not delay the next
+        // election.
         if !self.connections.was_lost_last(from) {
             self.contact.heard_us = Some(self.now_us);
             self.reset_passes();
@@ -60,7 +60,7 @@ impl Core {
         true
     }
 
-    /// Takes the entries of an append if the entry before them matches, and replies.
+    /// Takes the entries of an append if the preceding entry matches, and replies.
     pub(super) fn on_append(
         &mut self,
         from: Id,
@@ -118,7 +118,7 @@ impl Core {
     }
 
     /// Replaces this log's entries from the first that differs from the append's. Returns false if
-    /// no correct peer can have sent them.
+    /// no correct peer can have sent the entries.
     fn take_entries(&mut self, append: &Append, memberships: &[(u64, Membership)]) -> bool {
         let (first, last) = (append.prev_index.max(self.commit()) + 1, append.last);
         let spans = append.spans.as_slice();
@@ -130,7 +130,7 @@ impl Core {
         };
         let at = spans.partition_point(|span| span.1 <= differs) - 1;
         if spans[at].0 < self.log.term(differs - 1).unwrap_or(0) {
-            return false; // A term below that of the committed entry before it.
+            return false; // A term below the term of the preceding, committed entry.
         }
         let mut has_changed = false;
         if differs <= self.log.last() {
@@ -166,25 +166,28 @@ impl Core {
     }
 
     /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader
-    /// sends a new commit index to those that have just acknowledged the entries.
-    pub(super) fn on_heartbeat(&mut self, from: Id, term: u64, commit: u64, round: u64) {
+    /// sends a new commit index to the followers that have just acknowledged the entries.
+    pub(super) fn on_heartbeat(&mut self, from: Id, term: u64, commit: u64, confirmation: u64) {
         let before = self.commit();
         if self.accept_leader(from, term) {
-            // The leader sends no more than this node has acknowledged to it.
+            // The leader sends no more than this node has acknowledged.
             self.check_acknowledged(commit);
             self.follow_bare_commit(commit);
         } else if term >= self.term() {
             return;
         }
-        if self.commit() == before || self.contact.answered != (term, round) {
-            self.reply_to_heartbeat(from, round);
+        if self.commit() == before || self.contact.answered != (term, confirmation) {
+            self.reply_to_heartbeat(from, confirmation);
         }
     }
 
-    pub(super) fn reply_to_heartbeat(&mut self, to: Id, round: u64) {
+    pub(super) fn reply_to_heartbeat(&mut self, to: Id, confirmation: u64) {
         let term = self.term();
-        self.contact.answered = (term, round);
-        let reply = Message::HeartbeatReply { term, round };
+        self.contact.answered = (term, confirmation);
+        let reply = Message::HeartbeatReply {
+            term,
+            round: confirmation,
+        };
         self.send_when_durable(self.writes.vote(), to, reply);
     }
 }

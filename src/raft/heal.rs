@@ -1,84 +1,86 @@
 //! Recovery of a node that has lost durable data. Not in the paper, which assumes stable storage
 //! (thesis §3.8).
 //!
-//! The node's disk holds less than the node once acknowledged, and recovery has reported it
-//! ([`DataLoss`]). A lost entry may have been committed *because* this node held it. So until the
-//! node certainly holds it again it does not campaign, and it compares candidates with the log that
-//! it may have had, not with the shortened one ([`Core::vote_floor`]). Apart from that it is a
-//! follower: it refetches the entries from its leader, and its new acknowledgements count as usual.
+//! The node's disk has less than the node once acknowledged, and recovery has reported the loss
+//! ([`DataLoss`]). A lost entry may have been committed *because* this node had the entry. So until
+//! the entry is certainly back, the node does not campaign, and compares candidates with the log
+//! that it may have had, not with the shortened log ([`Core::vote_floor`]). Otherwise the node is a
+//! follower, which refetches the entries from its leader, and its new acknowledgements count as
+//! usual.
 //!
 //! The node is healed when its commit index has reached the last entry that it may have
-//! acknowledged (`upto`), or when the entry there is of a later term than any in which it
-//! acknowledged something (`term`): the leader elected in that term had every entry committed
-//! before, and no shortened log helped to elect it.
+//! acknowledged (`upto`), or when the entry there is of a later term than any term in which the
+//! node acknowledged something (`term`): the leader elected in that term had every entry committed
+//! before, and no shortened log helped to elect that leader.
 //!
 //! # Lost vote
 //!
 //! If term and vote are lost too, the node may have voted, and acknowledged entries, in terms that
-//! it does not know. Until that is settled it replies to nothing, since a reply to an old leader
-//! could contradict a promise to a newer one:
+//! it does not know. Until the vote is settled the node replies to nothing, since a reply to an old
+//! leader could contradict a promise to a newer leader:
 //!
-//! 1. It asks every other voter, not only a majority, for its term, and repeats the request.
-//! 2. A node that got its vote or acknowledgement in some term was in that term, and terms never
-//!    fall. So the highest term reported is at least as high as any in which this node promised
-//!    something.
-//! 3. It adopts that term and votes for itself in it. So it votes for no other node in that term or
-//!    an earlier one.
+//! 1. The node asks every other voter, not only a majority, for its term, and repeats the request.
+//! 2. A peer that got this node's vote or acknowledgement in some term was in that term, and terms
+//!    never fall. So the highest term reported is at least as high as any in which this node
+//!    promised something.
+//! 3. The node adopts that term with a vote for itself. So the node votes for no other node in that
+//!    term or an earlier term.
 //!
 //! A voter that is healing too is no candidate: its own request counts as its reply, without a
 //! term. But the voters that do report a term must have a member in every quorum. Then a leader
-//! *elected* in any term is one of them or got a vote from one of them, and a mere candidate
-//! reports its term itself. Otherwise the node keeps waiting: more is lost than the others can
-//! reconstruct.
+//! *elected* in any term is among the reporting voters or got a vote from one of them, and a mere
+//! candidate reports its term itself. Otherwise the node keeps waiting: more is lost than the other
+//! members can reconstruct.
 //!
-//! A reply from term 0 does not count. It comes from a member with an empty directory, which the
-//! other members refuse (`exclusion.rs`); a node that has forgotten its peers' incarnations must
-//! not readmit it.
+//! A reply from term 0 does not count. Such a reply comes from a member with an empty directory,
+//! which the other members refuse (`exclusion.rs`); a node that has forgotten its peers'
+//! incarnations must not readmit that member.
 //!
-//! The voters that it asks must be the right ones. So its request names the entry of its
-//! membership, and a node that has a later one does not reply: a majority of the voters has the
-//! entry that changed them, so at least one other voter does. A node that has lost its vote and
-//! does not know the members any more stays out until it is removed from the group.
+//! The node must ask the right voters. So the request names the entry of the node's membership, and
+//! a peer with a later membership does not reply: a majority of the voters has the entry of the
+//! change, so at least one other voter has that entry. A node that has lost its vote and does not
+//! know the members any more stays out until it is removed from the group.
 //!
 //! # Lost directory
 //!
 //! A node that has lost everything heals in the same way: `upto` is unknown, the vote is lost, and
-//! the log is empty. It asks the learners, too: one that has not met the new directory before the
-//! node is healed would refuse it later, and a refusal excludes the node (`exclusion.rs`). This is
-//! safe for everything that the old directory may have promised:
+//! the log is empty. The node asks the learners, too: a learner that has not met the new directory
+//! before the node is healed would refuse the directory later, and a refusal excludes the node
+//! (`exclusion.rs`). This is safe for everything that the old directory may have promised:
 //!
 //! - *Votes*: steps 1 to 3.
-//! - *Acknowledgements* were of terms up to the settled one, since their receivers were in those
+//! - *Acknowledgements* were of terms up to the settled term, since their receivers were in those
 //!   terms. The vote floor is (that term, `u64::MAX`), no lower than the log that the node had. So
-//!   the argument for leader completeness (thesis §3.6.3) holds with its vote as before: a
-//!   candidate that gets it has an entry of a later term, and with it everything that was committed
-//!   before that term.
-//! - *Acknowledgements that are not counted yet*: a leader may have one in `matched` and reach a
-//!   quorum with it later, when its own disk is done. The vote floor makes that harmless; the next
-//!   section is about the time after it.
+//!   the argument for leader completeness (thesis §3.6.3) applies to the node's vote as before: a
+//!   candidate that gets the vote has an entry of a later term, and with that entry everything that
+//!   was committed before that term.
+//! - *Acknowledgements that are not counted yet*: a leader may have an acknowledgement in `matched`
+//!   and complete the quorum later, when its own disk is done. The vote floor makes that harmless;
+//!   the next section is about the time after the floor has ended.
 //! - *Leases*: after a start a node grants no vote for an election timeout, whatever its directory
-//!   holds (`lease.rs`). By then a lease that the previous process granted has expired.
-//! - *Read rounds*: a reply to a round says that its sender had not voted in a later term before.
-//!   Its later votes come after the read was requested, with the new directory as with the old one,
-//!   and it replies to no round of an earlier term than the settled one.
+//!   contains (`lease.rs`). By then a lease that the previous process granted has expired.
+//! - *Confirmations of reads*: a reply says that the sender had not voted in a later term before.
+//!   The sender's later votes come after the read was requested, with the new directory as with the
+//!   old directory, and the node replies to no confirmation of an earlier term than the settled
+//!   term.
 //! - *Messages to and from the old process* end with its connections.
 //!
 //! # How far to heal
 //!
 //! If `upto` is unknown, or was never committed, the node would stay in this state until the next
-//! election, and could not help to win that one. So once its vote is settled it asks its leader how
-//! far it must catch up ([`Message::HealRequest`]). The leader first discards this node's earlier
-//! acknowledgements ([`Core::on_heal_request`]), then replies as to a read: with its commit index,
-//! confirmed by a round. No entry beyond that index was or will be committed with the help of a
-//! lost one:
+//! election, and could not help to win that election. So once the vote is settled, the node asks
+//! its leader how far to catch up ([`Message::HealRequest`]). The leader first discards this node's
+//! earlier acknowledgements ([`Core::on_heal_request`]), then replies as to a read: with the commit
+//! index, after a confirmation. No entry beyond that index was or will be committed with the help
+//! of a lost acknowledgement:
 //!
-//! - Entries of earlier terms are within it, since the leader has committed an entry of its own
-//!   term.
-//! - Entries of its own term are within it if the lost acknowledgements were counted; the others no
-//!   longer count.
+//! - Entries of earlier terms are within the index, since the leader has committed an entry of its
+//!   own term.
+//! - Entries of the leader's term are within the index if the lost acknowledgements were counted;
+//!   uncounted acknowledgements are discarded.
 //!
 //! The reply names the request, whose id no other process of this node has used. So a late reply to
-//! an earlier process is ignored: it says nothing about later losses.
+//! an earlier process is ignored: that reply says nothing about later losses.
 //!
 //! Tests: `tests/heal.rs` has each step; the random runs of `tests/random` remove records, votes
 //! and whole directories.
@@ -195,13 +197,13 @@ impl Core {
 
     /// The running node has learned that it lacks entries which it had acknowledged.
     pub(super) fn begin_healing(&mut self, loss: DataLoss) {
-        // A late reply to a request about an earlier loss says nothing about this one.
+        // A late reply to a request about an earlier loss says nothing about this loss.
         let seed = self.rng.below(u64::MAX);
         self.healing = Some(Healing::new(loss, None, seed, self.now_us));
     }
 
-    /// The last term and index that a candidate's log must reach to get this node's vote: those of
-    /// this node's log, or of the log it may have had.
+    /// The last term and index that a candidate's log must reach to get this node's vote: the end
+    /// of this node's log, or of the log that the node may have had.
     pub(super) fn vote_floor(&self) -> (u64, u64) {
         let own = (self.log.last_term(), self.log.last());
         let loss = self.healing.as_ref().map(|healing| healing.loss);
@@ -218,7 +220,7 @@ impl Core {
         }
     }
 
-    /// Sends heal requests if they are due: to the members whose term is missing, then to the
+    /// Sends the heal requests that are due: to the members whose term is missing, then to the
     /// leader.
     pub(super) fn send_heal_requests(&mut self) {
         if self.now_us < self.heal_deadline() {
@@ -274,7 +276,7 @@ impl Core {
         }
         let has_term = |id| reports.contains(&(id, Report::Term));
         if self.memberships.current().tally(|id| Some(!has_term(id))) == Tally::Won {
-            return; // The others could have elected a leader among themselves.
+            return; // The voters without a term could have elected a leader among themselves.
         }
         let settled = lost.highest_term.max(own_term);
         healing.lost_vote = None;
@@ -285,8 +287,9 @@ impl Core {
         self.check_healed();
     }
 
-    /// A peer is healing: it may have lost what it had acknowledged, so that no longer counts. A
-    /// leader replies with the index that the peer must reach, other nodes with their term only.
+    /// A peer is healing and may have lost acknowledged entries, so its acknowledgements no longer
+    /// count. A leader replies with the index that the peer must reach, other nodes with their term
+    /// only.
     pub(super) fn on_heal_request(
         &mut self,
         from: Id,
@@ -298,7 +301,7 @@ impl Core {
             && let Some(at) = self.peer_index(from)
         {
             let peer = &mut self.peers[at];
-            // While it is probed, its acknowledgements are from before the loss.
+            // While the peer is probed, its acknowledgements are from before the loss.
             if peer.matched() > 0 && matches!(peer.mode(), Mode::Probe { .. }) {
                 self.note_follower_loss(at);
             } else {
@@ -306,7 +309,7 @@ impl Core {
             }
         }
         if membership < self.memberships.index() {
-            return; // It may ask the wrong voters.
+            return; // The peer may ask the wrong voters.
         }
         self.lead_peer_read(Reader::HealingPeer(from), term, request_id);
     }
@@ -325,7 +328,7 @@ impl Core {
         }
     }
 
-    /// Ends healing if the commit index, which has moved, or `upto` allows it.
+    /// Ends healing if the commit index, which has moved, or `upto` allows that.
     pub(super) fn check_healed(&mut self) {
         let Some(&Healing {
             loss,

@@ -6,28 +6,33 @@
 //!
 //! Hosts therefore announce their lag (`flow/network/host_heartbeats.rs`). A node that waits for a
 //! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A follower or a
-//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces such
-//! a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
+//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces
+//! such a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
 //!
 //! # Invariants
 //!
-//! - Without lag, nothing here has any effect.
-//! - A peer whose host is silent or disconnected has no allowance.
-//! - A peer that lags alone delays no election.
+//! - Without lag, nothing here has any effect: the scripts in `testdata` run without lags.
+//! - A peer whose host is silent or disconnected has no allowance
+//!   (`a_silent_host_has_no_allowance`).
+//! - A peer that lags alone delays no election
+//!   (`a_leader_that_lags_alone_is_replaced_after_the_usual_timeout`).
 //! - The allowance is bounded, and counts from the group's own last message. So a live host cannot
-//!   cover for a group that has stalled or stepped down, and no message has to say that it has.
-//! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes none.
-//! - The heartbeat's timer keeps its pace, for lease requests and transfers. Leases, reads and
-//!   commits do not depend on any lag.
+//!   cover for a group that has stalled or stepped down, and no message has to report a stall
+//!   (`a_live_host_covers_for_a_mute_group_only_for_the_allowance`).
+//! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes no
+//!   announcement. The heartbeat's timer keeps its interval, for lease requests and transfers
+//!   (`only_a_lagging_peer_gets_fewer_heartbeats_and_leases_keep_their_pace`).
+//! - Leases, reads and commits do not depend on any lag
+//!   (`an_allowance_extends_no_lease_and_confirms_no_read`).
 //!
-//! Tests: `tests/lag.rs`.
+//! The named tests are in `tests/lag.rs`.
 
 use std::sync::Arc;
 
 use crate::raft::{Core, Id, Role};
 
-/// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
-/// so may the timer or the flush that precedes it.
+/// The allowance in lags. A message may wait for the rest of one pass over the groups and for all
+/// of the next pass, and so may the timer or the flush that precedes the message.
 const ALLOWED_LAGS: u64 = 4;
 /// A host lags alone beyond so many times the lag of the quickest quorum. A host that leads all
 /// groups has about twice the work of its followers.
@@ -51,7 +56,7 @@ impl Core {
         self.lags = lags;
     }
 
-    /// The lag of a peer's host, if any host lags and this one is alive.
+    /// The lag of a peer's host, if any host lags and the peer's host is alive.
     pub(super) fn lag_of(&self, id: Id) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
         let at = peers.binary_search_by_key(&id.0, |peer| peer.0).ok()?;
@@ -142,8 +147,8 @@ impl Core {
         self.set_election_timer(self.now_us + fifth, fifth);
     }
 
-    /// Whether a peer gets the periodic heartbeat or offer that is due now; notes it if so.
-    pub(super) fn pace_heartbeat(&mut self, at: usize) -> bool {
+    /// Whether a peer gets the periodic heartbeat or offer that is due now; if so, notes the time.
+    pub(super) fn take_due_heartbeat(&mut self, at: usize) -> bool {
         let lag_us = self.lag_of(self.peers[at].id).unwrap_or(0);
         // A follower samples its fitness in the turns that heartbeats cause.
         let pause_us = lag_us.min(self.config.election_timeout_us);

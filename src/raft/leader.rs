@@ -1,10 +1,9 @@
-//! The leader's role: it replicates, sends heartbeats, and steps down when it cannot lead (thesis
-//! §3.5, §6.2).
+//! The leader's role: replication, heartbeats, and stepping down (thesis §3.5, §6.2).
 //!
 //! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances,
-//! followers get it at once, each only up to the entry that it has acknowledged. A leader steps
-//! down when it hears from no quorum for an election timeout
-//! (`testdata/check_quorum_step_down.txt`). It hands over when it is stalled (`successor.rs`).
+//! followers get the index at once, each only up to the entry that it has acknowledged. A leader
+//! steps down when it hears from no quorum for an election timeout
+//! (`testdata/check_quorum_step_down.txt`). A stalled leader hands over (`successor.rs`).
 //!
 //! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search
 //! for lost appends in `slow_links.rs`.
@@ -98,7 +97,7 @@ impl Core {
         }
     }
 
-    /// Appends `count` entries of `bytes` in total to the log; returns their write.
+    /// Appends `count` entries of `bytes` in total to the log; returns the write.
     pub(super) fn append_own(&mut self, count: u64, bytes: u64) -> u64 {
         let write = self.writes.issue(self.now_us);
         self.log.append(self.term(), count);
@@ -115,7 +114,7 @@ impl Core {
         let due_us = leader.heartbeat_due_us.min(leader.quorum_check_due_us);
         due_us
             .min(self.transfer_deadline())
-            .min(self.read_round_deadline())
+            .min(self.confirmation_deadline())
     }
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
@@ -126,7 +125,7 @@ impl Core {
         };
         if self.now_us >= leader.quorum_check_due_us {
             leader.quorum_check_due_us = self.now_us + self.config.election_timeout_us;
-            // Without the new voters it can take the change back.
+            // Without the new voters the leader can take the change back.
             let hears_quorum = match self.before_change() {
                 Some(before) => self.hears_quorum_of(&before),
                 None => self.hears_quorum_of(self.memberships.current()),
@@ -136,7 +135,7 @@ impl Core {
                 return;
             }
         }
-        self.begin_read_round();
+        self.begin_confirmation();
         self.tick_transfer();
         if self.is_leader() && self.now_us >= self.role.leading().heartbeat_due_us {
             self.dismiss_former_members();
@@ -146,7 +145,7 @@ impl Core {
             }
             self.role.leading_mut().heartbeat_due_us = self.now_us + self.config.heartbeat_us;
             for at in 0..self.peers.len() {
-                if self.pace_heartbeat(at) {
+                if self.take_due_heartbeat(at) {
                     self.send_heartbeat(at);
                 }
                 self.replicate(at, sizes);
@@ -170,7 +169,7 @@ impl Core {
 /// Sending. Peers are named by their index in `peers`.
 impl Core {
     pub(super) fn send_heartbeat(&mut self, at: usize) {
-        let (term, round) = (self.term(), self.reads.round());
+        let (term, round) = (self.term(), self.reads.last_confirmation());
         let peer = &self.peers[at];
         if !peer.is_connected() {
             return;
@@ -199,14 +198,14 @@ impl Core {
         }
     }
 
-    /// Sends a peer the entries it lacks, and the commit index if no append carried it.
+    /// Sends a peer the entries it lacks, and the commit index if no append carried the index.
     fn replicate_and_commit(&mut self, at: usize, sizes: &impl EntrySizes) {
         self.replicate(at, sizes);
         self.send_commit(at);
     }
 
-    /// Sends a peer the commit index if it lacks it. It does not wait for an append that would
-    /// carry it: readers, watches and feeds on the peer would wait as long.
+    /// Sends a peer the commit index that the peer lacks, without waiting for the next append:
+    /// readers, watches and feeds on the peer would wait as long.
     pub(super) fn send_commit(&mut self, at: usize) {
         let peer = &self.peers[at];
         if !peer.knows_commit_of(self.commit().min(peer.matched())) {
@@ -272,14 +271,14 @@ impl Core {
             prev_term,
             last: prev_index,
             commit: self.commit(),
-            round: self.reads.round(),
+            round: self.reads.last_confirmation(),
             bytes: 0,
             spans: Default::default(),
         }
     }
 
-    /// The next append for a peer, without entries if it lacks none. `None` if a long entry must
-    /// wait for an empty window, or the entries are not in memory.
+    /// The next append for a peer, without entries if the peer lacks none. `None` if a long entry
+    /// must wait for an empty window, or the entries are not in memory.
     fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
         let (peer, last) = (&self.peers[at], self.log.last());
         let mut append = self.empty_append(peer.next() - 1);
@@ -301,8 +300,8 @@ impl Core {
 /// Replies.
 impl Core {
     /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the
-    /// reply is not for the current leadership; a later term ends it.
-    pub(super) fn accept_reply(&mut self, from: Id, term: u64, round: u64) -> Option<usize> {
+    /// reply is not for the current leadership; a later term ends the leadership.
+    pub(super) fn accept_reply(&mut self, from: Id, term: u64, confirmation: u64) -> Option<usize> {
         if term > self.term() {
             self.become_follower(term, None);
             return None;
@@ -313,7 +312,7 @@ impl Core {
         let at = self.peer_index(from)?;
         let peer = &mut self.peers[at];
         peer.set_contact(self.now_us);
-        peer.on_round_answered(round.min(self.reads.round()));
+        peer.on_confirmed(confirmation.min(self.reads.last_confirmation()));
         Some(at)
     }
 
@@ -321,10 +320,10 @@ impl Core {
         &mut self,
         from: Id,
         term: u64,
-        round: u64,
+        confirmation: u64,
         sizes: &impl EntrySizes,
     ) {
-        let Some(at) = self.accept_reply(from, term, round) else {
+        let Some(at) = self.accept_reply(from, term, confirmation) else {
             return;
         };
         self.probe_if_overdue(at);
@@ -336,11 +335,11 @@ impl Core {
         &mut self,
         from: Id,
         term: u64,
-        round: u64,
+        confirmation: u64,
         outcome: Outcome,
         sizes: &impl EntrySizes,
     ) {
-        let Some(at) = self.accept_reply(from, term, round) else {
+        let Some(at) = self.accept_reply(from, term, confirmation) else {
             return;
         };
         match outcome {
@@ -378,7 +377,7 @@ impl Core {
     fn probe_below(&mut self, at: usize, prev: u64, hint: (u64, u64)) {
         let upto = hint.0.min(prev.saturating_sub(1));
         let agree = if upto < self.log.base_index() {
-            // The entries that the peer needs are compacted, so no probe can match: it gets a
+            // The entries that the peer needs are compacted, so no probe can match: the peer gets a
             // snapshot.
             upto
         } else {

@@ -1,34 +1,34 @@
 //! Leadership transfer (thesis §3.10): a leader lets a peer of its choice replace it, without an
 //! election timeout in between.
 //!
-//! 1. The leader ends its lease, takes no proposals any more, and asks all peers to hold theirs
-//!    back ([`Message::Pause`]).
-//! 2. They confirm, behind the last proposals that they have forwarded. So the log is complete when
-//!    all have confirmed, or after a quarter of an election timeout.
-//! 3. When a voter has the whole log, the leader asks it to campaign ([`Message::TimeoutNow`]). It
-//!    goes on with heartbeats.
+//! 1. The leader ends its lease, takes no proposals any more, and asks all peers to pause their
+//!    proposals ([`Message::Pause`]).
+//! 2. The peers confirm, behind their last forwarded proposals. So the log is complete when all
+//!    peers have confirmed, or after a quarter of an election timeout.
+//! 3. When a voter has the whole log, the leader asks that voter to campaign
+//!    ([`Message::TimeoutNow`]). The leader goes on with heartbeats.
 //! 4. The voter campaigns without a pre-vote. Its vote requests say that the leader has asked for
-//!    the election, so that they count also with nodes that hear from the leader, and with the
-//!    leader itself.
-//! 5. Every node holds proposals back until it knows the new leader. Then they are forwarded there,
-//!    in order.
+//!    the election, so that the requests count also with nodes that hear from the leader, and with
+//!    the leader itself.
+//! 5. Every node pauses its proposals until the new leader is known. Then the proposals are
+//!    forwarded there, in order.
 //!
-//! If there is no new leader after an election timeout, the old one goes on. Slow disks and a
+//! If there is no new leader after an election timeout, the old leader goes on. Slow disks and a
 //! backlog of entries extend that time.
 //!
 //! # The successor
 //!
-//! If the caller names none, the voters that are fit to lead come first (`successor.rs`), then
-//! those with the highest priority. The leader waits for one of these for half of the time. Among
-//! equals that have the log, it takes the one that can serve soonest: by the round trip of steps 1
-//! and 2, and the delay of its state machine.
+//! If the caller names no successor, the voters that are fit to lead come first (`successor.rs`),
+//! then the voters with the highest priority. The leader waits for such a voter for half of the
+//! time. Among equals that have the log, the leader takes the voter that can serve soonest: by the
+//! round trip of steps 1 and 2, and the delay of its state machine.
 //!
 //! # Leases
 //!
-//! A voter that has granted a lease votes for no other node. It may do so in a transfer, but only
-//! if the leader ended *that* lease: a `TimeoutNow` may arrive late, when the old leader has long
-//! gone on with a new lease. So `TimeoutNow` and the vote requests name the leader's latest lease
-//! request before the transfer, and a voter that has granted a later one does not vote
+//! A voter that has granted a lease votes for no other node. The voter may vote in a transfer, but
+//! only if the leader ended *that* lease: a `TimeoutNow` may arrive late, when the old leader has
+//! long gone on with a new lease. So `TimeoutNow` and the vote requests name the leader's latest
+//! lease request before the transfer, and a voter that has granted a later request does not vote
 //! (`testdata/late_timeout_now.txt`). Grants to leaders of earlier terms do not matter: their
 //! leases had ended when the leader that transfers was elected. A voter that started within the
 //! last election timeout does not know what it has granted, and does not vote.
@@ -71,7 +71,8 @@ pub(super) struct Transfer {
     forwarding: Vec<Id>,
     /// The node that was asked to campaign.
     successor: Option<Id>,
-    /// A caller has asked for it, so the next leader's host leaves the leadership where it is.
+    /// A caller has asked for the transfer, so the next leader's host leaves the leadership where
+    /// it is.
     by_request: bool,
 }
 
@@ -107,7 +108,7 @@ impl Core {
         self.role.as_leader_mut()?.transfer.as_deref_mut()
     }
 
-    /// Begins to transfer the leadership to a voter, or to the one that can serve soonest.
+    /// Begins to transfer the leadership to a voter, or to the voter that can serve soonest.
     pub(crate) fn transfer(&mut self, now_us: u64, to: Option<Id>) -> Result<(), TransferRefused> {
         self.now_us = now_us;
         if !self.is_leader() {
@@ -149,7 +150,7 @@ impl Core {
         Ok(())
     }
 
-    /// Begins a transfer to one of these voters, and returns whether that was possible.
+    /// Begins a transfer to one of these voters, and returns whether the transfer has begun.
     pub(super) fn transfer_among(&mut self, voters: Vec<Id>) -> bool {
         let only = voters.first().copied().filter(|_| voters.len() == 1);
         if self.transfer(self.now_us, only).is_err() {
@@ -208,7 +209,7 @@ impl Core {
         to.is_none_or(|to| to == id) && !is_passed_over && self.is_voter(id)
     }
 
-    /// Tells all peers how much longer they hold proposals back.
+    /// Tells all peers how much longer the pause lasts.
     fn broadcast_pause(&mut self) {
         let until_us = self.open_transfer().map_or(0, |transfer| transfer.until_us);
         let pause = Message::Pause {
@@ -230,7 +231,8 @@ impl Core {
         }
     }
 
-    /// Asks the next leader to campaign, once the log is complete and the next leader has it.
+    /// Asks the next leader to campaign, once the log is complete and the next leader has the whole
+    /// log.
     pub(super) fn continue_transfer(&mut self) {
         let Some(transfer) = self.open_transfer() else {
             return;
@@ -328,7 +330,7 @@ impl Core {
         }
     }
 
-    /// No new leader has emerged: this one goes on, unless it was removed from the group.
+    /// No new leader has emerged: this leader goes on, unless it was removed from the group.
     fn end_transfer(&mut self) {
         self.role.leading_mut().transfer = None;
         self.transfers.pause = None;
@@ -345,7 +347,7 @@ impl Core {
     }
 }
 
-/// The side of the others.
+/// The side of the other nodes.
 impl Core {
     /// Whether proposals wait: leadership is being transferred, and the new leader is not known
     /// yet.
@@ -355,7 +357,7 @@ impl Core {
     }
 
     /// Whether a transfer is in progress, or was just now. What the earlier leader has refused can
-    /// then be asked of the next one.
+    /// then be asked of the next leader.
     pub(crate) fn is_changing_leader(&self) -> bool {
         self.transfers
             .pause

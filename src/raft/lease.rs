@@ -1,14 +1,15 @@
-//! Leader lease: linearizable reads without a round of messages (thesis §6.4.1).
+//! Leader lease: linearizable reads without an exchange of messages (thesis §6.4.1).
 //!
-//! With its heartbeats a leader sends the voters lease requests. A voter that grants one votes for
-//! no other node, and does not campaign, for one election timeout from when it got the request. The
-//! leader's lease runs from when it *sent* the latest request that a quorum has granted, for an
-//! election timeout less the possible clock drift: clocks whose rates are off by at most `d` agree
-//! on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the election timeout times
-//! `(1 - d) / (1 + d)`. It has ended before the first voter is free again.
+//! With its heartbeats a leader sends the voters lease requests. A voter that grants a request
+//! votes for no other node, and does not campaign, for one election timeout from the arrival of the
+//! request. The leader's lease runs from when the leader *sent* the latest request that a quorum
+//! has granted, for an election timeout less the possible clock drift: clocks whose rates are off
+//! by at most `d` agree on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the
+//! election timeout times `(1 - d) / (1 + d)`. The lease has ended before the first voter is free
+//! again.
 //!
-//! In the thesis a reply to a heartbeat implies the grant. Here it is explicit, since a voter may
-//! have another configuration, restart, or shorten its timeout.
+//! In the thesis a reply to a heartbeat implies the grant. Here the grant is explicit, since a
+//! voter may have another configuration, restart, or shorten its timeout.
 //!
 //! # Invariants
 //!
@@ -30,17 +31,17 @@
 //! # Why such a read is linearizable
 //!
 //! Let the leader read its clock at a moment `m` after the read has arrived, and find the lease
-//! valid. Then no other node was elected before `m`, since a quorum for it would include a voter
-//! that has granted the lease. So everything that was acknowledged anywhere before `m` was
+//! valid. Then no other node was elected before `m`, since a quorum for another node would include
+//! a voter that has granted the lease. So everything that was acknowledged anywhere before `m` was
 //! committed by this leader or its predecessors, and is covered by its commit index at `m`, given
 //! that an entry of its own term is committed. The read is answered from a state that has this
-//! index applied: it sees every write that was acknowledged before it arrived, and nothing
-//! uncommitted.
+//! index applied: the read sees every write that was acknowledged before the read arrived, and
+//! nothing uncommitted.
 //!
 //! That stays true however late the answer is given. So a pause after `m` is harmless, and the
 //! deadline need not be checked again. A pause *before* `m` must be noticed: hence the clock is
-//! read after the read was taken from its ring, never before, and it is a clock that advances while
-//! the machine is suspended.
+//! read after the read was taken from its ring, never before, and the clock advances while the
+//! machine is suspended.
 //!
 //! Tests: `testdata/lease.txt`, `lease_grant.txt`, `tests/votes.rs`; random runs check each valid
 //! lease at every step.
@@ -49,7 +50,7 @@ use std::collections::VecDeque;
 
 use crate::raft::{Core, CoreConfig, Id, Message};
 
-/// Lease requests whose send time is remembered. Grants of older ones no longer count.
+/// Lease requests whose send time is remembered. Grants of older requests no longer count.
 const MAX_REQUESTS: usize = 64;
 
 /// The state of leases that a node has in every role.
@@ -91,7 +92,7 @@ struct Grant {
     number: u64,
 }
 
-/// Names a lease request among those of all leaders. Ordered by term, and then by number.
+/// Names a lease request among the requests of all leaders. Ordered by term, and then by number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeaseRequestId {
     pub(super) term: u64,
@@ -219,8 +220,8 @@ impl Core {
 
 /// The voter's side.
 impl Core {
-    /// Records the time after a message has arrived; a lease grant runs from it. The time passed to
-    /// [`Core::receive`] may be from before the message was sent.
+    /// Records the time after a message has arrived; a lease grant runs from that time. The time
+    /// passed to [`Core::receive`] may be from before the message was sent.
     pub(crate) fn observe_clock(&mut self, now_us: u64) {
         self.leases.observed_us = now_us;
     }
@@ -240,8 +241,8 @@ impl Core {
         self.send_when_durable(self.writes.vote(), from, grant);
     }
 
-    /// When this node may vote and campaign again, if a lease that it granted forbids it now.
-    /// `ended`: the last lease request of a leader that has ended its lease.
+    /// When this node may vote and campaign again, if a granted lease forbids both now. `ended`:
+    /// the last lease request of a leader that has ended its lease.
     pub(super) fn vote_blocked_until(&self, ended: Option<LeaseRequestId>) -> Option<u64> {
         let lease = &self.leases;
         let until_us = match ended {

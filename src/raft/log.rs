@@ -15,7 +15,7 @@ use crate::raft::message::{MAX_SPANS, Spans};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TermSpans {
-    /// The last compacted entry and its term; zeros if there is none.
+    /// The last compacted entry and its term; zeros without compaction.
     base_index: u64,
     base_term: u64,
     /// `(term, first index)`.
@@ -64,7 +64,7 @@ impl TermSpans {
         self.spans.last().map_or(self.base_term, |span| span.0)
     }
 
-    /// The position in `spans` of the span that holds `index`, which must be in the log.
+    /// The position in `spans` of the span that contains `index`, which must be in the log.
     fn span_of(&self, index: u64) -> usize {
         self.spans.partition_point(|span| span.1 <= index) - 1
     }
@@ -125,7 +125,7 @@ impl TermSpans {
         }
     }
 
-    /// Empties the log: it continues after entry `index` of `term`, the last of a snapshot.
+    /// Empties the log. The log continues after entry `index` of `term`, the last of a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
         self.spans.clear();
         self.base_index = index;
@@ -161,7 +161,7 @@ impl TermSpans {
     }
 
     /// The first of the entries `first ..= last`, whose terms are in `spans`, that this log lacks
-    /// or has with another term. `None` if it has them all.
+    /// or has with another term. `None` if the log has all the entries.
     pub(crate) fn first_difference(
         &self,
         first: u64,
@@ -184,7 +184,7 @@ impl TermSpans {
     }
 
     /// The terms of the entries from `first` on, as many spans as fit into a message, and the last
-    /// entry that they cover, at most `last`.
+    /// entry that the spans cover, at most `last`.
     pub(crate) fn spans_from(&self, first: u64, last: u64) -> (Spans, u64) {
         let mut out = Spans::default();
         let mut index = first;

@@ -2,12 +2,13 @@
 //! voters were permanently lost. Not in the paper.
 //!
 //! Without a majority nothing can be committed, not even a change of the members. So the node
-//! appends a membership of its own, in a new term, and elects itself by it. That commits all that
-//! is in its log, acknowledged or not, and whatever only the others had is lost.
+//! appends a membership of its own, in a new term, and elects itself by that membership. The
+//! election commits the node's whole log, acknowledged or not, and entries that only other members
+//! had are lost.
 //!
-//! Nothing here protects against the others: among themselves they can still elect a leader, and
-//! its log contradicts this one. So the caller makes sure that the node hears no earlier member
-//! again, before it calls [`Core::begin_reset`]: the group has a new number
+//! Nothing here protects against the other members, which can still elect a leader among
+//! themselves, with a log that contradicts this node's log. So the caller makes sure that the node
+//! hears no earlier member again, before calling [`Core::begin_reset`]: the group has a new number
 //! (`src/flow/network/presence.rs`), and messages that had arrived before are dropped
 //! (`src/flow/consensus/reset_members.rs`).
 //!
@@ -51,7 +52,7 @@ impl Core {
         self.become_follower(self.term() + 1, None);
     }
 
-    /// Appends an entry that makes this node the only member. It campaigns at once.
+    /// Appends an entry that makes this node the only member. The node campaigns at once.
     pub(crate) fn reset_members(&mut self, now_us: u64) -> Proposed {
         assert!(!self.is_leader(), "a leader changes the members");
         self.now_us = now_us;

@@ -1,18 +1,19 @@
 //! The membership in force: the latest in the log, committed or not (thesis §4.1).
 //!
-//! An entry holds the whole membership, not a difference. It takes effect on this node when it is
-//! appended. A truncation brings back the one before it; a snapshot replaces all of them with its
-//! own (`testdata/membership_truncated.txt`).
+//! An entry contains the whole membership, not a difference. A membership takes effect on this node
+//! when its entry is appended. A truncation restores the previous membership; a snapshot replaces
+//! all memberships with its own (`testdata/membership_truncated.txt`).
 //!
 //! Invariants ([`Memberships::check`]): the indexes rise, and only the first membership is known to
 //! be committed.
 //!
 //! # Nodes that may campaign
 //!
-//! A voter of the membership in force, *or of any since the last one known to be committed*; it
-//! counts its own vote only where it is a voter. Otherwise a group could be stuck permanently: if 1
-//! of two voters removes itself and only its own log has that entry, 2 cannot win against the
-//! longer log of 1, and 1 would no longer try (`testdata/leaving_node_campaigns.txt`).
+//! A voter of the membership in force, *or of any membership since the last that is known to be
+//! committed*. A candidate counts its own vote only where it is a voter. Otherwise a group could be
+//! stuck permanently: if 1 of two voters removes itself and only its own log has that entry, 2
+//! cannot win against the longer log of 1, and 1 would no longer try
+//! (`testdata/leaving_node_campaigns.txt`).
 //!
 //! # Nodes that are heard
 //!
@@ -22,30 +23,29 @@
 //!
 //! # The identity of a member
 //!
-//! A member is a node with its directory. A node that comes back without it has forgotten its votes
-//! and its log, and is another member, although it has the same id. It may be added again. Then it
-//! receives the log from the beginning, with memberships in which its id means the earlier node,
-//! perhaps as the only voter. By such a membership it must not elect itself. So the caller, who
-//! knows the directories, gives the earlier node another name ([`Membership::with_namesake`],
-//! `testdata/history_elects_nobody.txt`).
+//! A member is a node with its directory. A node that comes back without the directory has
+//! forgotten its votes and its log, and is another member, although the id is the same. Such a node
+//! may be added again. Then the node receives the log from the beginning, with memberships in which
+//! its id means the earlier node, perhaps as the only voter. By such a membership the node must not
+//! elect itself. So the caller, who knows the directories, gives the earlier node another name
+//! ([`Membership::with_namesake`], `testdata/history_elects_nobody.txt`).
 //!
 //! # How a node learns of its removal
 //!
-//! A leader sends its log to a former member until that knows, or for ten election timeouts. A node
-//! that has missed this campaigns, and is told by every member that it asks for a pre-vote
-//! (`testdata/removed_node_is_told.txt`). If all voters that it knows were removed too, it asks
-//! them for ever, which disturbs nobody.
+//! A leader sends its log to a former member until the member knows of its removal, or for ten
+//! election timeouts. A node that has missed the entry campaigns, and is told by every member that
+//! it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters that the node knows
+//! were removed too, the node asks for ever, which disturbs nobody.
 
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
 use crate::raft::{Core, Id, MAX_INDEX, Membership, Message};
 
 /// For how many election timeouts a leader still sends the log to a node that is no longer a
-/// member, so that it learns that.
+/// member, so that the node learns of its removal.
 const FAREWELL_TIMEOUTS: u64 = 10;
 
-/// The memberships from the last one that is known to be committed, each with the index of its
-/// entry.
+/// The memberships since the last that is known to be committed, each with the index of its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Memberships {
     all: Vec<(u64, Membership)>,
@@ -55,7 +55,8 @@ pub(crate) struct Memberships {
 }
 
 impl Memberships {
-    /// From the founding membership, or that of a snapshot, and those in the log after it.
+    /// From the founding membership, or a snapshot's membership, and the later memberships in the
+    /// log.
     pub(super) fn new(all: Vec<(u64, Membership)>, commit: u64) -> Self {
         assert!(
             !all.is_empty() && all.is_sorted_by(|a, b| a.0 < b.0),
@@ -86,7 +87,7 @@ impl Memberships {
         &self.newest().1
     }
 
-    /// The index of the entry that holds it; 0 for the founding one.
+    /// The entry of the membership in force; 0 for the founding membership.
     pub(super) fn index(&self) -> u64 {
         self.newest().0
     }
@@ -128,7 +129,7 @@ impl Memberships {
             .any(|(_, membership)| membership.is_voter(id))
     }
 
-    /// Whether no node but `id` votes in any of them.
+    /// Whether no node but `id` votes in any of the memberships.
     pub(super) fn is_sole_voter(&self, id: Id) -> bool {
         let is_sole =
             |one: &Membership| one.voters == [id] && one.outgoing.iter().all(|&o| o == id);
@@ -137,7 +138,7 @@ impl Memberships {
 }
 
 impl Core {
-    /// The membership in force, and the index of its entry; 0 for the founding one.
+    /// The membership in force, and the index of its entry; 0 for the founding membership.
     pub(crate) fn membership(&self) -> (u64, &Membership) {
         (self.memberships.index(), self.memberships.current())
     }
@@ -157,15 +158,14 @@ impl Core {
         self.is_voter(self.id())
     }
 
-    /// A peer has another directory than before: what it had acknowledged does not count any more.
+    /// A peer has another directory than before: the peer's acknowledgements do not count any more.
     pub(crate) fn peer_replaced(&mut self, id: Id) {
         if let Some(peer) = self.peer_mut(id) {
             peer.forget_acknowledged();
         }
     }
 
-    /// Another membership is in force: follows it with the peers, the role, the lease and the
-    /// waiting reads.
+    /// Another membership is in force: adapts the peers, the role, the lease and the waiting reads.
     pub(super) fn on_membership(&mut self) {
         self.record(Step::FollowMembers);
         let (own, now_us, next) = (self.id(), self.now_us, self.log.last() + 1);
@@ -175,7 +175,7 @@ impl Core {
             match self.peers.iter_mut().find(|peer| peer.id == id) {
                 Some(peer) if peer.leaves_us == u64::MAX => {}
                 Some(peer) => {
-                    // It was removed and is added again, perhaps with an empty directory.
+                    // The peer was removed and is added again, perhaps with an empty directory.
                     peer.leaves_us = u64::MAX;
                     peer.forget_acknowledged();
                 }
@@ -195,7 +195,8 @@ impl Core {
             is_member || is_leader
         });
         if is_leader {
-            // The grants are of the voters before, of which the next leader may need none.
+            // The grants are of the previous voters, and the next leader may need none of those
+            // voters.
             self.end_lease();
             self.confirm_reads();
         }
@@ -203,8 +204,8 @@ impl Core {
         self.update_follower_role();
     }
 
-    /// As a leader: stops sending to former members that know that they are, or had the time to
-    /// learn it.
+    /// As a leader: stops sending to former members that know of their removal, or have had the
+    /// time to learn of it.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
         self.peers.retain(|peer| {
@@ -213,15 +214,15 @@ impl Core {
         });
     }
 
-    /// A node campaigns. If it was removed, it does not know that: a follower tells it too, because
-    /// the node may not know the leader.
+    /// A node campaigns. If the node was removed, it does not know that. A follower tells the node
+    /// too, because the node may not know the leader.
     pub(super) fn inform_former_member(&mut self, id: Id) {
         let (membership, current) = self.membership();
         if membership > 0 && membership <= self.commit() && !current.has(id) {
             let (term, index) = (self.term(), self.commit());
             let index_term = self.log.term(index);
             let index_term =
-                index_term.expect("the log holds the last committed entry, or the term before it");
+                index_term.expect("the log has the last committed entry, or the term before it");
             let removed = Message::Removed {
                 term,
                 index,
@@ -232,8 +233,8 @@ impl Core {
     }
 
     /// A peer says that this node was removed by one of the entries up to `index`, which are
-    /// committed. If this node has them, it sees for itself now. Otherwise it campaigns no more,
-    /// until a leader brings it that far.
+    /// committed. If the log has that entry, this node commits the entry and sees its membership.
+    /// Otherwise the node campaigns no more, until a leader has replicated that far.
     pub(super) fn on_removed(&mut self, index: u64, index_term: u64) {
         if self.is_leader() || index >= MAX_INDEX {
             return;
@@ -243,7 +244,7 @@ impl Core {
         } else {
             self.memberships.removed_by = self.memberships.removed_by.max(index);
         }
-        // The node may have been added again since, by entries that the peer lacks. Then its
+        // The node may have been added again since, by entries that the peer lacks. Then the node's
         // campaign goes on: nobody else can lead.
         let campaigns = !self.follows();
         if campaigns && !self.may_campaign() {

@@ -1,9 +1,9 @@
-//! The messages between nodes (thesis figure 3.1). They carry terms and indexes; the caller adds
-//! the bytes of entries.
+//! The messages between nodes (thesis figure 3.1). Messages carry terms and indexes; the caller
+//! adds the bytes of entries.
 
 use std::fmt;
 
-/// Limit on the different terms among the entries of one append; the sender cuts it there.
+/// Limit on the different terms among the entries of one append; the sender cuts the append there.
 pub(crate) const MAX_SPANS: usize = 8;
 
 /// The terms of an append's entries, as spans: `(term, first index)`, in order.
@@ -37,8 +37,8 @@ impl Spans {
     }
 }
 
-/// Entries for a follower: those after `prev_index`, up to and including `last`. None if the two
-/// are equal.
+/// Entries for a follower: the entries after `prev_index`, up to and including `last`. There are
+/// none if the two indexes are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Append {
     pub(crate) term: u64,
@@ -46,11 +46,11 @@ pub(crate) struct Append {
     pub(crate) prev_term: u64,
     pub(crate) last: u64,
     pub(crate) commit: u64,
-    /// The leader's latest read round; the reply echoes it.
+    /// The number of the leader's latest confirmation (`read.rs`); the reply echoes the number.
     pub(crate) round: u64,
     /// The size of the entries, for the sender's window. Not on the wire.
     pub(crate) bytes: u64,
-    /// The terms of the entries. Not on the wire: the records contain them.
+    /// The terms of the entries. Not on the wire: the records contain the terms.
     pub(crate) spans: Spans,
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum Outcome {
 }
 
 /// A message. `term` is the sender's, except that a pre-vote and its grant name the term of the
-/// election that would follow.
+/// election that would follow. `round` is the wire format's name for the number of a confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     /// RequestVote, or a pre-vote (§9.6).
@@ -78,8 +78,8 @@ pub(crate) enum Message {
         pre: bool,
         last_index: u64,
         last_term: u64,
-        /// The leader of the term before has asked for this election, and has no lease since this
-        /// request for one.
+        /// The leader of the term before has asked for this election, and has had no lease since
+        /// its lease request of this number.
         transfer: Option<u64>,
     },
     VoteReply {
@@ -105,7 +105,8 @@ pub(crate) enum Message {
         round: u64,
     },
     /// In place of a heartbeat: the leader has nothing to do, its log ends with the committed entry
-    /// `commit`, and it will send no heartbeats when all have accepted this offer (`quiesce.rs`).
+    /// `commit`, and the leader will send no heartbeats when all peers have accepted this offer
+    /// (`quiesce.rs`).
     Rest {
         term: u64,
         commit: u64,
@@ -128,7 +129,7 @@ pub(crate) enum Message {
         index: Option<u64>,
     },
     /// A node that has lost durable data asks for the receiver's term, and its leader for the index
-    /// that it must reach (`heal.rs`).
+    /// that the node must reach (`heal.rs`).
     HealRequest {
         term: u64,
         request_id: u64,
@@ -147,24 +148,24 @@ pub(crate) enum Message {
         number: u64,
         duration_us: u64,
     },
-    /// The voter agrees, from when it got the request.
+    /// The voter agrees, from the arrival of the request.
     LeaseGrant {
         term: u64,
         number: u64,
     },
-    /// A leader that transfers its leadership asks all peers to hold proposals back, for
-    /// `duration_us` at most. 0: it leads on.
+    /// A leader that transfers its leadership asks all peers to pause their proposals, for
+    /// `duration_us` at most. 0: the leader continues to lead.
     Pause {
         term: u64,
         duration_us: u64,
     },
-    /// The sender holds proposals back. It goes on the bulk lane, behind those that were forwarded
-    /// before.
+    /// The sender has paused its proposals. The message takes the bulk lane, behind the proposals
+    /// that were forwarded before.
     Paused {
         term: u64,
     },
-    /// A leader asks the receiver to replace it (§3.10). It has no lease since its request
-    /// `lease_request`.
+    /// A leader asks the receiver to replace it (§3.10). The leader has had no lease since its
+    /// request `lease_request`.
     TimeoutNow {
         term: u64,
         lease_request: u64,
@@ -204,9 +205,9 @@ impl Message {
         }
     }
 
-    /// Whether the message may help to a quorum: it says what its sender has stored, or promises
-    /// something. An offer to quiesce promises that the end of the leader will be noticed, which is
-    /// so only for peers whose connections are reported.
+    /// Whether the message may count towards a quorum: the message says what its sender has stored,
+    /// or promises something. An offer to quiesce promises that the end of the leader will be
+    /// noticed, which is so only for peers whose connections are reported.
     pub(crate) fn is_promise(&self) -> bool {
         match self {
             Self::VoteReply { .. }
@@ -239,7 +240,7 @@ impl Message {
     }
 }
 
-/// Prints a read round, unless it is 0: no read was ever requested.
+/// Prints the number of a confirmation, unless the number is 0: no read was ever requested.
 struct Round(u64);
 
 impl fmt::Display for Round {

@@ -1,9 +1,9 @@
 //! The Raft core: a pure state machine that takes an input and says what to do.
 //!
-//! It has no clock, thread, file, socket or ring, and sees no payload, so its behaviour is a
+//! The core has no clock, thread, file, socket or ring, and sees no payload, so its behaviour is a
 //! function of its inputs and the seed. The caller invokes one of the entry points of [`Core`],
-//! then takes the [`Output`]s and carries them out in order. Writes are numbered;
-//! [`Core::persisted`] reports them as durable. No input from a peer makes the core panic: what a
+//! then takes the [`Output`]s and carries out each in order. Writes are numbered;
+//! [`Core::persisted`] reports writes as durable. No input from a peer makes the core panic: what a
 //! correct peer cannot have sent is ignored (`tests/hostile.rs`).
 //!
 //! Each part of the state is a struct with private fields, so only the file that defines a part
@@ -44,7 +44,7 @@
 //! | `successor.rs` | which voters can commit or lead; a stalled leader hands over | 4.2.1 |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
-//! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow from it | not there |
+//! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow | not there |
 //! | `exclusion.rs` | a node with the wrong directory; founding | not there |
 //! | `lost_majority.rs` | a node that goes on alone | not there |
 //! | `trace.rs` | a record of the steps, for the simulator | |
@@ -131,18 +131,18 @@ const MAX_INDEX: u64 = 1 << 62;
 
 /// The sizes of the log's entries, which the core does not store.
 pub(crate) trait EntrySizes {
-    /// The last of the entries `first ..= last` that fits into `max_bytes` together with those
-    /// before it, at least `first`, and their total size. Entries that are stored as one record are
-    /// not divided.
+    /// The last of the entries `first ..= last` that fits into `max_bytes` together with the
+    /// earlier entries, at least `first`, and the total size. Entries that are stored as one record
+    /// are not divided.
     fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64);
 
     /// The last of the entries `first ..= last` that can be sent to `peer` without waiting for the
-    /// disk. After `None`, the caller reads them and calls [`Core::entries_loaded`].
+    /// disk. After `None`, the caller reads the entries and calls [`Core::entries_loaded`].
     fn in_memory(&self, _peer: Id, _first: u64, last: u64) -> Option<u64> {
         Some(last)
     }
 
-    /// Whether entry `index` is stored in one record with the entry before it.
+    /// Whether entry `index` is stored in one record with the preceding entry.
     fn continues_record(&self, _index: u64) -> bool {
         false
     }
@@ -154,7 +154,7 @@ pub(crate) struct CoreConfig {
     pub(crate) id: Id,
     pub(crate) election_timeout_us: u64,
     pub(crate) heartbeat_us: u64,
-    /// The least time between a transfer of the leadership and one to a voter with a higher
+    /// The least time between a transfer of the leadership and a transfer to a voter with a higher
     /// priority.
     pub(crate) fail_back_us: u64,
     pub(crate) seed: u64,
@@ -178,15 +178,15 @@ pub(crate) struct CoreConfig {
 pub(crate) struct InitialState {
     pub(crate) term: u64,
     pub(crate) vote: Option<Id>,
-    /// The last compacted entry and its term; zeros if there is none.
+    /// The last compacted entry and its term; zeros without compaction.
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
     /// The terms of the log's entries: `(term, first index)`.
     pub(crate) term_spans: Vec<(u64, u64)>,
     pub(crate) last_index: u64,
-    /// The last entry known to be committed: a snapshot covers it, or the state machine has applied
-    /// it. It may be beyond `last_index`: a state machine with a disk of its own can keep an entry
-    /// that the log had written but not flushed.
+    /// The last entry known to be committed: a snapshot covers the entry, or the state machine has
+    /// applied the entry. The index may be beyond `last_index`: a state machine with a disk of its
+    /// own can keep an entry that the log had written but not flushed.
     pub(crate) committed: u64,
     /// The commit index that an earlier process has stored; at most `last_index`.
     pub(crate) stored_commit: u64,
@@ -195,8 +195,8 @@ pub(crate) struct InitialState {
     pub(crate) excluded: bool,
     /// No peer has ever connected to this node with this directory.
     pub(crate) has_met_nobody: bool,
-    /// The founding membership (index 0; without members if the node joins) or that of the
-    /// snapshot, and those in the log after it, each with the index of its entry.
+    /// The founding membership (index 0; without members if the node joins) or the snapshot's
+    /// membership, and the later memberships in the log, each with the index of its entry.
     pub(crate) memberships: Vec<(u64, Membership)>,
 }
 
@@ -221,7 +221,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// The place of a batch of proposals in the log, and the write that must hold it.
+/// The place of a batch of proposals in the log, and the write that must store the batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Proposed {
     pub(crate) write: u64,
@@ -264,7 +264,7 @@ pub(crate) struct Core {
     recorded: trace::Recorded,
 }
 
-/// Entry points. Each takes the time, which must not go backwards.
+/// Entry points. Each entry point takes the time, which must not go backwards.
 impl Core {
     pub(crate) fn new(config: CoreConfig, initial: InitialState, now_us: u64) -> Self {
         let healing = Healing::at_start(&initial, &config, now_us);
@@ -353,8 +353,8 @@ impl Core {
     }
 
     /// Takes a message from another node of the cluster. The caller must keep the entries of an
-    /// append until it has taken the outputs. `memberships`: those among the entries, each with its
-    /// index.
+    /// append until it has taken the outputs. `memberships`: the memberships among the entries,
+    /// each with its index.
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
@@ -364,7 +364,7 @@ impl Core {
         sizes: &impl EntrySizes,
     ) {
         self.now_us = now_us;
-        // A node that adopted a term beyond the bound would have none left to campaign in.
+        // A node that adopted a term beyond the bound would have no term left to campaign in.
         if from == self.id() || message.term() >= MAX_INDEX || self.is_excluded() {
             return;
         }
@@ -540,14 +540,14 @@ impl Core {
         self.writes.last_issued()
     }
 
-    /// The term of an entry; `None` if it is not in the log. For the simulator's checks.
+    /// The term of an entry; `None` if the entry is not in the log. For the simulator's checks.
     #[cfg(feature = "sim")]
     pub(crate) fn entry_term(&self, index: u64) -> Option<u64> {
         let is_there = index > self.log.base_index();
         self.log.term(index).filter(|_| is_there)
     }
 
-    /// The term of an entry in the log or of the last compacted one; 0 if it is not known.
+    /// The term of an entry in the log or of the last compacted entry; 0 if the term is not known.
     #[cfg(feature = "sim")]
     pub(crate) fn term_upto(&self, index: u64) -> u64 {
         self.log.term(index).unwrap_or(0)
@@ -639,7 +639,7 @@ impl Core {
     fn release_deferred(&mut self, sizes: &impl EntrySizes) {
         while let Some(action) = self.writes.next_released(self.term()) {
             match action {
-                // A promise made in the node's other directory may contradict it.
+                // A promise made in the node's other directory may contradict the message.
                 _ if self.is_excluded() => {}
                 Action::StartElection => self.start_election(sizes),
                 Action::Send { to, message } => self.send_or_replace(to, message),
@@ -647,8 +647,8 @@ impl Core {
         }
     }
 
-    /// Sends a message, in place of the one before it if that became superfluous: acknowledgements
-    /// are cumulative, so of those that one flush releases only the last is needed.
+    /// Sends a message, and replaces the previous message if that is superfluous now:
+    /// acknowledgements are cumulative, so a flush needs to release only the last acknowledgement.
     fn send_or_replace(&mut self, to: Id, message: Message) {
         if let Some(Output::Send {
             to: last_to,
@@ -666,7 +666,7 @@ impl Core {
     }
 }
 
-/// Whether the later message is an acknowledgement that covers the earlier one.
+/// Whether the later message is an acknowledgement that covers the earlier message.
 fn supersedes(later: &Message, earlier: &Message) -> bool {
     let acknowledged = |message: &Message| match *message {
         Message::AppendReply {

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::raft::{Id, Message, Role};
 
 /// An action for the caller. Actions are carried out in order; writes are numbered, and
-/// [`Core::persisted`] reports them.
+/// [`Core::persisted`] reports the durable writes.
 ///
 /// [`Core::persisted`]: crate::raft::Core::persisted
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,20 +28,20 @@ pub(crate) enum Output {
     Commit { index: u64 },
     /// Send a snapshot to a peer whose next entry is no longer in the log.
     SendSnapshot { to: Id },
-    /// Replace the whole log with the snapshot that was just received. It ends with entry `index`
-    /// of `term`, and is committed.
+    /// Replace the whole log with the snapshot that was just received. The snapshot ends with entry
+    /// `index` of `term`, and is committed.
     Install { write: u64, index: u64, term: u64 },
     /// The node has everything again that it had lost, once all earlier writes are durable. Record
-    /// that.
+    /// that on disk.
     Healed { write: u64 },
     /// The node lacks entries that it had acknowledged, up to `upto` and of terms up to `term`.
-    /// Record that.
+    /// Record that on disk.
     Lost { write: u64, upto: u64, term: u64 },
-    /// A follower lacks entries that it had acknowledged to this leader. They do not count any
-    /// more.
+    /// A follower lacks entries that it had acknowledged to this leader. The acknowledgements do
+    /// not count any more.
     FollowerLost { id: Id, acknowledged: u64 },
-    /// The committed entry `index` conflicts with the one that `leader` has committed. The node has
-    /// excluded itself: record that.
+    /// The committed entry `index` conflicts with the entry that `leader` has committed. The node
+    /// has excluded itself: record the exclusion.
     Diverged { leader: Id, index: u64 },
     /// Answer all reads up to `request_id` once `index` is applied.
     ReadReady { request_id: u64, index: u64 },

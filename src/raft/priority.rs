@@ -1,22 +1,23 @@
 //! Priorities: which voters should lead, if it makes no other difference. Not in the paper.
 //!
-//! The members have them (`storage::Member::priority`), so all nodes know the same. Voters ignore
-//! them when they vote: the log decides. Their order is 0, none, 1, 2 and so on ([`rank`]). A node
-//! without a priority campaigns as in the paper, so rules 1 to 3 are for the others:
+//! The members have priorities (`storage::Member::priority`), so all nodes know the same. Voters
+//! ignore priorities in a vote: the log decides. The order is 0, none, 1, 2 and so on ([`rank`]). A
+//! node without a priority campaigns as in the paper, so rules 1 to 3 are for nodes with a
+//! priority:
 //!
 //! 1. When its election timer expires, a node campaigns if no voter *that is connected* has a
 //!    higher priority. So a preferred node that is down costs no time, nor does one on a slow
 //!    host (`lag.rs`).
-//! 2. Otherwise it lets the timer pass. The preferred node may be unable to win, for lack of
+//! 2. Otherwise the node lets the timer pass. The preferred node may be unable to win, for lack of
 //!    entries. So every second time the bar sinks by a fifth, and by 10 at least.
-//! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter
-//!    has the log, and then transfers the leadership at once. A node whose host lags alone
+//! 3. A node with priority 0 campaigns only after five such passes. Such a node leads until another
+//!    voter has the log, and then transfers the leadership at once. A node whose host lags alone
 //!    campaigns equally late.
 //! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead
 //!    (`successor.rs`) for ten election timeouts: once in `fail_back_us` at most, and after each
 //!    attempt that fails in twice that time.
-//! 5. A leader to which the leadership was transferred does not do that before `fail_back_us` has
-//!    passed: an operator, or a restart, had a reason.
+//! 5. A leader to which the leadership was transferred does not apply rule 4 before `fail_back_us`
+//!    has passed: an operator, or a restart, had a reason.
 //!
 //! `tests/priority.rs` has the rules as tables.
 
@@ -27,7 +28,7 @@ use crate::types::rank;
 const CARETAKER_PASSES: u32 = 5;
 
 /// For how many election timeouts a voter must have been ready before the leadership is transferred
-/// to it.
+/// to that voter.
 const READY_TIMEOUTS: u64 = 10;
 
 /// A node's state for elections and transfers by priority.
@@ -62,7 +63,7 @@ pub(super) fn campaigns(own: Option<u16>, highest: Option<u16>, passes: u32) -> 
 }
 
 /// Rules 3 and 4: for how many election timeouts a voter with priority `other` must have been ready
-/// until a leader with priority `own` lets it lead. `None`: it leads on.
+/// until a leader with priority `own` lets that voter lead. `None`: the leader continues to lead.
 pub(super) fn yields_after(own: Option<u16>, other: Option<u16>) -> Option<u64> {
     match own {
         _ if rank(other) <= rank(own) => None,
@@ -76,8 +77,8 @@ impl Core {
         self.memberships.current().priority(id)
     }
 
-    /// Whether this node leaves the election to others for now. Called when its election timer
-    /// expires.
+    /// Whether this node leaves the election to other voters for now. Called when its election
+    /// timer expires.
     pub(super) fn defers_to_others(&mut self) -> bool {
         let members = self.memberships.current();
         let others = self.peers.iter().map(|peer| peer.id);
@@ -118,8 +119,8 @@ impl Core {
         }
     }
 
-    /// As a leader: lets a voter with a higher priority lead, if one is ready. Called with every
-    /// heartbeat.
+    /// As a leader: lets a voter with a higher priority lead, if such a voter is ready. Called with
+    /// every heartbeat.
     pub(super) fn yield_to_preferred(&mut self) {
         let own = self.priority(self.id());
         if !self.is_leader() || self.is_transferring() {
@@ -142,7 +143,8 @@ impl Core {
         if is_too_early || is_pausing {
             return;
         }
-        // If it succeeds, this leadership ends, and the next one counts from the start.
+        // If the transfer succeeds, this leadership ends, and the next leadership counts from the
+        // start.
         let pause_us = self.config.fail_back_us << fail_back.failures.min(10);
         self.preference.not_before_us = self.now_us + pause_us;
         fail_back.failures += 1;

@@ -1,4 +1,4 @@
-//! The leader's view of a peer: which entries it has, and which are in flight (thesis §3.5,
+//! The leader's view of a peer: which entries the peer has, and which are in flight (thesis §3.5,
 //! §10.2.2).
 //!
 //! Invariants ([`Progress::check`]): `matched < next`, and while replicating, the entries
@@ -98,8 +98,8 @@ pub(crate) struct Progress {
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in
     /// flight.
     progress_us: u64,
-    /// Latest read round that the peer has answered.
-    round: u64,
+    /// The latest confirmation (`read.rs`) that the peer has answered.
+    confirmed: u64,
     /// Highest commit index sent to the peer.
     sent_commit: u64,
     /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
@@ -146,8 +146,8 @@ impl Progress {
         self.contact_us
     }
 
-    pub(crate) fn round(&self) -> u64 {
-        self.round
+    pub(crate) fn confirmed(&self) -> u64 {
+        self.confirmed
     }
 
     pub(crate) fn backlog_end(&self) -> u64 {
@@ -201,7 +201,7 @@ impl Progress {
             contact_us: 0,
             progress_us: 0,
             link: Link::default(),
-            round: 0,
+            confirmed: 0,
             sent_commit: 0,
             backlog_end: 0,
             accepted_quiescence: 0,
@@ -217,17 +217,17 @@ impl Progress {
         self.window.clear();
         self.contact_us = now_us;
         self.progress_us = now_us;
-        self.round = 0;
+        self.confirmed = 0;
         self.sent_commit = 0;
         self.backlog_end = next - 1;
         self.accepted_quiescence = 0;
     }
 
-    /// Discards the peer's acknowledgements: it may have lost the entries.
+    /// Discards the peer's acknowledgements: the peer may have lost the entries.
     pub(crate) fn forget_acknowledged(&mut self) {
         self.matched = 0;
         self.sent_commit = 0;
-        self.round = 0;
+        self.confirmed = 0;
         if self.is_replicating() {
             self.probe(self.next);
         }
@@ -250,9 +250,9 @@ impl Progress {
         self.contact_us = at_us;
     }
 
-    /// The peer has answered a message of this round.
-    pub(crate) fn on_round_answered(&mut self, round: u64) {
-        self.round = self.round.max(round);
+    /// The peer has answered a message of this confirmation.
+    pub(crate) fn on_confirmed(&mut self, confirmation: u64) {
+        self.confirmed = self.confirmed.max(confirmation);
     }
 
     pub(crate) fn on_commit_sent(&mut self, commit: u64) {
@@ -268,9 +268,9 @@ impl Progress {
         self.window.sent.shrink_to_fit();
     }
 
-    /// The messages in flight were lost with their connection. A probe is repeated where it was:
-    /// `matched` is not known yet, so going back to it would mean starting at the beginning of the
-    /// log.
+    /// The messages in flight were lost with their connection. A probe is repeated at the same
+    /// entry: `matched` is not known yet, so going back to `matched` would mean starting at the
+    /// beginning of the log.
     pub(crate) fn assume_lost(&mut self) {
         match self.mode {
             Mode::Replicate => self.probe(self.matched + 1),

@@ -1,25 +1,26 @@
 //! Quiescence: a group with nothing to do sends no heartbeats. Not in the paper.
 //!
 //! 1. For some time a leader has had nothing in progress, and every connected peer has its whole
-//!    log. In place of a heartbeat it offers to quiesce ([`Message::Rest`]).
+//!    log. In place of a heartbeat the leader offers to quiesce ([`Message::Rest`]).
 //! 2. A follower with exactly this log accepts ([`Message::Resting`]), and expects no heartbeat for
 //!    a long time.
-//! 3. When all connected peers have accepted, the leader sends none either. Peers that are down are
-//!    no obstacle.
+//! 3. When all connected peers have accepted, the leader sends no heartbeats either. Peers that are
+//!    down are no obstacle.
 //!
 //! Meanwhile the connection between the two hosts stands for the heartbeats. The caller reports
-//! when it ends ([`Core::peer_down`]), and when the thread that runs the peer's core has shown no
-//! sign of life for about an election timeout ([`Core::peer_silent`]).
+//! when the connection ends ([`Core::peer_down`]), and when the thread that runs the peer's core
+//! has shown no sign of life for about an election timeout ([`Core::peer_silent`]).
 //!
 //! # How quiescence ends
 //!
-//! - The leader has something to do, or gets any message but an acceptance: it goes on with
-//!   heartbeats at once.
-//! - A follower gets any message but the leader's offers: its election timer runs again, and it
-//!   tells the leader, so that heartbeats arrive before it expires.
-//! - The leader steps down: it tells the followers. If that is lost, they wake when the first node
-//!   of the group campaigns. The former leader does so itself, unless it hears of another leader.
-//! - The leader's process or host ends, or closes the group: the connection reports it.
+//! - The leader has something to do, or gets any message but an acceptance: heartbeats resume at
+//!   once.
+//! - A follower gets any message but the leader's offers: the election timer runs again, and the
+//!   follower tells the leader, so that heartbeats arrive before the timer expires.
+//! - The leader steps down, and tells the followers. If that message is lost, the followers wake
+//!   when the first node of the group campaigns. The former leader campaigns itself, unless it
+//!   hears of another leader.
+//! - The leader's process or host ends, or closes the group: the connection reports the end.
 //! - After [`FOLLOWER_TIMEOUTS`] at the latest. The leader renews its offer before that.
 //!
 //! # Invariants
@@ -127,8 +128,8 @@ impl Core {
         } else if self.leader() == Some(id) {
             self.quiescence.is_quiescent = false;
             self.contact.set_heard(Some(heard_us));
-            // It has been silent for long. If it answers now, that arrives before the timer
-            // expires.
+            // The leader has been silent for long. If the leader answers now, the answer arrives
+            // before the timer expires.
             let timeout_us = self.config.election_timeout_us;
             let silent_until_us = now_us.max(heard_us + timeout_us);
             let quarter = timeout_us / 4;
@@ -148,11 +149,11 @@ impl Core {
         }
     }
 
-    /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the
+    /// Sends the peers an offer to quiesce, when a heartbeat is due. False: the peers need the
     /// heartbeat.
     pub(super) fn offer_quiescence(&mut self) -> bool {
-        // The acceptance of a lagging peer is late, so the offer stays open. Its repetitions serve
-        // as heartbeats.
+        // The acceptance of a lagging peer is late, so the offer stays open. The offer's
+        // repetitions serve as heartbeats.
         let Offers {
             busy_us,
             open_since_us,
@@ -183,7 +184,7 @@ impl Core {
             number: self.quiescence.last_offer,
         };
         for at in 0..self.peers.len() {
-            if self.is_present(&self.peers[at]) && (self.pace_heartbeat(at) || !is_repeated) {
+            if self.is_present(&self.peers[at]) && (self.take_due_heartbeat(at) || !is_repeated) {
                 self.send(self.peers[at].id, offer);
             }
         }
@@ -266,7 +267,7 @@ impl Core {
             && self.has_quorum_with(|peer| self.is_present(peer))
     }
 
-    /// The peers have been there until now. From now on they have to answer again.
+    /// The peers have been there until now. From now on the peers have to answer again.
     fn resume_heartbeats(&mut self) {
         self.quiescence.is_quiescent = false;
         let leader = self.role.leading_mut();

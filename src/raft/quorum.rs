@@ -1,7 +1,7 @@
 //! Quorums: a majority of the voters, or of both sets of voters during joint consensus (thesis
 //! §4.3).
 //!
-//! Elections, commits, read rounds, leases and check-quorum all decide through [`Membership`].
+//! Elections, commits, confirmations, leases and check-quorum all decide through [`Membership`].
 
 use crate::raft::Id;
 
@@ -16,15 +16,15 @@ pub(crate) enum Tally {
     Pending,
 }
 
-/// The members of a group. During joint consensus `outgoing` holds the old voters, and every
-/// decision needs a majority of `voters` and one of `outgoing`. Learners (§4.2.1) get the log and
+/// The members of a group. During joint consensus `outgoing` has the old voters, and every decision
+/// needs a majority of `voters` and a majority of `outgoing`. Learners (§4.2.1) get the log and
 /// never count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) voters: Vec<Id>,
     pub(crate) outgoing: Vec<Id>,
     pub(crate) learners: Vec<Id>,
-    /// `(member, priority)`, for those that have one (`priority.rs`).
+    /// `(member, priority)`, for the members with a priority (`priority.rs`).
     pub(crate) priorities: Vec<(Id, u16)>,
 }
 
@@ -75,7 +75,7 @@ impl Membership {
     }
 
     /// The highest index that a quorum has reached; `index_of` returns the index of each voter.
-    /// Rounds and other numbers that only rise are counted in the same way.
+    /// Confirmations and other numbers that only rise are counted in the same way.
     pub(crate) fn quorum_index(&self, index_of: impl Fn(Id) -> u64) -> u64 {
         majority_index(&self.voters, &index_of).min(majority_index(&self.outgoing, &index_of))
     }
@@ -102,8 +102,8 @@ impl Membership {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Returns these members with `id` renamed, because it means an earlier node with the same id
-    /// and another directory.
+    /// Returns these members with `id` renamed, because the id means an earlier node with the same
+    /// id and another directory.
     pub(crate) fn with_namesake(&self, id: Id) -> Self {
         let renamed = |ids: &[Id]| -> Vec<Id> {
             let name = |&one: &Id| if one == id { Id(id.0 | NAMESAKE) } else { one };
@@ -122,7 +122,7 @@ impl Membership {
         !self.outgoing.is_empty()
     }
 
-    /// The membership that a joint one leads to.
+    /// The membership that a joint membership leads to.
     pub(super) fn after_joint(&self) -> Self {
         Self {
             outgoing: Vec::new(),
@@ -130,7 +130,7 @@ impl Membership {
         }
     }
 
-    /// The voters before a joint membership. Its new voters are learners again, and outgoing voters
+    /// The voters before a joint membership. The new voters are learners again, and outgoing voters
     /// that were to be learners vote again.
     pub(super) fn before_joint(&self) -> Self {
         let voters = self.outgoing.clone();
@@ -144,7 +144,7 @@ impl Membership {
         }
     }
 
-    /// All members, each once: they all get the log.
+    /// All members, each once. Every member gets the log.
     pub(crate) fn members(&self) -> impl Iterator<Item = Id> {
         let outgoing = self.outgoing.iter().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().filter(|id| !self.is_voter(**id));

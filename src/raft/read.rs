@@ -1,28 +1,29 @@
 //! Read index: which index a linearizable read must see, without a log entry for it (thesis §6.4).
 //!
-//! The leader notes its commit index, confirms with a round of heartbeats that a quorum still
-//! follows it, and the read may be answered once that index is applied. All waiting reads share a
-//! round. Rounds are numbered, and a follower echoes the number of the message that it answers, so
-//! a reply to an earlier round confirms nothing newer. Until an entry of its own term is committed
-//! a leader does not know how far its predecessors had committed, so reads wait for that, in a
-//! group of one too. A follower or learner asks its leader, with one request for all reads that
-//! arrived together.
+//! A *confirmation* is an exchange of heartbeats which shows that a quorum still follows the
+//! leader. The leader notes its commit index and begins a confirmation. A read may be answered once
+//! a quorum has replied and that index is applied. All waiting reads share a confirmation.
+//! Confirmations are numbered, and a follower echoes the number in the message that it answers, so
+//! a late reply confirms nothing newer. Until an entry of its own term is committed a leader does
+//! not know how far its predecessors had committed, so reads wait for that commit, also in a group
+//! of one node. A follower or learner asks its leader, with one request for all reads that arrived
+//! together.
 //!
-//! Rounds overlap, and so do the requests of a follower: a read does not wait for the round trip of
-//! an earlier one. They keep a distance ([`next_due_us`]), so their number does not grow with the
-//! load. For each node and round the leader keeps one request, since the reply to a later request
-//! answers the earlier ones too.
+//! Confirmations overlap, and so do the requests of a follower: a read does not wait for the round
+//! trip of an earlier read. Both keep a distance ([`next_due_us`]), so the number of messages does
+//! not grow with the load. For each node and confirmation the leader keeps one request, since the
+//! reply to a later request answers the earlier requests too.
 //!
 //! A follower's request shows that the follower was still in the leader's term after its reads had
-//! arrived. If the two are a quorum, no later leader was elected before those reads, and the leader
-//! replies without a round.
+//! arrived. If follower and leader are a quorum, no later leader was elected before the reads, and
+//! the leader replies without a confirmation.
 //!
-//! A reply also is a fact that stays true: when the read was requested, nothing beyond its index
-//! was committed anywhere. Reads with bounded staleness use the newest such fact if it is recent
-//! enough ([`Core::bounded_staleness_index`]).
+//! A reply also is a fact that stays true: when the read was requested, nothing beyond the reply's
+//! index was committed anywhere. Reads with bounded staleness use the newest such fact if the fact
+//! is recent enough ([`Core::bounded_staleness_index`]).
 //!
-//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed when it
-//! was requested.
+//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed at the
+//! time of the request.
 
 use crate::lazy_deque::LazyDeque;
 use crate::raft::progress::Progress;
@@ -30,25 +31,26 @@ use crate::raft::{Core, Id, Message, Output};
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
-/// Limit on the rounds, or the requests to the leader, in flight; reads that arrive meanwhile share
-/// the next one.
+/// Limit on the confirmations, or the requests to the leader, in flight; reads that arrive
+/// meanwhile share the next exchange.
 const MAX_IN_FLIGHT: usize = 64;
-/// Limit on reads that wait for a round. With 32 members it is reached only if a peer's request ids
-/// do not rise.
+/// Limit on reads that wait for a confirmation. With 32 members the limit is reached only if a
+/// peer's request ids do not rise.
 const MAX_PENDING: usize = 32 * (MAX_IN_FLIGHT + 1);
-/// The least distance between overlapping rounds. On a faster network, further rounds would cost
-/// more time than they save.
+/// The least distance between overlapping confirmations. On a faster network, further confirmations
+/// would cost more time than they save.
 const MIN_DISTANCE_US: u64 = 500;
-/// The rounds in a round trip, under load. A read waits for this part of a round trip at most.
-const ROUNDS_PER_TRIP: u64 = 8;
+/// The confirmations in a round trip, under load. A read waits for this part of a round trip at
+/// most.
+const CONFIRMATIONS_PER_TRIP: u64 = 8;
 
-/// When the next round or request may follow the `count` in flight, which began from `oldest_us` to
-/// `newest_us`.
+/// When the next confirmation or request may follow the `count` in flight, which began from
+/// `oldest_us` to `newest_us`.
 fn next_due_us(count: usize, oldest_us: u64, newest_us: u64) -> u64 {
     if MAX_IN_FLIGHT <= count {
         return u64::MAX;
     }
-    newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / ROUNDS_PER_TRIP)
+    newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / CONFIRMATIONS_PER_TRIP)
 }
 
 /// Where the index of a read goes.
@@ -62,30 +64,31 @@ pub(super) enum Reader {
     HealingPeer(Id),
 }
 
-/// A read that waits for its leader's round.
+/// A read that waits for its leader's confirmation.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
     reader: Reader,
     request_id: u64,
-    /// The commit index when the round began, and the round; zeros until it has one.
+    /// The commit index when the read's confirmation began, and the number of that confirmation;
+    /// zeros until the read has a confirmation.
     index: u64,
-    round: u64,
+    confirmation: u64,
 }
 
-/// A round that no quorum has answered yet.
+/// A confirmation that no quorum has answered yet.
 #[derive(Clone, Copy, Debug)]
-struct OpenRound {
+struct Confirmation {
     number: u64,
     begin_us: u64,
     /// The commit index at that time.
     commit: u64,
 }
 
-/// A leader's rounds, and the reads that wait for them.
+/// A leader's confirmations, and the reads that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
-    /// The rounds in flight, the oldest first.
-    open: LazyDeque<OpenRound>,
+    /// The confirmations in flight, the oldest first.
+    open: LazyDeque<Confirmation>,
     /// The reads, in the order they arrived.
     pending: LazyDeque<PendingRead>,
 }
@@ -96,14 +99,18 @@ impl Confirmations {
         self.pending.release_memory();
     }
 
-    /// Whether no read waits for a round.
+    /// Whether no read waits for a confirmation.
     pub(super) fn are_answered(&self) -> bool {
         self.pending.is_empty() && self.open.is_empty()
     }
 
-    /// When the reads without a round get one; `u64::MAX` if there are none.
-    fn round_due_us(&self) -> u64 {
-        if self.pending.back().is_none_or(|read| read.round != 0) {
+    /// When the reads without a confirmation get a confirmation; `u64::MAX` without such reads.
+    fn due_us(&self) -> u64 {
+        if self
+            .pending
+            .back()
+            .is_none_or(|read| read.confirmation != 0)
+        {
             return u64::MAX;
         }
         let ends = self.open.front().zip(self.open.back());
@@ -112,20 +119,20 @@ impl Confirmations {
         })
     }
 
-    /// The reads that have no round yet.
-    fn without_round(&mut self) -> impl Iterator<Item = &mut PendingRead> {
+    /// The reads that have no confirmation yet.
+    fn without_confirmation(&mut self) -> impl Iterator<Item = &mut PendingRead> {
         self.pending
             .iter_mut()
             .rev()
-            .take_while(|read| read.round == 0)
+            .take_while(|read| read.confirmation == 0)
     }
 }
 
 /// The state of reads that a node has in every role.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// The number of the latest round. Numbers rise over the whole life of the process.
-    round: u64,
+    /// The number of the latest confirmation. Numbers rise over the whole life of the process.
+    last_confirmation: u64,
     /// As a follower: `(request id, when it was sent)` of the requests to the leader.
     forwarded: LazyDeque<(u64, u64)>,
     /// When the latest of these requests was sent or repeated.
@@ -153,11 +160,11 @@ impl Reads {
         !self.forwarded.is_empty()
     }
 
-    pub(super) fn round(&self) -> u64 {
-        self.round
+    pub(super) fn last_confirmation(&self) -> u64 {
+        self.last_confirmation
     }
 
-    /// When the next request goes to the leader; `u64::MAX` if no read waits for one.
+    /// When the next request goes to the leader; `u64::MAX` if no read waits for a request.
     fn forward_due_us(&self) -> u64 {
         match (self.forwarded.len(), self.forwarded.front()) {
             _ if self.next_forward.is_none() => u64::MAX,
@@ -181,7 +188,7 @@ impl Reads {
 /// Reads of this node.
 impl Core {
     /// Requests the index that reads up to `request_id` must see. [`Output::ReadReady`] or
-    /// [`Output::ReadFailed`] will name this id or a later one. Ids must rise.
+    /// [`Output::ReadFailed`] will name this id or a later id. Ids must rise.
     pub(crate) fn read(&mut self, now_us: u64, request_id: u64) {
         self.wake(now_us);
         if self.is_leader() {
@@ -192,7 +199,7 @@ impl Core {
         }
     }
 
-    /// The index that a read must see if it may miss what was committed within the last
+    /// The index that a read must see if the read may miss what was committed within the last
     /// `max_age_us`; `None` if no index that recent is known. `now_us` must have been read from the
     /// clock after the read arrived.
     pub(crate) fn bounded_staleness_index(&self, now_us: u64, max_age_us: u64) -> Option<u64> {
@@ -205,7 +212,7 @@ impl Core {
         self.reads.commit_bound
     }
 
-    /// Sends the request for the reads that have none, if it is due.
+    /// Sends the request for the waiting reads, if that is due.
     fn forward_reads(&mut self) {
         let Some(leader) = self.leader() else {
             return self.fail_forwarded_reads();
@@ -244,7 +251,7 @@ impl Core {
         }
         self.outputs.push_back(match index {
             Some(index) => {
-                // True when it was asked for, not when the reply arrived.
+                // The index was valid at the time of the request, not when the reply arrived.
                 self.reads.bound_commit(sent_us, index);
                 self.fitness.on_read_index(from, index);
                 Output::ReadReady { request_id, index }
@@ -263,9 +270,9 @@ impl Core {
         }
     }
 
-    /// Sends the request that is due. After an election timeout without one, it repeats the latest:
-    /// a full queue may have dropped that or its reply. The reads go on waiting, since the reply
-    /// may only be late.
+    /// Sends the request that is due. After an election timeout without a request, repeats the
+    /// latest request: a full queue may have dropped the request or its reply. The reads go on
+    /// waiting, since the reply may only be late.
     pub(super) fn tick_forwarded_reads(&mut self) {
         self.forward_reads();
         if self.forwarded_reads_deadline() <= self.now_us
@@ -299,9 +306,15 @@ impl Core {
         }
     }
 
-    /// Takes the request of a peer whose promises do not count, even if they did earlier on its
-    /// connection.
-    pub(crate) fn read_by_round(&mut self, now_us: u64, from: Id, term: u64, request_id: u64) {
+    /// Takes the request of a peer whose promises do not count, even if they counted earlier on the
+    /// same connection.
+    pub(crate) fn read_with_confirmation(
+        &mut self,
+        now_us: u64,
+        from: Id,
+        term: u64,
+        request_id: u64,
+    ) {
         self.wake(now_us);
         self.lead_peer_read(Reader::Peer(from), term, request_id);
     }
@@ -315,8 +328,8 @@ impl Core {
         counts && self.has_quorum_with(|other| other.id == peer.id)
     }
 
-    /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not
-    /// so.
+    /// Takes the read of a peer that believes this node to lead `term`; refuses the read if the
+    /// peer is wrong.
     pub(super) fn lead_peer_read(&mut self, reader: Reader, term: u64, request_id: u64) {
         if self.is_leader() && term == self.term() {
             self.lead_read(reader, request_id);
@@ -326,8 +339,8 @@ impl Core {
     }
 
     fn lead_read(&mut self, reader: Reader, request_id: u64) {
-        // The reply to a later request answers the earlier ones, but a healing peer waits for the
-        // reply to that very one.
+        // The reply to a later request answers the earlier requests, but a healing peer waits for
+        // the reply with its own request id.
         let is_covered = |read: &&mut PendingRead| {
             let is_earlier = match reader {
                 Reader::HealingPeer(_) => read.request_id == request_id,
@@ -337,7 +350,7 @@ impl Core {
         };
         let reads = &mut self.role.leading_mut().reads;
         let is_full = reads.pending.len() >= MAX_PENDING;
-        let covered = reads.without_round().find(is_covered);
+        let covered = reads.without_confirmation().find(is_covered);
         match covered {
             Some(read) => read.request_id = request_id,
             None if is_full => return self.reply_to_read(reader, request_id, None),
@@ -345,62 +358,64 @@ impl Core {
                 reader,
                 request_id,
                 index: 0,
-                round: 0,
+                confirmation: 0,
             }),
         }
-        self.begin_read_round();
+        self.begin_confirmation();
     }
 
-    /// When the next round begins, unless replies make it due earlier.
-    pub(super) fn read_round_deadline(&self) -> u64 {
+    /// When the next confirmation begins, unless replies bring that time forward.
+    pub(super) fn confirmation_deadline(&self) -> u64 {
         if !self.has_committed_in_term() {
             return u64::MAX;
         }
-        self.role.leading().reads.round_due_us()
+        self.role.leading().reads.due_us()
     }
 
-    /// Begins a round for the reads that have none, if it is due.
-    pub(super) fn begin_read_round(&mut self) {
-        if self.now_us < self.read_round_deadline() {
+    /// Begins a confirmation for the waiting reads, if that is due.
+    pub(super) fn begin_confirmation(&mut self) {
+        if self.now_us < self.confirmation_deadline() {
             return;
         }
-        self.reads.round += 1;
-        let round = OpenRound {
-            number: self.reads.round,
+        self.reads.last_confirmation += 1;
+        let confirmation = Confirmation {
+            number: self.reads.last_confirmation,
             begin_us: self.now_us,
             commit: self.commit(),
         };
         let reads = &mut self.role.leading_mut().reads;
-        for read in reads.without_round() {
-            read.index = round.commit;
-            read.round = round.number;
+        for read in reads.without_confirmation() {
+            read.index = confirmation.commit;
+            read.confirmation = confirmation.number;
         }
-        reads.open.push_back(round);
+        reads.open.push_back(confirmation);
         self.broadcast_heartbeat();
         self.confirm_reads();
     }
 
-    /// Answers the reads of the rounds to which a quorum has replied, and begins the next round.
+    /// Answers the reads of the confirmations to which a quorum has replied, and begins the next
+    /// confirmation.
     pub(super) fn confirm_reads(&mut self) {
         let leader = self.role.as_leader();
         if leader.is_none_or(|leader| leader.reads.open.is_empty()) {
             return;
         }
-        let confirmed = self.quorum_reached(self.reads.round, Progress::round);
+        let confirmed = self.quorum_reached(self.reads.last_confirmation, Progress::confirmed);
         let open = &mut self.role.leading_mut().reads.open;
-        while let Some(&round) = open.front()
-            && round.number <= confirmed
+        while let Some(&confirmation) = open.front()
+            && confirmation.number <= confirmed
         {
             open.pop_front();
-            self.reads.bound_commit(round.begin_us, round.commit);
+            self.reads
+                .bound_commit(confirmation.begin_us, confirmation.commit);
         }
         while let Some(&read) = self.role.leading().reads.pending.front()
-            && (1..=confirmed).contains(&read.round)
+            && (1..=confirmed).contains(&read.confirmation)
         {
             self.role.leading_mut().reads.pending.pop_front();
             self.reply_to_read(read.reader, read.request_id, Some(read.index));
         }
-        self.begin_read_round();
+        self.begin_confirmation();
     }
 
     /// Refuses the reads of a leadership that has ended.

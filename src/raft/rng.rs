@@ -1,4 +1,4 @@
-//! Random numbers from a seed (splitmix64). They spread timeouts; they are not for secrets.
+//! Random numbers from a seed (splitmix64). The numbers spread timeouts, and are not for secrets.
 
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);

@@ -1,18 +1,20 @@
-//! Slow links: tells a message that is late from one that is lost. Not in the paper, which repeats
+//! Slow links: tells a message that is late from a lost message. Not in the paper, which repeats
 //! every request that has no answer.
 //!
 //! A connection loses nothing while it stays up; only a full queue of a node does. So no timer
 //! sends entries again: on a full link the copies would delay the next entries, and the timer would
-//! fire for those too. When an acknowledgement is overdue, the leader sends a *probe*, an append
-//! without entries. It travels behind the entries in flight, so its reply says whether they have
-//! arrived. Only a conflict, or a new connection, makes the leader send an entry a second time.
+//! fire for the delayed entries too. When an acknowledgement is overdue, the leader sends a
+//! *probe*, an append without entries. The probe travels behind the entries in flight, so the reply
+//! says whether the entries have arrived. Only a conflict, or a new connection, makes the leader
+//! send an entry a second time.
 //!
 //! Tests: `tests/slow.rs`, `testdata/lost_appends.txt`.
 
 use crate::raft::{Core, Id, Message, Role};
 
-/// A small message overtakes the frames that the kernel has not taken, so it waits for this many at
-/// most. A peer that sends more of them, for other groups, has nothing to say to this one.
+/// A small message overtakes the frames that the kernel has not taken, so the message waits for
+/// this many frames at most. A peer that sends more frames, for other groups, has nothing to say to
+/// this group.
 const MAX_LONG_FRAMES: u32 = 2;
 
 /// What is known of the link to a peer.
@@ -51,7 +53,8 @@ impl Core {
         }
     }
 
-    /// Asks for the entries that were sent during a search, if the reply that ended it lacks them.
+    /// Asks for the entries that were sent during a search, if the reply that ended the search does
+    /// not acknowledge the entries.
     pub(super) fn probe_behind_search(&mut self, at: usize) {
         let peer = &self.peers[at];
         if peer.is_replicating() && !peer.window().is_empty() {
@@ -70,8 +73,9 @@ impl Core {
         self.send(to, Message::Append(self.empty_append(prev)));
     }
 
-    /// Repeats a probe that has met a conflict, unless the hint confirms the last one. Returns
-    /// whether it has. Releases up to 0.1.1 answer a probe before the entries that arrive with it.
+    /// Repeats a probe that has met a conflict, unless the hint confirms the last hint. Returns
+    /// whether the probe was repeated. Releases up to 0.1.1 answer a probe before the entries that
+    /// arrive with the probe.
     pub(super) fn asks_again(&mut self, at: usize, prev: u64, hint_index: u64) -> bool {
         let peer = &mut self.peers[at];
         let may_be_in_flight = peer.is_replicating()
@@ -93,8 +97,8 @@ impl Core {
 
 /// Reports of the connections.
 impl Core {
-    /// A long frame of the peer is arriving, and its heartbeats or replies wait behind it. The
-    /// arriving bytes stand for them, but confirm no read and no lease.
+    /// A long frame of the peer is arriving, and its heartbeats or replies wait behind the frame.
+    /// The arriving bytes count as a contact, but confirm no read and no lease.
     pub(crate) fn peer_sending(&mut self, now_us: u64, id: Id, frame: u64) {
         self.now_us = now_us;
         if self.is_quiescent() || self.is_excluded() || !self.excuses_silence(id, frame) {
@@ -107,7 +111,8 @@ impl Core {
         }
     }
 
-    /// Counts a long frame of the peer, and returns whether a message may still wait behind it.
+    /// Counts a long frame of the peer, and returns whether a message may still wait behind the
+    /// frame.
     fn excuses_silence(&mut self, id: Id, frame: u64) -> bool {
         let Some(at) = self.peer_index(id) else {
             return false;
@@ -132,7 +137,7 @@ impl Core {
         count <= MAX_LONG_FRAMES
     }
 
-    /// Frames wait for the link to the peer. The caller repeats this while it lasts.
+    /// Frames wait for the link to the peer. The caller repeats this call while frames wait.
     pub(crate) fn peer_congested(&mut self, now_us: u64, id: Id) {
         if let Some(at) = self.peer_index(id) {
             self.peers[at].link.congested_until_us = now_us + self.config.election_timeout_us;

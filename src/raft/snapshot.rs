@@ -1,9 +1,9 @@
-//! Log compaction and snapshots (thesis §5). Their bytes are transferred by the caller.
+//! Log compaction and snapshots (thesis §5). The caller transfers the bytes of snapshots.
 //!
-//! A node may discard the front of its log once a snapshot covers it. When a leader no longer has a
-//! follower's next entry, it asks the caller to send a snapshot, and sends no entries meanwhile. A
-//! follower that has received one either learns from it that its own entries are committed, if its
-//! log holds the snapshot's last entry, or replaces its whole log with it.
+//! A node may discard the front of its log once a snapshot covers that part. When a leader no
+//! longer has a follower's next entry, the leader asks the caller to send a snapshot, and sends no
+//! entries meanwhile. A follower whose log has the last entry of a received snapshot learns that
+//! its own entries are committed. Any other follower replaces its whole log with the snapshot.
 //!
 //! Invariant: replaced entries are either committed, and covered by the snapshot, or conflict with
 //! committed entries. A snapshot of entries that are already committed here changes nothing.
@@ -34,7 +34,7 @@ impl Core {
     }
 
     /// Whether a snapshot up to entry `index` of `term` may replace the log. The caller asks before
-    /// it stores one, because a start installs every snapshot that is stored.
+    /// storing a snapshot, because a start installs every snapshot that is stored.
     pub(crate) fn admits_snapshot(&mut self, now_us: u64, index: u64, term: u64) -> bool {
         self.now_us = now_us;
         let takes_no_part = self.is_excluded() || self.has_lost_vote();
@@ -43,8 +43,9 @@ impl Core {
         !is_refused && !self.rejects_snapshot_as_diverged(index, term)
     }
 
-    /// Installs a snapshot that was received and is durable here. It covers everything up to entry
-    /// `index` of `term`. `membership`: the one at that entry, with the index of its own.
+    /// Installs a snapshot that was received and is durable here. The snapshot covers everything up
+    /// to entry `index` of `term`. `membership`: the membership at that entry, with the
+    /// membership's own index.
     pub(crate) fn snapshot_received(
         &mut self,
         now_us: u64,
@@ -96,8 +97,8 @@ impl Core {
         self.outputs.push_back(Output::SendSnapshot { to });
     }
 
-    /// A peer has a snapshot of everything up to `index`. A probe finds out whether it can continue
-    /// from there.
+    /// A peer has a snapshot of everything up to `index`. A probe finds out whether the peer can
+    /// continue from there.
     pub(crate) fn snapshot_sent(
         &mut self,
         now_us: u64,

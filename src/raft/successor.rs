@@ -2,7 +2,7 @@
 //! can commit, which can lead, and whether the leader should hand over. Not in the paper.
 //!
 //! Every bound here grows with the delays of the node that is compared with. So slowness that all
-//! nodes share moves no leadership, and holds back no transfer and no change of the members.
+//! nodes share moves no leadership, and delays no transfer and no change of the members.
 
 use crate::raft::fitness::Delays;
 use crate::raft::{Core, Id, Membership};
@@ -29,7 +29,7 @@ pub(super) struct Comparison {
     relief: Option<(Id, u64)>,
     /// No further transfer for a stall before this time: each attempt pauses the proposals.
     retry_us: u64,
-    /// The reason of a hand-over, until the caller has taken it.
+    /// The reason of a hand-over, until the caller has taken the reason.
     hand_over: Option<Unfit>,
 }
 
@@ -102,7 +102,8 @@ impl Core {
     }
 
     /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks
-    /// that it needs count: those of this node, of the successor `to`, and of the fastest quorum.
+    /// that the transfer needs count: the disks of this node, of the successor `to`, and of the
+    /// fastest quorum.
     pub(super) fn transfer_time_us(&self, to: Option<Id>) -> u64 {
         let write_us = |id| match self.comparison.reports.iter().find(|it| it.from == id) {
             _ if id == self.id() => self.own_delays().write_us,
@@ -153,7 +154,7 @@ impl Core {
         self.is_stall(delay_us, other_us.max(self.lag_of(id).unwrap_or(0)))
     }
 
-    /// Whether a peer's disk or state machine is stalled, beside those of this leader.
+    /// Whether a peer's disk or state machine is stalled, beside the delays of this leader.
     pub(super) fn is_stalled(&self, id: Id) -> bool {
         self.is_stall(
             self.delays_of(id).waiting_us(),
@@ -179,7 +180,7 @@ impl Core {
             && !self.is_stall(other.write_us, own_us)
     }
 
-    /// Whether a peer's delay is about as short as those of this node, or of a fit one.
+    /// Whether a peer's delay is about as short as the delays of this node, or of a fit one.
     pub(super) fn is_as_quick(&self, delay_us: u64) -> bool {
         let own_us = self.own_delays().expected_us();
         let own_us = own_us * u64::from(own_us < self.fitness_limit_us());
@@ -193,7 +194,7 @@ impl Core {
         id == self.id() || self.has_caught_up(id) && !is_stalled
     }
 
-    /// A voter of `members` that the commands would have to wait for; one that answers, if
+    /// A voter of `members` that the commands would have to wait for; a voter that answers, if
     /// possible.
     pub(super) fn awaited_voter(&self, members: &Membership) -> Option<Id> {
         let mut voters = members.voters.iter().copied();
@@ -242,13 +243,14 @@ impl Core {
         // A stalled disk saves no vote, so the other voters must be able to elect a leader alone.
         let has_better_disk = |id| {
             let other = self.delays_of(id);
-            // A peer of an earlier release reports nothing. Unless it is ahead, it may be as slow.
+            // A peer of an earlier release reports nothing. Unless the peer is ahead, it may be as
+            // slow.
             let is_known = self
                 .peer(id)
                 .is_some_and(|peer| peer.reports_delays || peer.matched() > self.own_matched());
             let assumed_us = if is_known { 0 } else { own.write_us };
-            // Its last write may be from an outage of all disks, and this leader sends no further
-            // one.
+            // The peer's last write may be from an outage of all disks, and this leader causes no
+            // further write.
             let write_us = other.write_us.min(self.config.disk_stall_us);
             let other_us = other.disk_us.max(write_us).max(assumed_us);
             self.is_active(id) && self.is_stalled_beside(own.disk_us, id, other_us)
@@ -260,7 +262,7 @@ impl Core {
                 .filter(|id| has_better_disk(*id))
                 .collect();
             // Entries that the disk does not even take are not sent, and a transfer would wait for
-            // them.
+            // these entries.
             let is_replicating = self.commit() > self.own_matched();
             if !(is_replicating && self.try_hand_over(successors)) {
                 self.become_follower(self.term(), None);
@@ -302,7 +304,7 @@ impl Core {
         has_begun
     }
 
-    /// Why this node has begun to hand over since the last call, if it has.
+    /// Why this node has begun to hand over since the last call; `None` without a hand-over.
     pub(crate) fn take_hand_over(&mut self) -> Option<Unfit> {
         self.comparison.hand_over.take()
     }

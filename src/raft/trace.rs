@@ -1,8 +1,8 @@
 //! A trace of the core's steps for the simulator, which compares runs with a specification
 //! (`docs/testing.md`).
 //!
-//! Recording changes nothing, and without the feature `sim` there is none. A step is recorded where
-//! it happens, with the state at that moment. A message that the core ignores counts as lost.
+//! Recording changes nothing, and without the feature `sim` nothing is recorded. A step is recorded
+//! where it happens, with the state at that moment. A message that the core ignores counts as lost.
 
 #[cfg(feature = "sim")]
 use crate::raft::Role;
@@ -44,7 +44,7 @@ pub(crate) enum Step {
     CountOwnEntries {
         last: u64,
     },
-    /// A peer needs a snapshot, which ends with entry `index` or a later one.
+    /// A peer needs a snapshot, which ends with entry `index` or a later entry.
     SendSnapshot {
         to: Id,
         index: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Transition {
     pub(crate) members: Membership,
 }
 
-/// The steps since they were last taken. `None`: they are not recorded.
+/// The steps since they were last taken. `None`: steps are not recorded.
 #[cfg(feature = "sim")]
 pub(super) type Recorded = Option<Vec<Transition>>;
 
@@ -119,7 +119,7 @@ impl Core {
         self.unrecord(|step| matches!(step, Step::Receive { .. }));
     }
 
-    /// Another message has replaced the last one before it left.
+    /// Another message has replaced the last message before that message left.
     pub(super) fn unrecord_sent(&mut self) {
         self.unrecord(|step| matches!(step, Step::Send { .. }));
     }

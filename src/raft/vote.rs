@@ -1,7 +1,7 @@
 //! The vote rule: which candidate gets this node's vote (thesis §3.4, §3.6.1).
 //!
 //! - One vote per term, whatever role the node takes in between: the vote is stored with the term,
-//!   durably before the reply, and never cleared within it (`testdata/no_second_vote.txt`,
+//!   durably before the reply, and never cleared within the term (`testdata/no_second_vote.txt`,
 //!   `vote_persisted_before_reply.txt`).
 //! - Only for a log that is at least as up to date: last term first, then last index
 //!   (`tests/votes.rs`). A node that lost entries compares with the log it may have had
@@ -16,7 +16,7 @@ use crate::raft::{Core, Id, Message, Role};
 
 impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent
-    /// with it.
+    /// with its leader.
     pub(super) fn has_live_leader(&self) -> bool {
         let Some(leader) = self.leader() else {
             return false;
@@ -44,7 +44,7 @@ impl Core {
     }
 
     /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term
-    /// before, with this last request for a lease, has asked for the election.
+    /// before, with this last lease request, has asked for the election.
     fn ignores_candidate(&self, from: Id, term: u64, ended: Option<LeaseRequestId>) -> bool {
         let has_live_leader = match (self.role(), ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
@@ -83,7 +83,7 @@ impl Core {
             return;
         }
         if term > self.term() && self.is_leader() {
-            self.become_follower(term, None); // It transfers its leadership to this candidate.
+            self.become_follower(term, None); // The leader transfers its leadership to this candidate.
         }
         if pre {
             let granted = term > self.term() && self.is_up_to_date(last);
@@ -100,7 +100,7 @@ impl Core {
         }
         let granted = self.may_vote_for(from, term, last);
         if term > self.term() {
-            // A leader does not get here: it ignores the candidate, or has stepped down for it.
+            // A leader has ignored the candidate, or has stepped down above.
             self.become_voter(term, granted.then_some(from));
         } else if granted && self.vote().is_none() {
             self.save_vote(term, Some(from));

@@ -8,7 +8,7 @@
 //! `IOId`):
 //!
 //! 1. A follower appends entry 5 of term 1 (write 7). The write is in progress.
-//! 2. The leader of term 2 truncates it (write 8) and replaces it with its own entry 5 (write 9).
+//! 2. The leader of term 2 truncates the entry (write 8) and writes its own entry 5 (write 9).
 //! 3. The disk finishes write 7: "index 5 is durable". The entry of term 2 is not.
 //! 4. If that report counted for the new entry 5, the node would acknowledge an entry that a power
 //!    failure can still erase.
@@ -22,7 +22,7 @@
 use crate::lazy_deque::LazyDeque;
 use crate::raft::{Id, Message};
 
-/// Limit on deferred messages. Further ones are dropped, as the network may drop any message: a
+/// Limit on deferred messages. Further messages are dropped, as the network may drop any message: a
 /// peer that keeps sending requests while the disk is stalled costs no memory.
 const MAX_DEFERRED: usize = 1024;
 
@@ -55,14 +55,14 @@ pub(crate) struct Writes {
     last_durable: u64,
     /// The latest write of term and vote.
     vote: u64,
-    /// When that write was issued.
+    /// When the write in `vote` was issued.
     vote_issued_us: u64,
     /// How long the last finished write of term and vote has taken.
     vote_took_us: u64,
     deferred: LazyDeque<Deferred>,
     /// `(write, term, last index)` of entries that this node appended as a leader.
     own: LazyDeque<(u64, u64, u64)>,
-    /// When the disk last finished a write or a step of one, or got one while idle.
+    /// When the disk last finished a write or a step of a write, or got a write while idle.
     progress_us: u64,
     last_took_us: u64,
 }
@@ -90,7 +90,7 @@ impl Writes {
         self.vote
     }
 
-    /// Notes that `write` holds entries up to `last`, appended as the leader of `term`.
+    /// Notes that `write` stores entries up to `last`, appended as the leader of `term`.
     pub(crate) fn note_own_entries(&mut self, write: u64, term: u64, last: u64) {
         self.own.push_back((write, term, last));
     }
@@ -104,7 +104,7 @@ impl Writes {
         self.vote_took_us
     }
 
-    /// The latest write. Once it is durable, the whole log is.
+    /// The latest write. Once that write is durable, the whole log is durable.
     pub(crate) fn last_issued(&self) -> u64 {
         self.last_issued
     }
@@ -120,7 +120,8 @@ impl Writes {
 
     /// Keeps an action of `term` until `write` is durable.
     pub(crate) fn defer(&mut self, write: u64, term: u64, action: Action) {
-        // An election is never dropped: there is one per term, and the core itself depends on it.
+        // An election is never dropped: a term has only one election, and the core itself waits for
+        // the election.
         if self.deferred.len() < MAX_DEFERRED || action == Action::StartElection {
             self.deferred.push_back(Deferred {
                 write,
@@ -136,7 +137,7 @@ impl Writes {
     }
 
     /// Marks all writes up to `upto` as durable. Returns the last own entry of `term` that became
-    /// durable with them.
+    /// durable with these writes.
     pub(crate) fn mark_durable(&mut self, upto: u64, term: u64, now_us: u64) -> Option<u64> {
         assert!(
             upto <= self.last_issued,
@@ -164,7 +165,7 @@ impl Writes {
         own
     }
 
-    /// Takes the next action whose write is durable, in the order they were deferred. Those of
+    /// Takes the next action whose write is durable, in the order they were deferred. Actions of
     /// earlier terms are dropped.
     pub(crate) fn next_released(&mut self, term: u64) -> Option<Action> {
         while let Some(&deferred) = self.deferred.front()
@@ -195,7 +196,7 @@ impl Writes {
         now_us.saturating_sub(self.progress_us) - self.stalled_us(now_us)
     }
 
-    /// How long the disk has finished nothing with writes outstanding; 0 when it is idle.
+    /// How long the disk has finished nothing with writes outstanding; 0 for an idle disk.
     pub(crate) fn stalled_us(&self, now_us: u64) -> u64 {
         if self.last_issued == self.last_durable {
             0

@@ -49,7 +49,7 @@ fn a_leader_whose_entries_wait_to_be_written_hears_its_followers_with_any_option
         let sent = Vec::from_iter((0..200).map(|_| leader.propose(&[7; 600]).expect("room")));
         cluster.run_for(Duration::from_micros(STALL_US / 2));
 
-        // The read needs the answers to a round of heartbeats.
+        // The read needs the answers to a confirmation.
         let read = leader.read(b"", Consistency::Linearizable).expect("room");
         cluster.block_on(read).expect("confirmed");
         assert!(

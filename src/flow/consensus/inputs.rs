@@ -91,7 +91,9 @@ impl Engine {
             if let Message::ReadIndex { term, request_id } = message
                 && self.core.is_leader()
             {
-                return self.core.read_by_round(now_us, from, term, request_id);
+                return self
+                    .core
+                    .read_with_confirmation(now_us, from, term, request_id);
             }
         }
         self.ask_for_unconfirmed_time(now_us, slot.from, &message);

@@ -272,7 +272,7 @@ fn a_read_request_with_any_id_leaves_acknowledgements_alone() {
 }
 
 #[test]
-fn a_leader_answers_a_heal_request_once_a_round_has_confirmed_it() {
+fn a_leader_answers_a_heal_request_after_a_confirmation() {
     let (mut core, _) = leader();
     let (term, request_id) = (1, 7);
     let early = receive(

@@ -1,4 +1,4 @@
-//! Groups on overloaded hosts: a node gets one turn in each round of its host.
+//! Groups on overloaded hosts: a node gets one turn in each pass of its host.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ const IDS: [u64; 3] = [1, 2, 3];
 /// Three voters. Node 1 leads at first, in term 1.
 struct Lagging {
     cluster: Cluster,
-    /// The length of each host's rounds.
-    round_ms: [u64; 3],
+    /// The length of each host's passes.
+    lag_ms: [u64; 3],
     is_lost: fn(&Envelope) -> bool,
     delivered: Vec<Envelope>,
     /// The node whose program has reported a stall.
@@ -22,14 +22,14 @@ struct Lagging {
 }
 
 impl Lagging {
-    fn new(config: CoreConfig, round_ms: [u64; 3]) -> Self {
+    fn new(config: CoreConfig, lag_ms: [u64; 3]) -> Self {
         let membership = Membership {
             voters: IDS.map(Id).into(),
             ..Membership::default()
         };
         let mut group = Self {
             cluster: Cluster::new(membership, &[], config),
-            round_ms: [0; 3],
+            lag_ms: [0; 3],
             is_lost: |_| false,
             delivered: Vec::new(),
             stalled: None,
@@ -47,8 +47,8 @@ impl Lagging {
         group.run(30);
         assert_eq!(group.cluster.leader(), Some(1));
         group.delivered.clear();
-        group.round_ms = round_ms;
-        group.announce(round_ms, &IDS);
+        group.lag_ms = lag_ms;
+        group.announce(lag_ms, &IDS);
         group
     }
 
@@ -91,8 +91,8 @@ impl Lagging {
         cluster.now_us += 1000;
         cluster.net.retain(|it| !(self.is_lost)(it));
         let mut waiting = std::mem::take(&mut cluster.net);
-        for (id, round_ms) in IDS.into_iter().zip(self.round_ms) {
-            if !cluster.is_up(id) || !(cluster.now_us / 1000).is_multiple_of(round_ms.max(1)) {
+        for (id, lag_ms) in IDS.into_iter().zip(self.lag_ms) {
+            if !cluster.is_up(id) || !(cluster.now_us / 1000).is_multiple_of(lag_ms.max(1)) {
                 continue;
             }
             let flushed = cluster.pending_writes(id);
@@ -150,24 +150,24 @@ fn with_leases() -> CoreConfig {
 
 #[test]
 fn overload_causes_no_election_and_the_group_quiesces() {
-    for round_ms in [[300; 3], [600, 300, 300], [0, 300, 500], [0, 0, 300]] {
+    for lag_ms in [[300; 3], [600, 300, 300], [0, 300, 500], [0, 0, 300]] {
         let config = CoreConfig {
             quiesce_after_us: 200_000,
             ..config()
         };
-        let mut group = Lagging::new(config, round_ms);
+        let mut group = Lagging::new(config, lag_ms);
         group.cluster.propose(1, &[1]);
         group.until(|group| IDS.iter().all(|id| group.core(*id).is_quiescent()));
-        assert_eq!(group.cluster.committed.last(), 2, "{round_ms:?}");
-        assert!(!group.has_campaigned(), "{round_ms:?}");
+        assert_eq!(group.cluster.committed.last(), 2, "{lag_ms:?}");
+        assert!(!group.has_campaigned(), "{lag_ms:?}");
     }
 }
 
 #[test]
 fn a_failover_under_overload_takes_one_term_and_the_return_none() {
     for seed in 0..10 {
-        let round_ms = [200, 300, 300 + 20 * seed];
-        let mut group = Lagging::new(CoreConfig { seed, ..config() }, round_ms);
+        let lag_ms = [200, 300, 300 + 20 * seed];
+        let mut group = Lagging::new(CoreConfig { seed, ..config() }, lag_ms);
         group.cluster.crash(1, 0);
         group.is_lost = |it| it.to == 1;
         group.cluster.peer_down(2, 1);
@@ -176,7 +176,7 @@ fn a_failover_under_overload_takes_one_term_and_the_return_none() {
 
         group.cluster.start(1);
         group.is_lost = |_| false;
-        group.announce(round_ms, &IDS);
+        group.announce(lag_ms, &IDS);
         for id in [2, 3] {
             group.cluster.peer_up(id, 1);
             group.cluster.peer_up(1, id);
@@ -307,8 +307,8 @@ fn an_election_that_has_failed_is_repeated_without_an_allowance() {
 fn a_leader_that_lags_alone_is_replaced_after_the_usual_timeout() {
     for seed in 0..20 {
         let others_ms = seed % 2 * 30;
-        let round_ms = [800, others_ms, others_ms];
-        let mut group = Lagging::new(CoreConfig { seed, ..config() }, round_ms);
+        let lag_ms = [800, others_ms, others_ms];
+        let mut group = Lagging::new(CoreConfig { seed, ..config() }, lag_ms);
         let took_ms = group.until(|group| [2, 3].iter().any(|id| group.core(*id).is_leader()));
         // That leaves time for a split vote, in which no candidate waits for the slow voter.
         assert!(
@@ -341,25 +341,25 @@ fn a_lagging_leader_stays_if_every_quorum_needs_a_lagging_host() {
 
 #[test]
 fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
-    for round_ms in [[0; 3], [80, 0, 0], [300; 3], [0, 300, 300]] {
-        let mut group = Lagging::new(config(), round_ms);
+    for lag_ms in [[0; 3], [80, 0, 0], [300; 3], [0, 300, 300]] {
+        let mut group = Lagging::new(config(), lag_ms);
         for id in IDS {
             group.cluster.input(id).0.set_reporting(|_| true);
         }
         group.stalled = Some(1);
         let leads = |group: &Lagging| [2, 3].into_iter().find(|id| group.core(*id).is_leader());
         let took_ms = group.until(|group| leads(group).is_some());
-        let round = round_ms.into_iter().fold(0, u64::max);
+        let max_lag_ms = lag_ms.into_iter().fold(0, u64::max);
         assert!(
-            took_ms <= 2 * TIMEOUT_MS + 10 * round,
-            "{round_ms:?}: {took_ms} ms"
+            took_ms <= 2 * TIMEOUT_MS + 10 * max_lag_ms,
+            "{lag_ms:?}: {took_ms} ms"
         );
-        group.run(TIMEOUT_MS + 6 * round);
+        group.run(TIMEOUT_MS + 6 * max_lag_ms);
         let leader = group.core(leads(&group).expect("the successor stays"));
         assert_eq!(
             leader.stalled_successor(Some(Id(1))),
             Some(Id(1)),
-            "{round_ms:?}"
+            "{lag_ms:?}"
         );
     }
 }

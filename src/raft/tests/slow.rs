@@ -198,7 +198,7 @@ fn a_read_does_not_wait_for_the_round_trip_of_another() {
         );
         assert!(
             group.heartbeats < 400 * (voters as u64 - 1),
-            "reads share rounds"
+            "reads share confirmations"
         );
     }
 }
@@ -245,13 +245,13 @@ fn a_probe_that_overtakes_entries_in_an_older_follower_repeats_none() {
 }
 
 #[test]
-fn the_read_of_an_open_seat_needs_a_round() {
+fn the_read_of_an_open_seat_needs_a_confirmation() {
     let mut group = Timed::new(1, 0, &[0; 3]);
-    group
-        .cluster
-        .call(1, |core, now_us, _| core.read_by_round(now_us, Id(2), 1, 7));
-    let is_round = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
-    assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_round));
+    group.cluster.call(1, |core, now_us, _| {
+        core.read_with_confirmation(now_us, Id(2), 1, 7)
+    });
+    let is_confirmation = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
+    assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_confirmation));
 }
 
 #[test]
