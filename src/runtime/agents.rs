@@ -42,8 +42,8 @@ impl Agent for SharedAgent {
     const RUNS_USER_CODE: bool = true;
     type Common = Connections;
 
-    /// Polls in the order in which an entry passes the stages, so that one turn carries it as far
-    /// as possible. Messages leave before this node's own flush begins.
+    /// Polls in the order in which an entry passes the stages, so that one turn carries the entry
+    /// as far as possible. Messages leave before this node's own flush begins.
     fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
         let mut work = self.core.decide_and_write(now_us)?;
         self.turn_start.clear();
@@ -386,8 +386,8 @@ impl Agent for BackgroundWorker<SharedDisk> {
         BackgroundWorker::deadline_us(self)
     }
     fn drained(&mut self) -> bool {
-        // A snapshot that is being written is given up. The apply stage waits until a machine that
-        // is being restored is back.
+        // An unfinished snapshot is abandoned. The apply stage waits for the return of a state
+        // machine that is being restored.
         !BackgroundWorker::has_work(self) && !self.awaits_last_snapshot()
     }
     fn close(&mut self) {}

@@ -24,7 +24,7 @@ use crate::runtime::scheduler::{Agent, Label, Part};
 use crate::runtime::watchdog::TurnStart;
 use crate::runtime::worker::Inbox;
 
-/// The ways to the threads that run the stages on the path of an entry.
+/// The inboxes of the threads that run the stages on the path of an entry.
 pub(super) enum StageInboxes {
     Shared {
         node: Inbox<SharedAgent>,
@@ -46,7 +46,7 @@ pub(super) enum StageInboxes {
 }
 
 impl StageInboxes {
-    /// The threads without which no heartbeat leaves: those of consensus and of the network.
+    /// The threads without which no heartbeat leaves: consensus and the network.
     pub(super) fn heartbeat_threads(&self) -> Vec<TurnStart> {
         match self {
             Self::Shared { node, .. } => vec![node.turn_start.clone()],
@@ -58,7 +58,7 @@ impl StageInboxes {
     }
 }
 
-/// The ways to all threads of a host.
+/// The inboxes of all threads of a host.
 pub(super) struct Inboxes {
     pub(super) stages: StageInboxes,
     pub(super) limits: Inbox<Limits>,
@@ -66,7 +66,7 @@ pub(super) struct Inboxes {
     pub(super) transfer: Inbox<Transfer<SharedDisk>>,
 }
 
-/// A thread that runs a single group, and ends with it.
+/// A thread that runs a single group, and ends with that group.
 pub(super) struct OwnThread<A: Agent> {
     pub(super) inbox: Inbox<A>,
     pub(super) lifetime: Arc<Lifetime>,
@@ -82,13 +82,13 @@ impl<A: Agent> OwnThread<A> {
 
 impl<A: Agent> Drop for OwnThread<A> {
     fn drop(&mut self) {
-        // If the group could not be opened, the thread ends without one.
+        // If the group could not be opened, the thread ends without a group.
         self.lifetime.end_when_empty();
         self.inbox.thread().wake();
     }
 }
 
-/// The threads on which a group runs, by its number there.
+/// The threads on which a group runs, and the group's number on these threads.
 pub(super) struct GroupThreads<'a> {
     pub(super) number: usize,
     pub(super) inboxes: &'a Inboxes,
@@ -97,7 +97,7 @@ pub(super) struct GroupThreads<'a> {
 }
 
 impl GroupThreads<'_> {
-    /// The wakers of the group. Stages that share a thread have the same one.
+    /// The wakers of the group. Stages that share a thread share a waker.
     pub(super) fn wakers(&self) -> Wakers {
         let (number, inboxes) = (self.number, self.inboxes);
         let (limits, background, transfer) = (
@@ -168,7 +168,7 @@ impl GroupThreads<'_> {
             apply,
             reply,
         } = stages;
-        // All parts are registered before the first one runs, so that none is mistaken for the
+        // All parts are registered before the first part runs, so that no part is mistaken for the
         // last.
         let limits = parts.register(&("limits", true), limits);
         let worker = parts.register(&("background", true), worker);

@@ -2,15 +2,16 @@
 //! and the network go on meanwhile, as they do beside a thread `append`.
 //!
 //! ```text
-//!   thread node: Lender ── Wait::Disk, or the end ──▶ thread disk: Borrower ── Wait::Flushes ──▶ pool
-//!                       ◀───── after the flush ──────                       ◀───────────────────
+//!   thread node ── Wait::Disk, or the end ──▶ thread disk ── Wait::Flushes ──▶ pool
+//!   (Lender)    ◀───── after the flush ────── (Borrower)  ◀───────────────────
 //! ```
 //!
 //! The loan is the quick path in front of `offload.rs`. On a slow disk every batch takes this path,
-//! which therefore has no lock and no allocation.
+//! which therefore has no lock and no allocation. The simulator asserts that the thread `disk`
+//! waits for no flush (`sim/capacity/many_groups`).
 //!
-//! The stage moves in its box, so its log and its watermarks keep a single writer. All wakers of the
-//! stage lead to the thread `node`.
+//! The stage moves in its box, so its log and its watermarks keep a single writer. All wakers of
+//! the stage lead to the thread `node`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -134,6 +135,7 @@ impl<D: Dir> Agent for Borrower<D> {
         let Some(stage) = self.loan.lent.take() else {
             return Ok(0);
         };
+        debug_assert!(self.stage.is_none() && self.needed == Wait::Never);
         self.stage = Some(stage);
         self.write(now_us, Wait::Disk)?;
         // The stage returns before the write of the next group, which may wait.

@@ -1,9 +1,12 @@
 //! The scheduler of one thread: holds the thread's part of each group, and chooses the groups to
 //! poll next.
 //!
-//! A group has the same number on every thread of its host. Its wakers mark that number, so a
-//! thread polls only the groups that have news, whose time has come, or that have not finished
-//! their work. The others cost nothing.
+//! A group has the same number on every thread of its host. The group's wakers mark that number, so
+//! a thread polls only the groups that were woken, are due, or have work left.
+//!
+//! The simulator checks that such a group gets its turn (`sim/invariants/wakes.rs`), that a fault
+//! ends only its own group (the same file), and that idle groups get no turn (the scenario
+//! `QuietNeighbours`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -20,11 +23,11 @@ use crate::runtime::round::Round;
 use crate::util::clock::micros;
 use crate::util::panic;
 
-/// From so many groups on in one turn, each is done with before the next one begins: what belongs
-/// to a group has left the processor's cache when its thread comes back to it.
+/// From so many groups on in one turn, each group also flushes and settles before the next group
+/// begins. Otherwise the group's data would have left the processor's cache by then.
 const MANY: usize = 4;
 
-/// A group that is draining is polled this often, whatever it waits for.
+/// The interval at which a draining group is polled, even without a wake-up.
 const DRAIN_POLL_US: u64 = 1_000;
 
 /// The kind of an agent's long turns, which run on a pool (`offload.rs`).
@@ -39,20 +42,20 @@ pub(crate) enum LongTurns {
 
 /// One stage of a group, or several, as their thread sees them.
 pub(crate) trait Agent: Sized + Send + 'static {
-    /// Whether user code may run on its thread.
+    /// Whether user code may run on the agent's thread.
     const RUNS_USER_CODE: bool = false;
     /// Whether [`Agent::has_work`] knows of everything that another turn would do. Then a group is
     /// not polled again only because it has worked, or because its stages have woken each other:
-    /// they have mostly done that work by the end of the turn.
+    /// the stages have mostly done that work by the end of the turn.
     const KNOWS_ITS_WORK: bool = false;
-    /// Whether each commit waits for its turns.
+    /// Whether each commit waits for the agent's turns.
     const DELAYS_COMMITS: bool = false;
-    /// Whether its thread frees the latency samples of a quiescent group. One thread does.
+    /// Whether the agent's thread frees the latency samples of a quiescent group. One thread does.
     const FREES_SAMPLES: bool = false;
     const LONG_TURNS: LongTurns = LongTurns::Never;
-    /// Whether [`Agent::drained`] alone decides when it ends, and not the stop of its group.
+    /// Whether [`Agent::drained`] alone decides when the agent ends, and not the group's stop.
     const ENDS_WHEN_DRAINED: bool = false;
-    /// The longest sleep of its thread.
+    /// The longest sleep of the agent's thread.
     const LONGEST_SLEEP: Duration = Duration::from_secs(10);
     /// The state that all groups of the thread share.
     type Common: Common<Self>;
@@ -97,7 +100,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
 /// The state that all groups of a thread share: the connections, or nothing.
 pub(crate) trait Common<A>: Send + 'static {
-    /// Whether only a system call finds its input.
+    /// Whether only a system call finds the thread's input.
     const HAS_SOCKETS: bool = false;
 
     /// A group begins to run on this thread.
@@ -112,12 +115,12 @@ pub(crate) trait Common<A>: Send + 'static {
     fn deadline_us(&self) -> u64 {
         u64::MAX
     }
-    /// Does what is due. Returns how much that is.
+    /// Does the work that is due, and returns its amount.
     fn tick(&mut self, _groups: &mut Groups<A>, _now_us: u64) -> usize {
         0
     }
     /// Waits for input and for wake-ups, for `timeout` at most. Returns whether [`Common::receive`]
-    /// has something to do. It touches no group, so the thread may be announced as asleep
+    /// has something to do. The wait touches no group, so the thread may be announced as asleep
     /// meanwhile.
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         if !timeout.is_zero() {
@@ -125,12 +128,12 @@ pub(crate) trait Common<A>: Send + 'static {
         }
         Ok(false)
     }
-    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own
-    /// limit.
+    /// For a thread that sleeps in a poll of its own: the longest sleep, given the scheduler's
+    /// limit `timeout`.
     fn longest_wait(&mut self, timeout: Duration) -> Duration {
         timeout
     }
-    /// Passes to the groups what the last wait has found. Returns how much that is.
+    /// Passes the input of the last wait to the groups, and returns its amount.
     fn receive(&mut self, _groups: &mut Groups<A>) -> usize {
         0
     }
@@ -140,31 +143,31 @@ pub(crate) trait Common<A>: Send + 'static {
 
 impl<A: Agent> Common<A> for () {}
 
-/// The name under which a part is registered in its `Ending`, and whether it is a background stage:
-/// no request waits for that.
+/// The name under which a part is registered in its `Ending`, and whether the part is a
+/// background stage, for which no request waits.
 pub(crate) type Label = (&'static str, bool);
 
-/// One thread's part of a group: the agent, and the handles needed to end it.
+/// One thread's part of a group: the agent, and the handles that end the group.
 pub(crate) struct Part<A> {
     pub(crate) agent: A,
     pub(crate) shared: Arc<Shared>,
     pub(crate) ending: Arc<Ending>,
     pub(crate) label: &'static Label,
-    /// A copy of the request table's, which a turn would otherwise not touch.
+    /// Copied from the request table, which a turn would otherwise not touch.
     pub(crate) host: HostNumber,
 }
 
 struct Entry<A> {
     part: Part<A>,
-    /// The group is in `Groups::next`, or has not ended the turn that it got from there.
+    /// The group is in `Groups::next`, or has not ended the turn for which it was listed.
     is_next: bool,
     /// The group's last turn did something.
     has_worked: bool,
     /// The group's entry in `Groups::timers`; `u64::MAX` for none.
     timer_us: u64,
-    /// A later entry that the group still has there, and may need again.
+    /// A later entry that the group still has in `Groups::timers`, and may need again.
     superseded_us: u64,
-    /// When draining gives up; set when it begins.
+    /// The deadline of the drain, once the drain has begun.
     drain_until_us: Option<NonZeroU64>,
 }
 
@@ -174,16 +177,16 @@ pub(crate) struct Groups<A> {
     numbers: BTreeMap<u32, u32>,
     /// The groups to poll in the next turn.
     next: Vec<usize>,
-    /// The groups of the current turn, if they are fewer than [`MANY`].
+    /// The groups of the current turn, if there are fewer than [`MANY`].
     current: Vec<usize>,
-    /// Otherwise they are here, and precede `next` for as many turns as they need.
+    /// Many groups are here instead, and precede `next` until each group has had its turn.
     round: Round,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
     /// The parts of ended groups that wait for their long close.
     closing: Vec<Part<A>>,
-    /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more
-    /// has no meaning.
+    /// The earliest deadline of each group. An entry that differs from its group's `timer_us` is
+    /// ignored.
     timers: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
@@ -279,7 +282,7 @@ impl<A: Agent> Groups<A> {
         self.entries.iter().flatten().map(|entry| &entry.part)
     }
 
-    /// Runs something on what the thread has of a group, outside of its turn. `None`: the group is
+    /// Calls `run` with a group's agent, outside of the group's turn. `None`: the group is
     /// not here, or has panicked.
     pub(crate) fn with<T>(&mut self, number: usize, run: impl FnOnce(&mut A) -> T) -> Option<T> {
         let entry = self.entries.get_mut(number)?.as_mut()?;
@@ -313,7 +316,7 @@ impl<A: Agent> Groups<A> {
             }
             if entry.timer_us == due_us {
                 entry.timer_us = u64::MAX;
-                // The deadline may have moved, as that of an election does with each heartbeat.
+                // The deadline may have moved, as an election's deadline does with each heartbeat.
                 let samples_us = entry.release_samples(now_us);
                 match entry.part.agent.deadline_us().min(samples_us) {
                     later if later > now_us && entry.drain_until_us.is_none() => {
@@ -330,8 +333,8 @@ impl<A: Agent> Groups<A> {
         if due_us >= entry.timer_us {
             return;
         }
-        // Short timers come and go many times before a long one is due. The heap does not grow by
-        // that.
+        // Short timers come and go many times before a long timer is due. The long timer keeps its
+        // entry meanwhile, so that the heap does not grow.
         if due_us != entry.superseded_us {
             self.timers.push(Reverse((due_us, number)));
         }
@@ -341,7 +344,7 @@ impl<A: Agent> Groups<A> {
         }
     }
 
-    /// When the next group is due; it may be early.
+    /// When the next group is due, or an earlier time.
     pub(super) fn deadline_us(&self) -> u64 {
         self.timers.peek().map_or(u64::MAX, |timer| timer.0.0)
     }
@@ -364,9 +367,9 @@ impl<A: Agent> Groups<A> {
         self.ended.pop()
     }
 
-    /// Gives a turn to each group that is to be polled. Returns how much they did. Many of them
-    /// also end it here: then `unmark` is called for each, to forget that its stages have woken
-    /// each other. Those for which `clock` leaves no time come first in the next call.
+    /// Gives a turn to each group that is to be polled. Returns the amount of work. [`MANY`] groups
+    /// also flush and settle here, and `unmark` forgets that a group's stages have woken each
+    /// other. The groups for which `clock` leaves no time come first in the next call.
     pub(crate) fn turn(
         &mut self,
         common: &mut A::Common,
@@ -410,7 +413,7 @@ impl<A: Agent> Groups<A> {
         }
     }
 
-    /// Asks for the flushes of the turn, after the messages of its groups have left. Returns how
+    /// Starts the flushes of the turn, after the groups' messages have left. Returns how
     /// much was done.
     pub(crate) fn flush(&mut self, now_us: u64) -> usize {
         let mut work = 0;
@@ -470,8 +473,8 @@ impl<A: Agent> Groups<A> {
         self.set_timer(number, due_us);
     }
 
-    /// Fails all groups of the thread, because a resource that they share has failed. They end in
-    /// order at their next turn.
+    /// Fails all groups of the thread, because a shared resource has failed. Each group ends in
+    /// order at its next turn.
     pub(super) fn fail_all(&mut self, fault: &Fault) {
         for entry in self.entries.iter().flatten() {
             entry.part.shared.fail(fault.clone());
@@ -498,7 +501,7 @@ impl<A: Agent> Groups<A> {
         }
     }
 
-    /// Drops what the thread holds of a group. None of its code runs any more.
+    /// Drops the thread's part of a group, without closing the agent.
     fn remove(&mut self, number: usize) {
         if let Some(part) = self.take_part(number) {
             part.leave();
@@ -515,7 +518,7 @@ impl<A: Agent> Groups<A> {
 }
 
 impl<A: Agent> Entry<A> {
-    /// When it is to be polled without any input, if it was last polled at `now_us`.
+    /// When the group is polled without any input, after a turn at `now_us`.
     fn deadline_us(&self, now_us: u64) -> u64 {
         let due_us = self.part.agent.deadline_us();
         match self.drain_until_us {
@@ -524,7 +527,7 @@ impl<A: Agent> Entry<A> {
         }
     }
 
-    /// Frees the outdated latency samples of a quiescent group. Returns when to do that again.
+    /// Frees the outdated latency samples of a quiescent group. Returns the time of the next call.
     fn release_samples(&self, now_us: u64) -> u64 {
         let shared = &self.part.shared;
         if A::FREES_SAMPLES && shared.is_quiescent() {
@@ -534,8 +537,8 @@ impl<A: Agent> Entry<A> {
         }
     }
 
-    /// False when the group is to end: a draining one ends once everything is done, or its time is
-    /// up.
+    /// False when the group is to end: a draining group ends once all work is done, or at the
+    /// drain's deadline.
     fn continues(&mut self, now_us: u64, has_worked: bool) -> bool {
         let part = &mut self.part;
         match part.shared.stop() {
@@ -556,7 +559,7 @@ impl<A: Agent> Entry<A> {
 }
 
 impl<A: Agent> Part<A> {
-    /// Runs a part of the agent. `None` after a panic: the group has failed, and nothing of the
+    /// Calls `run` with the agent. `None` after a panic: the group has failed, and no code of the
     /// agent may run again.
     fn guarded<T>(&mut self, run: impl FnOnce(&mut A) -> T) -> Option<T> {
         let _entered = self.current().enter();
@@ -592,13 +595,13 @@ impl<A: Agent> Part<A> {
         self.leave();
     }
 
-    /// The thread has ended before it took this part: the group has to end everywhere.
+    /// The thread has ended before the part arrived, so the group has to end on all threads.
     pub(super) fn refuse(self) {
         self.shared.request_stop(Stop::Now);
         self.leave();
     }
 
-    /// Drops what the stages hold, and then leaves the list of what still runs.
+    /// Drops the stages, and then removes the part from the group's `Ending`.
     fn leave(self) {
         let _entered = self.current().enter();
         let Self {

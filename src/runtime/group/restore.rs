@@ -12,6 +12,9 @@
 //! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not
 //! come from this log. The apply stage makes the comparison that has to wait for the entry
 //! (`flow/apply/state.rs`).
+//!
+//! The simulator's reference history finds an entry that is applied again (`sim/machine`), and
+//! `tests/it/api/history.rs` tries states from other logs.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

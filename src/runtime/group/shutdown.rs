@@ -5,6 +5,8 @@
 //! last thread on the path of an entry answers every request that is left; then the thread leaves
 //! the list, which wakes those that wait for the end. No request waits for the background threads
 //! (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
+//!
+//! The test `a_shutdown_returns_when_the_state_machine_is_dropped` checks this order.
 
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

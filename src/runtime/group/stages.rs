@@ -22,15 +22,15 @@ pub(crate) struct Stages<D: Dir = SharedDisk> {
     pub(crate) reply: ReplyStage,
 }
 
-/// The other stages. Each always has a thread that runs nothing else: worker and transfer wait for
-/// disks, and `limits` must wait for nothing.
+/// The other stages. Each stage always has a thread that runs nothing else: worker and transfer
+/// wait for disks, and `limits` must wait for nothing.
 pub(crate) struct BackgroundStages<D: Dir = SharedDisk> {
     pub(crate) limits: Limits,
     pub(crate) worker: BackgroundWorker<D>,
     pub(crate) transfer: Transfer<D>,
 }
 
-/// The simulator runs them as `SharedAgent` does.
+/// The simulator runs the stages as `SharedAgent` does.
 #[cfg(feature = "sim")]
 impl<D: Dir> Stages<D> {
     /// Whether any stage has work. Checked before the thread sleeps.
