@@ -1,5 +1,5 @@
 //! Tests of the real threads of a host: the system calls by which they wake each other, their
-//! cores, and the time of their rounds.
+//! cores, and the time of their passes.
 
 use std::io;
 use std::net::TcpListener;
@@ -146,11 +146,11 @@ fn threads_that_cannot_be_pinned_run_all_the_same() {
 }
 
 #[test]
-fn a_host_has_a_round_time_only_while_many_groups_keep_its_thread_busy() {
+fn a_host_has_a_pass_time_only_while_many_groups_keep_its_thread_busy() {
     let dir = tempfile::tempdir().unwrap();
     let (id, listener) = (NodeId(1), TcpListener::bind("127.0.0.1:0").unwrap());
     let addr = listener.local_addr().unwrap().to_string();
-    let host = Host::builder(id, dir.path(), &addr, "rounds").listener(listener);
+    let host = Host::builder(id, dir.path(), &addr, "passes").listener(listener);
     let host = host.threads(Threads::Shared).flush(Flush::Never);
     let host = host.start().unwrap();
     let groups = Vec::from_iter((0..8).map(|group| {
@@ -158,12 +158,12 @@ fn a_host_has_a_round_time_only_while_many_groups_keep_its_thread_busy() {
         group.one_of_many().start(Slow).unwrap()
     }));
     let shared = groups[0].shared();
-    let round_us = || Some(shared.lags.get()?.round_time.get_us(shared.clock.now_us()));
-    until("rounds take a millisecond", || {
+    let pass_us = || Some(shared.lags.get()?.pass_time.get_us(shared.clock.now_us()));
+    until("passes take a millisecond", || {
         let pending = Vec::from_iter(groups.iter().flat_map(|group| group.propose(b"x")));
         pending.into_iter().for_each(|it| drop(it.wait()));
-        round_us() >= Some(1_000)
+        pass_us() >= Some(1_000)
     });
-    until("the round time ends", || round_us() == Some(0));
+    until("the pass time ends", || pass_us() == Some(0));
     host.shutdown().unwrap();
 }

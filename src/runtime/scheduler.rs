@@ -19,7 +19,7 @@ use crate::error::Fault;
 use crate::flow::shared::{Shared, Stop};
 use crate::request::own_thread::{Current, HostNumber};
 use crate::runtime::group::shutdown::Ending;
-use crate::runtime::round::Round;
+use crate::runtime::pass::Pass;
 use crate::util::clock::micros;
 use crate::util::panic;
 
@@ -180,7 +180,7 @@ pub(crate) struct Groups<A> {
     /// The groups of the current turn, if there are fewer than [`MANY`].
     current: Vec<usize>,
     /// Many groups are here instead, and precede `next` until each group has had its turn.
-    round: Round,
+    pass: Pass,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
     /// The parts of ended groups that wait for their long close.
@@ -197,7 +197,7 @@ impl<A: Agent> Groups<A> {
             numbers: BTreeMap::new(),
             next: Vec::new(),
             current: Vec::new(),
-            round: Round::default(),
+            pass: Pass::default(),
             ended: Vec::new(),
             closing: Vec::new(),
             timers: BinaryHeap::new(),
@@ -350,12 +350,12 @@ impl<A: Agent> Groups<A> {
     }
 
     pub(super) fn has_next(&self) -> bool {
-        !self.next.is_empty() || !self.round.is_over()
+        !self.next.is_empty() || !self.pass.is_over()
     }
 
     /// The longest lag of this thread since the last call.
     pub(crate) fn take_lag_us(&mut self, now_us: u64) -> u64 {
-        self.round.take_lag_us(now_us)
+        self.pass.take_lag_us(now_us)
     }
 
     pub(super) fn take_closing(&mut self) -> std::vec::IntoIter<Part<A>> {
@@ -377,18 +377,18 @@ impl<A: Agent> Groups<A> {
         clock: impl Fn() -> u64,
         mut unmark: impl FnMut(usize),
     ) -> usize {
-        if self.round.is_over() && self.next.len() >= MANY {
-            self.round.begin(now_us, &mut self.next);
+        if self.pass.is_over() && self.next.len() >= MANY {
+            self.pass.begin(now_us, &mut self.next);
         }
         let mut work = 0;
-        if self.round.is_over() {
+        if self.pass.is_over() {
             std::mem::swap(&mut self.next, &mut self.current);
             for at in 0..self.current.len() {
                 work += self.run(self.current[at], |agent| agent.turn(common, now_us));
             }
             return work;
         }
-        let mut next = self.round.begin_slice(now_us, clock());
+        let mut next = self.pass.begin_slice(now_us, clock());
         while let Some(number) = next {
             work += self.run(number, |agent| agent.turn(common, now_us));
             work += self.run(number, |agent| agent.flush(now_us));
@@ -396,20 +396,20 @@ impl<A: Agent> Groups<A> {
                 unmark(number);
             }
             self.settle(number, now_us);
-            next = self.round.next(clock());
+            next = self.pass.next(clock());
         }
-        if A::DELAYS_COMMITS && self.round.is_over() {
-            self.report_round_time(clock());
+        if A::DELAYS_COMMITS && self.pass.is_over() {
+            self.report_pass_time(clock());
         }
         work
     }
 
-    /// Ends a round, and tells the host's leaders from time to time how long rounds take.
-    fn report_round_time(&mut self, now_us: u64) {
-        if let Some(time_us) = self.round.end(now_us)
+    /// Ends a pass, and tells the host's leaders from time to time how long passes take.
+    fn report_pass_time(&mut self, now_us: u64) {
+        if let Some(time_us) = self.pass.end(now_us)
             && let Some(lags) = self.parts().find_map(|part| part.shared.lags.get())
         {
-            lags.round_time.report(now_us, time_us);
+            lags.pass_time.report(now_us, time_us);
         }
     }
 

@@ -167,7 +167,7 @@ fn the_last_commands_of_a_paced_load_wait_only_for_the_interval() {
 
 #[test]
 fn a_leader_on_a_busy_host_begins_fewer_batches_before_a_commit() {
-    let batches = |round_us| {
+    let batches = |pass_us| {
         let (mut cluster, leader, follower) = cluster();
         write(&mut cluster, &leader, b"x");
         cluster.kill(follower);
@@ -175,8 +175,8 @@ fn a_leader_on_a_busy_host_begins_fewer_batches_before_a_commit() {
         let (shared, queue) = (leader.shared(), leader.completion_queue(|| ()).unwrap());
         let before = shared.rings[2].sent();
         for tag in 0..400 {
-            let round_time = &shared.lags.get().unwrap().round_time;
-            round_time.report(shared.clock.now_us(), round_us);
+            let pass_time = &shared.lags.get().unwrap().pass_time;
+            pass_time.report(shared.clock.now_us(), pass_us);
             leader.propose_to(queue.id(), tag, b"x").unwrap();
             cluster.run_for(Duration::from_micros(250));
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use storage::lock::RwLock;
 
-use crate::flow::shared::round_time::RoundTime;
+use crate::flow::shared::pass_time::PassTime;
 use crate::raft::Lags;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct PublishedLags {
     /// `Status::is_host_slow`
     is_slow: AtomicBool,
     /// The host's own recent mean, which its threads report themselves.
-    pub(crate) round_time: RoundTime,
+    pub(crate) pass_time: PassTime,
 }
 
 impl PublishedLags {

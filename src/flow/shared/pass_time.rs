@@ -1,13 +1,13 @@
-//! The round time of a host: how long its busiest thread on the path of a commit currently takes to
-//! give each group with work a turn (`runtime/round.rs`). Leaders lengthen their intervals by it
+//! The pass time of a host: how long its busiest thread on the path of a commit currently takes to
+//! give each group with work a turn (`runtime/pass.rs`). Leaders lengthen their intervals by it
 //! (`consensus/pacing.rs`).
 //!
 //! Each thread reports a mean about once in a window. The longest report of the latest window
-//! counts, and expires soon: a thread without rounds reports nothing.
+//! counts, and expires soon: a thread without passes reports nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A window has several rounds of a busy thread, and is too short to matter after a load has ended.
+/// A window has several passes of a busy thread, and is too short to matter after a load has ended.
 pub(crate) const WINDOW_US: u64 = 32_000;
 /// A report is valid in its own window and the next two, so the following one comes in time.
 const VALID_WINDOWS: u64 = 3;
@@ -17,9 +17,9 @@ const MAX_TIME_US: u64 = (1 << TIME_BITS) - 1;
 
 /// The number of the window, and below it the time. So a later report is a greater number.
 #[derive(Debug, Default)]
-pub(crate) struct RoundTime(AtomicU64);
+pub(crate) struct PassTime(AtomicU64);
 
-impl RoundTime {
+impl PassTime {
     pub(crate) fn report(&self, now_us: u64, time_us: u64) {
         let report = (now_us / WINDOW_US) << TIME_BITS | time_us.min(MAX_TIME_US);
         self.0.fetch_max(report, Ordering::Relaxed);
@@ -28,7 +28,7 @@ impl RoundTime {
     pub(crate) fn get_us(&self, now_us: u64) -> u32 {
         let report = self.0.load(Ordering::Relaxed);
         let (window, time_us) = (report >> TIME_BITS, report & MAX_TIME_US);
-        // A thread reports only at the end of a round, which may be longer than a window.
+        // A thread reports only at the end of a pass, which may be longer than a window.
         let is_valid = now_us < (window + VALID_WINDOWS) * WINDOW_US + 2 * time_us;
         if is_valid { time_us as u32 } else { 0 }
     }
@@ -40,15 +40,15 @@ mod tests {
 
     #[test]
     fn the_longest_report_of_the_latest_window_counts_until_it_expires() {
-        let round_time = RoundTime::default();
+        let pass_time = PassTime::default();
         for time_us in [300, 900, 500] {
-            round_time.report(WINDOW_US, time_us);
+            pass_time.report(WINDOW_US, time_us);
         }
-        assert_eq!(round_time.get_us(2 * WINDOW_US), 900);
-        round_time.report(2 * WINDOW_US, 100);
-        assert_eq!(round_time.get_us(5 * WINDOW_US), 100);
-        assert_eq!(round_time.get_us(6 * WINDOW_US), 0);
-        round_time.report(6 * WINDOW_US, 1_000_000);
-        assert_eq!(round_time.get_us(6 * WINDOW_US + 1_000_000), 1_000_000);
+        assert_eq!(pass_time.get_us(2 * WINDOW_US), 900);
+        pass_time.report(2 * WINDOW_US, 100);
+        assert_eq!(pass_time.get_us(5 * WINDOW_US), 100);
+        assert_eq!(pass_time.get_us(6 * WINDOW_US), 0);
+        pass_time.report(6 * WINDOW_US, 1_000_000);
+        assert_eq!(pass_time.get_us(6 * WINDOW_US + 1_000_000), 1_000_000);
     }
 }
