@@ -3,39 +3,18 @@
 //! `LOGS=3000 cargo test --release -p ringraft-storage --test idle_logs -- --nocapture` measures as
 //! many as a large process has.
 
-use std::alloc::{GlobalAlloc, Layout, System};
 use std::fs;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use storage::{Env, FlushBackend, Log, Options};
-
-/// Bytes allocated and not freed.
-static HEAP: AtomicUsize = AtomicUsize::new(0);
-
-struct Counting;
-
-// SAFETY: every call is passed on unchanged to the system's allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HEAP.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HEAP.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps the contract of `dealloc`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
+use test_support::allocator::{Counting, live_bytes};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
 /// Heap, descriptors and maps of this process.
 fn usage() -> [usize; 3] {
-    let heap = HEAP.load(Ordering::Relaxed);
+    let heap = live_bytes() as usize;
     let descriptors = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let maps = fs::read_to_string("/proc/self/maps").map_or(0, |maps| maps.lines().count());
     [heap, descriptors, maps]

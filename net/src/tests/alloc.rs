@@ -1,35 +1,12 @@
 //! Tests that sending and receiving a frame allocates nothing.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::allocator::{Counting, allocations_of_thread};
+
 use super::harness::{CLUSTER, listener};
 use crate::{Config, Event, Lane, Net};
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Counts allocations per thread, so that tests do not count each other's.
-struct Counting;
-
-// SAFETY: every call is forwarded unchanged to the system's allocator, which upholds the contract
-// of the trait. Counting uses a thread-local number without a destructor and does not allocate.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller guarantees a valid layout, as `System.alloc` requires.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: the memory was allocated by `alloc` above, thus by the system's allocator, with
-        // this layout.
-        unsafe { System.dealloc(memory, layout) }
-    }
-}
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -75,10 +52,10 @@ fn frames_do_not_allocate() {
         }
     };
     round(100);
-    let before = ALLOCATIONS.with(Cell::get);
+    let before = allocations_of_thread();
     round(3000);
     assert_eq!(
-        ALLOCATIONS.with(Cell::get) - before,
+        allocations_of_thread() - before,
         0,
         "allocations for 3000 frames"
     );

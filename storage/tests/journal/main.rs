@@ -6,12 +6,8 @@ mod free_space;
 mod overlap;
 mod power_cut;
 mod reused_segment;
-#[path = "../../../tests/support/src/skip.rs"]
-mod skip;
 mod volume;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,8 +17,9 @@ use storage::{
     Disk, Env, FlushBackend, FlushState, HostDirectory, HostIdentity, Log, Options, Recovered,
     SharedDisk,
 };
+use test_support::allocator::{Counting, allocations_of_thread};
+use test_support::skip::skip;
 
-use crate::skip::skip;
 use crate::volume::{EXT4, Kind, Volume, WRITE_BACK};
 
 /// A journal so small that its files take turns several times.
@@ -33,26 +30,6 @@ const JOURNAL: JournalOptions = JournalOptions {
 
 /// Kernels on which the caller submits a direct write, and on which a thread does that.
 const RELEASES: [&str; 2] = ["7.3.0", "6.1.0"];
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-struct Counting;
-
-// SAFETY: every call is passed on unchanged to the system's allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller keeps the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the contract of `dealloc`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -125,11 +102,11 @@ fn check_short_flushes(release: &str) {
     while direct < 300 {
         assert!(logs[0].flushes() < 20_000, "only {direct} direct writes");
         append(&mut logs[0], 0);
-        let (cache_flushes, allocations) = (mounted.cache_flushes(), ALLOCATIONS.get());
+        let (cache_flushes, allocations) = (mounted.cache_flushes(), allocations_of_thread());
         flush(&env, &mut logs);
         if logs[0].direct_flushes() > direct {
             direct += 1;
-            allocating += u64::from(ALLOCATIONS.get() > allocations);
+            allocating += u64::from(allocations_of_thread() > allocations);
             assert!(mounted.cache_flushes() > cache_flushes, "write {direct}");
         }
     }

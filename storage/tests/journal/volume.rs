@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::skip::skip;
+use test_support::skip::skip;
 
 /// How a file system is made and mounted.
 #[derive(Clone, Copy, Debug)]

@@ -1,18 +1,30 @@
-//! A global allocator that counts, over all threads. A test executable installs it with
-//! `#[global_allocator] static COUNTING: Counting = Counting;`, and runs one measurement at a time.
+//! A global allocator that counts. A test executable installs it with
+//! `#[global_allocator] static COUNTING: Counting = Counting;`. Most counts cover all threads, so
+//! an executable that reads those counts runs one measurement at a time.
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 static LIVE_BYTES: AtomicU64 = AtomicU64::new(0);
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
+thread_local! {
+    // The cell has a constant value at first and no destructor, so an access does not allocate.
+    static ALLOCATIONS_OF_THREAD: Cell<u64> = const { Cell::new(0) };
+}
+
 pub struct Counting;
 
 /// The number of allocations and reallocations so far.
 pub fn allocations() -> u64 {
     ALLOCATIONS.load(Relaxed)
+}
+
+/// Like [`allocations`], for the calling thread alone. Other tests may run meanwhile.
+pub fn allocations_of_thread() -> u64 {
+    ALLOCATIONS_OF_THREAD.get()
 }
 
 /// The bytes that are allocated now.
@@ -31,6 +43,7 @@ pub fn peak_of<T>(work: impl FnOnce() -> T) -> (T, usize) {
 
 fn count(old_size: usize, new_size: usize) {
     ALLOCATIONS.fetch_add(1, Relaxed);
+    ALLOCATIONS_OF_THREAD.set(ALLOCATIONS_OF_THREAD.get() + 1);
     let change = (new_size as u64).wrapping_sub(old_size as u64);
     let live = LIVE_BYTES.fetch_add(change, Relaxed).wrapping_add(change);
     PEAK_BYTES.fetch_max(live, Relaxed);
