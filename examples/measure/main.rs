@@ -29,7 +29,6 @@ mod members;
 mod reads;
 mod shared_session;
 mod slow;
-mod slow_link;
 mod snapshots;
 
 #[derive(Parser)]

@@ -11,10 +11,10 @@ use std::time::Duration;
 use benches::process::MemoryWatch;
 use benches::{Clients, Cluster, IntervalStats, Load, temp_dir};
 use ringraft::{Batch, CapturedState, StateMachine, Threads};
+use test_support::proxy::Proxy;
 
 use crate::Common;
 use crate::figures::{Figures, Goal};
-use crate::slow_link::{LinkSpec, SlowLink};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -187,12 +187,10 @@ fn measure(args: &Args, case: Case) -> Result<CaseStats, String> {
     };
     let link = match case {
         Case::SlowLink => {
-            let spec = LinkSpec {
-                delay: Duration::from_millis(args.link_delay_ms),
-                bytes_per_second: args.link_kib << 10,
-            };
-            let link = SlowLink::open(cluster.addr(2), spec).map_err(|error| error.to_string())?;
-            cluster.reroute(2, link.addr());
+            let target = cluster.addr(2).parse().expect("an address");
+            let round_trip = 2 * Duration::from_millis(args.link_delay_ms);
+            let link = Proxy::slow(target, (args.link_kib << 10) as usize, round_trip);
+            cluster.reroute(2, &link.addr.to_string());
             Some(link)
         }
         _ => None,

@@ -24,7 +24,6 @@ mod disks;
 mod faulty;
 mod groups;
 mod nemesis;
-mod proxy;
 mod resp;
 mod round;
 mod wait;

@@ -1,10 +1,9 @@
 //! Tests of the commands for all groups: `--all`, and the summary by host.
 
 use std::fs;
-use std::io;
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Instant;
 
+use test_support::proxy::Proxy;
 use test_support::wait::{DEADLINE, until};
 
 use super::backup::says;
@@ -67,38 +66,13 @@ fn a_wait_for_all_groups_ends_when_the_host_has_each() {
     fleet.says("admin --all --timeout 0 wait --member 9", 4, "node 9");
 }
 
-/// Runs the tool through a relay, and returns the bytes that it has received from the only host.
-fn bytes_received(fleet: &Fleet, line: &str) -> u64 {
-    let relay = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let line = format!("{line} --peers {}", relay.local_addr().expect("bound"));
-    let mut tool = fleet.command(&line);
-    let pipe = |from: &TcpStream, to: &TcpStream| {
-        let bytes = io::copy(&mut &*from, &mut &*to).unwrap_or(0);
-        let _ = to.shutdown(Shutdown::Write);
-        bytes
-    };
-    std::thread::scope(|scope| {
-        let tool = scope.spawn(move || tool.output().expect("it runs"));
-        let mut connections = Vec::new();
-        relay.set_nonblocking(true).expect("a socket");
-        until("the tool ends", || {
-            connections.extend(relay.accept().map(|(client, _)| {
-                client.set_nonblocking(false).expect("a socket");
-                let host = TcpStream::connect(fleet.addr(1)).expect("it listens");
-                scope.spawn(move || {
-                    std::thread::scope(|scope| {
-                        scope.spawn(|| pipe(&client, &host));
-                        pipe(&host, &client)
-                    })
-                })
-            }));
-            tool.is_finished()
-        });
-        let done = tool.join().expect("no panic");
-        assert!(done.status.success(), "{done:?}");
-        let bytes = connections.into_iter().map(|it| it.join());
-        bytes.map(|it| it.expect("no panic")).sum()
-    })
+/// Runs the tool through a proxy, and returns the bytes that it has received from the only host.
+fn bytes_received(fleet: &Fleet, line: &str) -> usize {
+    let proxy = Proxy::to(fleet.addr(1).parse().expect("an address"));
+    let line = format!("{line} --peers {}", proxy.addr);
+    let done = fleet.command(&line).output().expect("it runs");
+    assert!(done.status.success(), "{done:?}");
+    proxy.reply_bytes()
 }
 
 #[test]

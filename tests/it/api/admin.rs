@@ -4,6 +4,7 @@ use std::io;
 
 use ringraft::admin::{Answer, Client, Command, Request};
 use ringraft::{Guard, Host};
+use test_support::proxy::Proxy;
 
 use super::*;
 
@@ -154,7 +155,7 @@ fn an_answer_may_take_longer_on_the_link_than_its_request_is_given() {
         .len();
     // The answer takes 4 s, and the client waits for 2 s more than the request says.
     let addr = fixture.addr.parse().expect("an address");
-    let link = slow_link::SlowLink::to(addr, bytes / 4, Duration::from_millis(300));
+    let link = Proxy::slow(addr, bytes / 4, Duration::from_millis(300));
     let client = Client::connect(&link.addr.to_string(), &Guard::default(), DEADLINE);
     let mut request = status();
     request.limit_ms = 0;

@@ -48,7 +48,6 @@ mod shutdown;
 mod skip_command;
 mod slow;
 mod slow_host;
-mod slow_link;
 mod small_disk;
 mod snapshots;
 mod spreading;

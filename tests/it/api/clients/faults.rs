@@ -16,9 +16,9 @@ use ringraft::{Batch, Builder, Node, ServeOptions, Server, StateMachine};
 use ringraft_client::{
     Client, Consistency, Error, Feed, FeedEvent, Options, Pending, Position, Reply,
 };
+use test_support::proxy::Proxy;
 use test_support::rng::Rng;
 
-use super::relay::Relay;
 use super::{Echo, outcome, total};
 use crate::api::snapshots::Volume;
 use crate::api::{Places, lead, placed};
@@ -88,14 +88,14 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
             until_served(users);
         }
         Fault::Lag => {
-            let relays = [&site.peers[at], &site.ports[at]];
-            relays
+            let proxies = [&site.peers[at], &site.ports[at]];
+            proxies
                 .iter()
-                .for_each(|it| it.state().delay = Duration::from_millis(80));
+                .for_each(|it| it.link().read_pause = Duration::from_millis(80));
             until_served(users);
-            relays
+            proxies
                 .iter()
-                .for_each(|it| it.state().delay = Duration::ZERO);
+                .for_each(|it| it.link().read_pause = Duration::ZERO);
         }
         Fault::FullDisk => {
             let Some(volume) = site.volumes.get(at) else {
@@ -138,18 +138,18 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
         }
         Fault::Transfer => lead(&site.nodes, at as u32 + 1),
         Fault::LostBetweenPeers | Fault::LostAtPorts => {
-            let relays = if matches!(fault, Fault::LostAtPorts) {
+            let proxies = if matches!(fault, Fault::LostAtPorts) {
                 &site.ports
             } else {
                 &site.peers
             };
             for _ in 0..3 {
-                relays
+                proxies
                     .iter()
-                    .for_each(|it| it.state().loses = Some(PADDING.into()));
+                    .for_each(|it| it.link().loses = Some(PADDING.into()));
                 until_served(users);
             }
-            relays.iter().for_each(|it| it.state().loses = None);
+            proxies.iter().for_each(|it| it.link().loses = None);
         }
     }
 }
@@ -363,12 +363,12 @@ impl StateMachine for Gated {
     }
 }
 
-/// Nodes that peers and clients reach through relays.
+/// Nodes that peers and clients reach through proxies.
 pub(super) struct Site {
     servers: Vec<Server>,
     pub(super) nodes: Vec<Node>,
-    peers: Vec<Relay>,
-    pub(super) ports: Vec<Relay>,
+    peers: Vec<Proxy>,
+    pub(super) ports: Vec<Proxy>,
     gates: Vec<Arc<Mutex<()>>>,
     /// Makes the builder of the node with this index.
     builder: Box<dyn Fn(usize) -> Builder + Send + Sync>,
@@ -385,10 +385,10 @@ impl Site {
         let peers = Vec::from_iter(
             behind
                 .iter()
-                .map(|it| Relay::to(it.addr.parse().expect("an address"))),
+                .map(|it| Proxy::to(it.addr.parse().expect("an address"))),
         );
-        for (member, relay) in places.members.iter_mut().zip(&peers) {
-            member.addr = relay.addr.to_string();
+        for (member, proxy) in places.members.iter_mut().zip(&peers) {
+            member.addr = proxy.addr.to_string();
         }
         let dirs = Vec::from_iter((0..count).map(|at| match volumes.get(at) {
             Some(volume) => volume.0.path().join("node"),
@@ -419,7 +419,7 @@ impl Site {
                 .map(Node::status)
                 .all(|it| it.applied > 1 && it.applied == it.last && it.open_seats.is_empty())
         });
-        let ports = Vec::from_iter(servers.iter().map(|it| Relay::to(it.local_addr())));
+        let ports = Vec::from_iter(servers.iter().map(|it| Proxy::to(it.local_addr())));
         Self {
             servers,
             nodes,
@@ -435,11 +435,11 @@ impl Site {
     /// Proposes a command that gets lost between the peers. Waits until the node `at` reaches its
     /// leader again, so that the next command could overtake this one.
     pub(super) fn lose(&self, at: usize, client: &Client, command: &[u8]) -> Pending {
-        let states = || self.peers.iter().map(Relay::state);
-        states().for_each(|mut it| it.loses = Some(command.into()));
+        let links = || self.peers.iter().map(Proxy::link);
+        links().for_each(|mut it| it.loses = Some(command.into()));
         let pending = client.propose(command).expect("room");
-        until("it is lost", || states().any(|it| it.loses.is_none()));
-        states().for_each(|mut it| it.loses = None);
+        until("it is lost", || links().any(|it| it.loses.is_none()));
+        links().for_each(|mut it| it.loses = None);
         let mut max_wait = Duration::ZERO;
         until("the node is connected again", || {
             max_wait += Duration::from_millis(20);

@@ -18,9 +18,10 @@ use ringraft_client::{
     Client, Cluster, ClusterPipeline, Consistency, Error, Feed, FeedEvent, Options, Position,
 };
 use tempfile::TempDir;
+use test_support::proxy::Proxy;
 
 use super::faults::Gated;
-use super::relay::Relay;
+use super::raw::to_version_1;
 use super::{Echo, Service, count, echo, outcome, total};
 use crate::api::hosts::{group_on, host_builder};
 use crate::api::{answer, listen};
@@ -251,8 +252,9 @@ fn each_group_keeps_its_order_reads_and_feed_while_connections_break_and_a_host_
     const BURST: u64 = 20;
     let shards = Shards::of(3);
     let _nodes = Vec::from_iter((0..GROUPS).map(|id| shards.open(id, &[0, 1, 2])));
-    let relays = Vec::from_iter(shards.addresses.iter().map(|it| Relay::to(*it)));
-    let cluster = Cluster::new(relays.iter().map(|it| it.addr), &Options::new()).expect("a client");
+    let proxies = Vec::from_iter(shards.addresses.iter().map(|it| Proxy::to(*it)));
+    let cluster =
+        Cluster::new(proxies.iter().map(|it| it.addr), &Options::new()).expect("a client");
     let clients = Vec::from_iter((0..GROUPS).map(|id| cluster.group(id)));
     clients.iter().for_each(|it| assert_eq!(add(it), 1));
     let mut feeds = Vec::from_iter(clients.iter().map(|it| it.subscribe_at(Position::at(1))));
@@ -263,9 +265,9 @@ fn each_group_keeps_its_order_reads_and_feed_while_connections_break_and_a_host_
         let numbers = 2 + round * BURST..2 + (round + 1) * BURST;
         // The connection ends with a command of group 0, and with those of the others in flight.
         let lost = command(0, numbers.start + BURST / 2);
-        relays
+        proxies
             .iter()
-            .for_each(|it| it.state().loses = Some(lost.clone()));
+            .for_each(|it| it.link().loses = Some(lost.clone()));
         let mut pending = Vec::new();
         for number in numbers.clone() {
             for (group, client) in clients.iter().enumerate() {
@@ -283,7 +285,7 @@ fn each_group_keeps_its_order_reads_and_feed_while_connections_break_and_a_host_
             let expected = Vec::from_iter(numbers.clone().map(|it| command(group, it)));
             assert_eq!(outputs(feed, expected.len()), expected);
         }
-        assert!(relays.iter().any(|it| it.state().loses.is_none()));
+        assert!(proxies.iter().any(|it| it.link().loses.is_none()));
     }
 }
 
@@ -370,15 +372,15 @@ fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
 #[test]
 fn a_client_that_names_no_group_gets_group_0_also_an_old_one() {
     let shards = Shards::of(1);
-    let relay = Relay::to(shards.addresses[0]);
-    relay.state().is_old = true;
+    let proxy = Proxy::to(shards.addresses[0]);
+    proxy.link().change_greeting = Some(to_version_1);
     let options = Options::new().timeout(Duration::from_millis(300));
-    let impatient = Client::new([relay.addr], &options).expect("a client");
+    let impatient = Client::new([proxy.addr], &options).expect("a client");
     until("the old client is told", || {
         let error = outcome(impatient.propose(b"+")).expect_err("there is no group");
         error.to_string().contains("does not serve group 0")
     });
-    let [old, new] = [relay.addr, shards.addresses[0]]
+    let [old, new] = [proxy.addr, shards.addresses[0]]
         .map(|addr| Client::new([addr], &Options::new()).expect("a client"));
     assert_eq!(
         outcome(new.propose(b"+")),
@@ -403,9 +405,9 @@ fn a_cluster_reaches_the_group_of_a_node_and_names_an_old_port() {
     let other = outcome(cluster.group(1).propose(b"+"));
     assert_eq!(other, Err(Error::UnknownGroup { group: 1 }));
 
-    let relay = Relay::to(service.addresses[0]);
-    relay.state().is_old = true;
-    let cluster = Cluster::new([relay.addr], &Options::new()).expect("a client");
+    let proxy = Proxy::to(service.addresses[0]);
+    proxy.link().change_greeting = Some(to_version_1);
+    let cluster = Cluster::new([proxy.addr], &Options::new()).expect("a client");
     let result = outcome(cluster.group(0).propose(b"+"));
     assert!(
         matches!(&result, Err(Error::Refused(why)) if why.contains("too old")),
@@ -523,9 +525,9 @@ fn a_pipeline_sends_more_to_its_groups_than_the_socket_takes_and_closes_each() {
             .start(echo())
     };
     let _nodes = Vec::from_iter((0..GROUPS).map(|id| open(id).expect("it opens")));
-    let relay = Relay::to(shards.addresses[0]);
-    relay.state().delay = Duration::from_millis(1);
-    let mut pipeline = ClusterPipeline::new([relay.addr], &Options::new()).expect("a client");
+    let proxy = Proxy::to(shards.addresses[0]);
+    proxy.link().read_pause = Duration::from_millis(1);
+    let mut pipeline = ClusterPipeline::new([proxy.addr], &Options::new()).expect("a client");
     let mut counts = [0; GROUPS as usize];
     let mut finish = |pipeline: &mut ClusterPipeline, mut open: usize| {
         while open > 0 {

@@ -10,7 +10,6 @@ mod guards;
 mod order;
 mod owners;
 mod raw;
-mod relay;
 mod slow;
 mod streams;
 

@@ -8,11 +8,11 @@ use ringraft::session::{Session, SessionError, SessionLimits, Sessions};
 use ringraft_client::{Client, Consistency, Error, Options};
 use ringraft_session::wire::{self, Call, Claim, Commands, Outcome, Response, Role, Status};
 use ringraft_session::{Answer, Request};
+use test_support::proxy::Proxy;
 
 use super::bad_input::outcomes;
 use super::faults::Site;
-use super::raw::{Raw, frame};
-use super::relay::Relay;
+use super::raw::{Raw, frame, to_version_1};
 use super::{Echo, Service, count, outcome};
 use crate::api::{Journal, Machine, commit, listen};
 use crate::until;
@@ -103,13 +103,13 @@ fn a_session_has_an_owner_although_a_member_has_been_down_since_the_start() {
 #[test]
 fn a_session_of_version_1_is_claimed_after_the_upgrade_and_then_needs_version_2() {
     let service = Service::one(&ServeOptions::new());
-    let relay = Relay::to(service.addresses[0]);
-    let speak_version_1 = |is_old| {
-        relay.state().is_old = is_old;
-        relay.cut();
+    let proxy = Proxy::to(service.addresses[0]);
+    let speak_version_1 = |is_old: bool| {
+        proxy.link().change_greeting = is_old.then_some(to_version_1);
+        proxy.cut();
     };
     speak_version_1(true);
-    let client = Client::new([relay.addr], &Options::new()).expect("a client");
+    let client = Client::new([proxy.addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"+")), 1);
     let session = client.session();
     let pending = Vec::from_iter((0..500).map(|_| client.propose(b"+")));
@@ -151,10 +151,10 @@ fn a_keep_alive_passes_the_reads_and_commands_that_wait() {
         it.proposal_timeout(10 * crate::DEADLINE)
     });
     // In version 1, the node sends no keep-alive for the client.
-    let relay = Relay::to(service.addresses[0]);
-    relay.state().is_old = true;
+    let proxy = Proxy::to(service.addresses[0]);
+    proxy.link().change_greeting = Some(to_version_1);
     let options = Options::new().keep_alive(10 * OFTEN).timeout(Duration::MAX);
-    let client = Client::new([relay.addr], &options).expect("a client");
+    let client = Client::new([proxy.addr], &options).expect("a client");
     assert_eq!(count(client.propose(b"+")), 1);
     let gate = journal.shut();
     drop(client.propose(b"+"));

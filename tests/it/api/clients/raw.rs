@@ -40,6 +40,14 @@ pub(super) fn hello(newest: u8, oldest: u8) -> Vec<u8> {
     .encode(false)
 }
 
+/// Changes the hello at the start of `bytes`, so that both sides speak version 1.
+pub(super) fn to_version_1(bytes: &mut [u8]) {
+    let bytes = &mut bytes[..hello(1, 1).len()];
+    let mut frame = net::fuzzing::decode_all(bytes, usize::MAX).0.remove(0);
+    frame.head[b"RINGRAFT".len()] = 1;
+    bytes.copy_from_slice(&frame.encode(false));
+}
+
 impl Raw {
     pub(super) fn connect(addr: SocketAddr) -> Self {
         let socket = TcpStream::connect(addr).expect("the port is open");

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use ringraft::session::{SessionLimits, Sessions};
 use ringraft::{Builder, ReadError, ServeOptions};
 use ringraft_client::{Client, Consistency, Error, Options, Pipeline, Position};
+use test_support::proxy::Proxy;
 
 use super::{Echo, Service, count, echo, outcome};
-use crate::api::slow_link::SlowLink;
 use crate::api::{Journal, Machine, answer, lead};
 use crate::{DEADLINE, until};
 
@@ -29,7 +29,7 @@ fn a_command_may_take_longer_on_the_link_than_a_ping_is_given() {
     let service = Service::start(1, &options, Machine::default, |builder| {
         builder.max_entry_bytes(8 << 20).segment_bytes(32 << 20)
     });
-    let link = SlowLink::to(service.addresses[0], RATE, ROUND_TRIP);
+    let link = Proxy::slow(service.addresses[0], RATE, ROUND_TRIP);
     let client = Client::new([link.addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(&vec![7; 6 * RATE])), 1);
     assert_eq!((link.connections(), link.request_bytes() / RATE), (1, 6));
@@ -40,7 +40,7 @@ fn a_client_that_receives_a_long_reply_is_not_idle() {
     let idle_timeout = Duration::from_secs(3);
     let options = ServeOptions::new().idle_timeout(idle_timeout);
     let service = Service::start(1, &options, Echo::default, |it| it);
-    let link = SlowLink::to(service.addresses[0], RATE / 4, Duration::ZERO);
+    let link = Proxy::slow(service.addresses[0], RATE / 4, Duration::ZERO);
     let client = Client::new([link.addr], &Options::new()).expect("a client");
     until("it is connected", || client.node().is_some());
     let pending = client.read(b"3000000", Consistency::Stale).expect("room");
@@ -57,7 +57,7 @@ fn a_client_that_receives_a_long_reply_is_not_idle() {
 #[test]
 fn a_move_to_the_leader_waits_for_a_command_on_its_way() {
     let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
-    let links = [1, 0].map(|at| SlowLink::to(service.addresses[at], LOW_RATE, ROUND_TRIP));
+    let links = [1, 0].map(|at| Proxy::slow(service.addresses[at], LOW_RATE, ROUND_TRIP));
     let client = Client::new([links[0].addr], &Options::new()).expect("a client");
     let pending = client.propose(LONG);
     until("the command has begun", || links[0].request_bytes() > 1_000);
@@ -67,7 +67,7 @@ fn a_move_to_the_leader_waits_for_a_command_on_its_way() {
     client.set_addresses(addresses).expect("two addresses");
     assert_eq!(count(pending), 1);
     until("the client has moved", || client.node() == Some(1));
-    let bytes: usize = links.iter().map(SlowLink::request_bytes).sum();
+    let bytes: usize = links.iter().map(Proxy::request_bytes).sum();
     assert!(bytes < LONG.len() * 11 / 10, "{bytes} bytes");
 }
 
@@ -107,7 +107,7 @@ fn a_leader_that_is_slower_than_its_timeout_gets_a_command_once() {
     let service = gated(&journal, |builder| {
         builder.proposal_timeout(Duration::from_secs(1))
     });
-    let link = SlowLink::to(service.addresses[0], RATE, Duration::ZERO);
+    let link = Proxy::slow(service.addresses[0], RATE, Duration::ZERO);
     let client = Client::new([link.addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"+")), 1);
     let gate = journal.shut();
@@ -125,7 +125,7 @@ fn the_pauses_between_refused_attempts_grow() {
     let service = Service::start(2, &ServeOptions::new(), Echo::default, |builder| {
         builder.forward(false)
     });
-    let link = SlowLink::to(service.addresses[0], 100 * RATE, Duration::ZERO);
+    let link = Proxy::slow(service.addresses[0], 100 * RATE, Duration::ZERO);
     let options = Options::new().timeout(Duration::from_secs(3));
     let client = Client::new([link.addr], &options).expect("a client");
     for pending in [client.propose(LONG), client.read(LONG, Consistency::Log)] {
@@ -142,7 +142,7 @@ fn a_client_with_more_load_than_its_link_carries_keeps_getting_replies() {
     let timeout = Duration::from_secs(3);
     for is_read in [false, true] {
         // The link carries the 256 requests in flight in half a second.
-        let link = SlowLink::to(service.addresses[0], 500 * 200, Duration::ZERO);
+        let link = Proxy::slow(service.addresses[0], 500 * 200, Duration::ZERO);
         let mut pipeline =
             Pipeline::new([link.addr], &Options::new().timeout(timeout)).expect("a client");
         let begin = Instant::now();
@@ -184,7 +184,7 @@ fn a_feed_gets_a_slow_batch_from_the_only_node_that_has_it() {
     let mut held = service.nodes[0].subscribe(first).expect("in the log");
     let batch = held.wait(DEADLINE).expect("read").expect("a batch");
     let rate = LOW_RATE * batch.items().count();
-    let link = SlowLink::to(service.addresses[0], rate, ROUND_TRIP);
+    let link = Proxy::slow(service.addresses[0], rate, ROUND_TRIP);
     let reader = Client::new([service.addresses[1], link.addr], &Options::new()).expect("a client");
     let batch = reader.subscribe_at(Position::at(first)).wait(DEADLINE);
     let batch = batch.expect("a node has it").expect("a batch");
