@@ -15,7 +15,7 @@
 //! writes. `--server` accepts a server with a planted bug.
 //!
 //! `tests/support` has the `sandbox` in which everything runs, the `network`, and the `history`
-//! with its check. `disks` provides the disks, `cluster` the server processes, `workload` and
+//! with its check. `disks` provides the disks, `cluster` the watched servers, `workload` and
 //! `resp` the clients, and `nemesis` the faults. A node is the `counter` example or, for nemeses
 //! that need several groups, the server in `groups`.
 

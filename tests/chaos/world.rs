@@ -7,7 +7,7 @@ use test_support::error::{Error, Fallible};
 use test_support::history::Record;
 use test_support::network::Network;
 
-use crate::cluster::Cluster;
+use crate::cluster::WatchedCluster;
 use crate::disks::{Disks, Storage, check_utf8};
 
 /// Largest cluster. One more host is reserved for a node that is not a member.
@@ -29,7 +29,7 @@ pub(crate) struct Setup {
 pub(crate) struct World {
     pub(crate) network: Network,
     // Dropped before its disks: a mount in use cannot be removed.
-    cluster: Option<Cluster>,
+    cluster: Option<WatchedCluster>,
     pub(crate) disks: Disks,
     setup: Option<Setup>,
     cluster_count: usize,
@@ -80,12 +80,15 @@ impl World {
         if setup.follows_list {
             args.push("--follow-list".into());
         }
-        self.cluster = Some(Cluster::start(&dir, data, setup.groups, &args)?);
+        // A cluster that does not become ready stays for its logs, and is not reused.
+        self.setup = None;
+        self.cluster = Some(WatchedCluster::start(data, setup.groups, &args)?);
+        self.cluster().wait_until_ready()?;
         self.setup = Some(setup);
         Ok(())
     }
 
-    /// The directory of the current cluster: node logs and scratch files.
+    /// The directory of the current cluster: disks, scratch files and the logs of outsiders.
     pub(crate) fn dir(&self) -> PathBuf {
         self.dir
             .path()
@@ -107,7 +110,7 @@ impl World {
         old.remove()
     }
 
-    pub(crate) fn cluster(&mut self) -> &mut Cluster {
+    pub(crate) fn cluster(&mut self) -> &mut WatchedCluster {
         self.cluster.as_mut().expect("a cluster is running")
     }
 
@@ -130,6 +133,11 @@ impl World {
         }
         std::fs::create_dir_all(&dir)?;
         std::fs::write(dir.join("history.txt"), history)?;
+        if let Some(cluster) = &self.cluster {
+            for id in cluster.ids() {
+                std::fs::write(dir.join(format!("node-{id}.log")), cluster.log(id))?;
+            }
+        }
         let logs = self.dir();
         let entries = std::fs::read_dir(logs).map_err(|error| Error::Harness(error.to_string()))?;
         for entry in entries {

@@ -55,7 +55,7 @@ impl Nemesis for MonotonicJump {
         let ahead = [60, 3_600, 86_400, 100_000_000][rng.below(4)];
         let offset = (rng.below(ahead) + 1).to_string();
         let cluster = world.cluster();
-        cluster.kill(id)?;
+        cluster.kill_if_running(id);
         let launcher = [
             "unshare",
             "--time",
@@ -65,7 +65,7 @@ impl Nemesis for MonotonicJump {
             &offset,
         ];
         cluster.set_launcher(id, &launcher);
-        cluster.start_node(id)?;
+        cluster.start_node(id);
         cluster.set_launcher(id, &[]);
         sleep(rng.millis(100, 800))
     }
@@ -114,7 +114,7 @@ impl Nemesis for WallClockJump {
             return Ok(());
         };
         let cluster = world.cluster();
-        cluster.kill(id)?;
+        cluster.kill_if_running(id);
         let launcher = [
             "env",
             &format!("LD_PRELOAD={}", text(&library)),
@@ -124,7 +124,7 @@ impl Nemesis for WallClockJump {
             "DONT_FAKE_MONOTONIC=1",
         ];
         cluster.set_launcher(id, &launcher);
-        cluster.start_node(id)?;
+        cluster.start_node(id);
         cluster.set_launcher(id, &[]);
         for _ in 0..2 + rng.below(6) {
             sleep(rng.millis(50, 300))?;
@@ -158,7 +158,7 @@ impl Nemesis for SlowClock {
         let Some(library) = libfaketime() else {
             return Ok(());
         };
-        let ids = world.cluster().ids();
+        let ids = Vec::from_iter(world.cluster().ids());
         let slow = ids[rng.below(ids.len())];
         let rate = ["0.1", "0.2", "0.3"][rng.below(3)];
         let launcher = [
@@ -167,9 +167,9 @@ impl Nemesis for SlowClock {
             &format!("FAKETIME=+0 x{rate}"),
         ];
         let cluster = world.cluster();
-        cluster.kill(slow)?;
+        cluster.kill_if_running(slow);
         cluster.set_launcher(slow, &launcher);
-        cluster.start_node(slow)?;
+        cluster.start_node(slow);
         cluster.set_launcher(slow, &[]);
         cluster.wait_until_ready()?;
         if make_leader(world, slow, rng)? {
@@ -178,8 +178,9 @@ impl Nemesis for SlowClock {
             sleep(rng.millis(1000, 2500))?;
             world.network.heal()?;
         }
-        world.cluster().kill(slow)?;
-        world.cluster().start_node(slow)
+        world.cluster().kill_if_running(slow);
+        world.cluster().start_node(slow);
+        Ok(())
     }
 }
 
@@ -187,7 +188,7 @@ impl Nemesis for SlowClock {
 /// to miss some writes and then the leader is killed, which leaves the slow node with the longest
 /// log. Returns whether it won.
 fn make_leader(world: &mut World, slow: usize, rng: &mut Rng) -> Fallible<bool> {
-    let ids = world.cluster().ids();
+    let ids = Vec::from_iter(world.cluster().ids());
     let leader = poll(TIMEOUT, || Ok(world.cluster().leader()))?;
     let Some(leader) = leader.filter(|&leader| leader != slow) else {
         return Ok(leader == Some(slow));
@@ -199,10 +200,10 @@ fn make_leader(world: &mut World, slow: usize, rng: &mut Rng) -> Fallible<bool> 
         .collect();
     world.network.set(between(&third, &ids, Fault::Cut))?;
     sleep(rng.millis(200, 400))?;
-    world.cluster().kill(leader)?;
+    world.cluster().kill_if_running(leader);
     world.network.heal()?;
     let next = poll(TIMEOUT, || Ok(world.cluster().leader()))?;
-    world.cluster().start_node(leader)?;
+    world.cluster().start_node(leader);
     // The old leader must learn of the new term before the new leader is cut off.
     let term = raft_status(slow).map_or(0, |status| status.term);
     let caught_up = || {

@@ -71,7 +71,7 @@ impl Nemesis for DiskFull {
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let victims = if rng.below(3) == 0 {
-            world.cluster().ids()
+            Vec::from_iter(world.cluster().ids())
         } else {
             vec![victim(world, rng)]
         };
@@ -81,7 +81,7 @@ impl Nemesis for DiskFull {
         }
         filled?;
         for &id in &victims {
-            world.cluster().start_node(id)?;
+            world.cluster().start_node(id);
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
     // Values are only eight bytes, so a long key fills the segments. Reusing one key keeps the
     // state small.
     let key = "k".repeat(60_000);
-    let nodes = world.cluster().ids().len();
+    let nodes = world.cluster().ids().count();
     let mut at = 0;
     let mut connection = None;
     let done = poll(TIMEOUT, || {
@@ -136,7 +136,7 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
         }
         let mut still = Vec::new();
         for &id in &left {
-            match world.cluster().try_wait(id)? {
+            match world.cluster().try_wait(id) {
                 Some(status) => check_exit(world, id, status, &["No space left"])?,
                 None => still.push(id),
             }
@@ -146,7 +146,6 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
         let running = world
             .cluster()
             .ids()
-            .into_iter()
             .filter(|&id| world.cluster().is_running(id));
         let running = running.count();
         Ok((left.is_empty() || running <= nodes / 2).then_some(()))
@@ -158,7 +157,7 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
     }
     for id in left {
         // It lost its majority before it ran out of space.
-        world.cluster().kill(id)?;
+        world.cluster().kill_if_running(id);
     }
     Ok(())
 }
@@ -184,7 +183,7 @@ impl Nemesis for SnapshotDiskFull {
         fill(world, id)?;
         let refused = poll(TIMEOUT, || {
             fill(world, id)?;
-            if let Some(status) = world.cluster().try_wait(id)? {
+            if let Some(status) = world.cluster().try_wait(id) {
                 // It needed a new segment at the same time.
                 check_exit(world, id, status, &["No space left"])?;
                 return Ok(Some(()));
@@ -200,11 +199,11 @@ impl Nemesis for SnapshotDiskFull {
             let text = format!("node {id} reports no snapshot error although its disk is full");
             return Err(Error::Violation(text));
         }
-        if let Some(status) = world.cluster().try_wait(id)? {
+        if let Some(status) = world.cluster().try_wait(id) {
             check_exit(world, id, status, &["No space left"])?;
         }
         if !world.cluster().is_running(id) {
-            world.cluster().start_node(id)?;
+            world.cluster().start_node(id);
         }
         let taken = poll(TIMEOUT, || {
             request_snapshot(id);
@@ -253,11 +252,11 @@ impl IoError {
             let before = survived(world);
             // Pause the node and flush: the daemon may reorder requests that are in flight while it
             // is reconfigured.
-            world.cluster().pause(id)?;
+            world.cluster().pause(id);
             let disk = world.disks.disk(id);
             run(&["sync", "-f", text(disk.mount_point())])?;
             disk.faulty().fail(self.fault)?;
-            world.cluster().resume(id)?;
+            world.cluster().resume(id);
             let exit = world.cluster().wait_for_exit(id);
             let may_be_used_up = survived(world) > before;
             let is_last = matches!(self.fault, IoFault::AllWrites) || attempts == 3;
@@ -307,7 +306,8 @@ impl Nemesis for IoError {
             disk.faulty().clear_faults()?;
         }
         disk.repair()?;
-        world.cluster().start_node(id)
+        world.cluster().start_node(id);
+        Ok(())
     }
 }
 
@@ -351,7 +351,7 @@ impl Nemesis for SlowDisk {
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let victims = if rng.below(3) == 0 {
-            world.cluster().ids()
+            Vec::from_iter(world.cluster().ids())
         } else {
             vec![victim(world, rng)]
         };

@@ -35,7 +35,7 @@ impl Nemesis for Garbage {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let ids = world.cluster().ids();
+        let ids = Vec::from_iter(world.cluster().ids());
         let mut silent = Vec::new();
         for _ in 0..20 + rng.below(60) {
             let id = ids[rng.below(ids.len())];
@@ -103,7 +103,7 @@ impl Nemesis for ForeignNode {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let mut known = world.cluster().ids();
+        let mut known = Vec::from_iter(world.cluster().ids());
         rng.shuffle(&mut known);
         known.truncate(2);
         known.push(OUTSIDER);
@@ -160,14 +160,14 @@ impl Nemesis for WipedNode {
         let (own, number) = (world.disks.data(id), rng.next());
         let empty = world.dir().join(format!("empty-{number}"));
         let cluster = world.cluster();
-        cluster.kill(id)?;
+        cluster.kill_if_running(id);
         cluster.set_data(id, empty);
-        cluster.start_node(id)?;
+        cluster.start_node(id);
         sleep(rng.millis(300, 1500))?;
         // It may have exited by itself after the others refused it.
-        let _ = cluster.try_wait(id)?;
-        cluster.kill(id)?;
+        cluster.kill_if_running(id);
         cluster.set_data(id, own);
-        cluster.start_node(id)
+        cluster.start_node(id);
+        Ok(())
     }
 }

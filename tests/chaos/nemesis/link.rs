@@ -102,7 +102,7 @@ impl Nemesis for Link {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let ids = world.cluster().ids();
+        let ids = Vec::from_iter(world.cluster().ids());
         let one = victim(world, rng);
         let every = rng.flip();
         let links: Vec<(usize, usize)> = ids

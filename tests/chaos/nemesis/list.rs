@@ -34,7 +34,7 @@ impl Nemesis for List {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let all = world.cluster().ids();
+        let all = Vec::from_iter(world.cluster().ids());
         let mut order = all.clone();
         rng.shuffle(&mut order);
         let (staying, leaving) = order.split_at(3);
@@ -47,7 +47,7 @@ impl Nemesis for List {
         until_voters(world, &three)?;
         // A machine that returns may have its old directory.
         for &id in leaving {
-            world.cluster().kill(id)?;
+            world.cluster().kill_if_running(id);
             if rng.flip() {
                 std::fs::remove_dir_all(world.cluster().data(id))?;
             }
@@ -57,9 +57,9 @@ impl Nemesis for List {
         until_voters(world, &all)?;
 
         let id = victim(world, rng);
-        world.cluster().kill(id)?;
+        world.cluster().kill_if_running(id);
         std::fs::remove_dir_all(world.cluster().data(id))?;
-        world.cluster().start_node(id)?;
+        world.cluster().start_node(id);
         until_voters(world, &all)?;
         sleep(rng.millis(200, 1000))
     }
@@ -72,10 +72,10 @@ fn restart_in_turn(
     ids: &[usize],
     list: &[usize],
 ) -> Fallible<()> {
-    world.cluster().set_members(members(list));
+    world.cluster().members = members(list);
     for &id in ids {
-        world.cluster().kill(id)?;
-        world.cluster().start_node(id)?;
+        world.cluster().kill_if_running(id);
+        world.cluster().start_node(id);
         let answers = poll(TIMEOUT, || Ok(info(id, "raft")))?;
         answers.ok_or_else(|| Error::Violation(format!("node {id} does not start")))?;
         sleep(rng.millis(0, 600))?;

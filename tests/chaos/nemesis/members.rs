@@ -54,11 +54,11 @@ fn remove_and_add(world: &mut World, rng: &mut Rng, id: usize) -> Fallible<()> {
     change(world, rng, id, &["REMOVE", &node])?;
     let restarts = rng.flip();
     if restarts {
-        world.cluster().kill(id)?;
+        world.cluster().kill_if_running(id);
     }
     sleep(rng.millis(0, 1000))?;
     if restarts {
-        world.cluster().start_node(id)?;
+        world.cluster().start_node(id);
     }
     change(world, rng, id, &["ADD", &node, &addr])
 }
@@ -66,18 +66,18 @@ fn remove_and_add(world: &mut World, rng: &mut Rng, id: usize) -> Fallible<()> {
 /// A new node takes the place of one that never returns.
 fn replace(world: &mut World, rng: &mut Rng, id: usize) -> Fallible<()> {
     let (old, _) = world.cluster().member(id);
-    world.cluster().kill(id)?;
+    world.cluster().kill_if_running(id);
     std::fs::remove_dir_all(world.cluster().data(id))?;
     let data = world.dir().join(format!("data-{}", rng.next()));
     world.cluster().renew(id, data);
-    world.cluster().start_node(id)?;
+    world.cluster().start_node(id);
     let (new, addr) = world.cluster().member(id);
     change(world, rng, id, &["REPLACE", &old, &new, &addr])
 }
 
 /// Changes the members. Half of the time a node is killed meanwhile, and returns.
 fn change(world: &mut World, rng: &mut Rng, id: usize, words: &[&str]) -> Fallible<()> {
-    let mut ids = world.cluster().ids();
+    let mut ids = Vec::from_iter(world.cluster().ids());
     ids.retain(|&other| other != id);
     let request = std::iter::once("RAFT").chain(words.iter().copied());
     let request: Vec<String> = request.map(str::to_owned).collect();
@@ -88,9 +88,9 @@ fn change(world: &mut World, rng: &mut Rng, id: usize, words: &[&str]) -> Fallib
     let asking = std::thread::spawn(move || ask(asked, &ids, &request));
     if is_disturbed {
         sleep(rng.millis(0, 30))?;
-        world.cluster().kill(disturbed)?;
+        world.cluster().kill_if_running(disturbed);
         sleep(rng.millis(0, 700))?;
-        world.cluster().start_node(disturbed)?;
+        world.cluster().start_node(disturbed);
     }
     let asked = asking.join().expect("the client does not panic");
     asked.map_err(Error::Violation)

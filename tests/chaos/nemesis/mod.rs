@@ -91,7 +91,7 @@ pub(crate) fn choose(names: &[String]) -> Result<Vec<Box<dyn Nemesis>>, String> 
 /// Picks one node; half of the time the leader.
 fn victim(world: &mut World, rng: &mut Rng) -> usize {
     let cluster = world.cluster();
-    let ids = cluster.ids();
+    let ids = Vec::from_iter(cluster.ids());
     match cluster.leader() {
         Some(leader) if rng.flip() => leader,
         _ => ids[rng.below(ids.len())],
@@ -100,7 +100,7 @@ fn victim(world: &mut World, rng: &mut Rng) -> usize {
 
 /// Picks one node half of the time, otherwise two or all.
 fn victims(world: &mut World, rng: &mut Rng) -> Vec<usize> {
-    let mut ids = world.cluster().ids();
+    let mut ids = Vec::from_iter(world.cluster().ids());
     match rng.below(4) {
         0 => {
             rng.shuffle(&mut ids);

@@ -67,7 +67,7 @@ impl Nemesis for Partition {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let mut ids = world.cluster().ids();
+        let mut ids = Vec::from_iter(world.cluster().ids());
         let one = victim(world, rng);
         let others: Vec<usize> = ids.iter().copied().filter(|&id| id != one).collect();
         rng.shuffle(&mut ids);

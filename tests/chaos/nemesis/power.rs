@@ -36,14 +36,14 @@ impl Nemesis for PowerCut {
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
-        let mut ids = world.cluster().ids();
+        let mut ids = Vec::from_iter(world.cluster().ids());
         rng.shuffle(&mut ids);
         let mut copies: Vec<(usize, PathBuf)> = Vec::new();
         match rng.below(3) {
             // All at once.
             0 => {
                 for &id in &ids {
-                    world.cluster().pause(id)?;
+                    world.cluster().pause(id);
                 }
                 for &id in &ids {
                     copies.push((id, world.disks.copy_image(id)?));
@@ -52,26 +52,26 @@ impl Nemesis for PowerCut {
             // One after the other, while the others keep running.
             1 => {
                 for &id in &ids {
-                    world.cluster().pause(id)?;
+                    world.cluster().pause(id);
                     copies.push((id, world.disks.copy_image(id)?));
-                    world.cluster().kill(id)?;
+                    world.cluster().kill_if_running(id);
                     sleep(rng.millis(0, 400))?;
                 }
             }
             _ => {
                 let id = victim(world, rng);
-                world.cluster().pause(id)?;
+                world.cluster().pause(id);
                 copies.push((id, world.disks.copy_image(id)?));
             }
         }
         for (id, _) in &copies {
-            world.cluster().kill(*id)?;
+            world.cluster().kill_if_running(*id);
         }
         for (id, copy) in &copies {
             world.disks.disk(*id).restore_image(copy)?;
         }
         for (id, _) in copies {
-            world.cluster().start_node(id)?;
+            world.cluster().start_node(id);
         }
         sleep(rng.millis(0, 300))
     }

@@ -25,12 +25,12 @@ impl Nemesis for Kill {
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let victims = victims(world, rng);
         for &id in &victims {
-            world.cluster().kill(id)?;
+            world.cluster().kill_if_running(id);
             sleep(rng.millis(0, 30))?;
         }
         sleep(rng.millis(0, 700))?;
         for &id in &victims {
-            world.cluster().start_node(id)?;
+            world.cluster().start_node(id);
         }
         // The next fault may hit nodes that are still reading their logs.
         sleep(rng.millis(0, 500))
@@ -52,13 +52,13 @@ impl Nemesis for Pause {
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let mut victims = victims(world, rng);
         for &id in &victims {
-            world.cluster().pause(id)?;
+            world.cluster().pause(id);
             sleep(rng.millis(0, 20))?;
         }
         sleep(rng.millis(50, 1500))?;
         rng.shuffle(&mut victims);
         for &id in &victims {
-            world.cluster().resume(id)?;
+            world.cluster().resume(id);
             sleep(rng.millis(0, 100))?;
         }
         Ok(())

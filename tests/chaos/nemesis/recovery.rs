@@ -32,13 +32,13 @@ impl Nemesis for BitRot {
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let id = victim(world, rng);
-        world.cluster().kill(id)?;
+        world.cluster().kill_if_running(id);
         let group = world.cluster().data(id).join("group-0");
         if let Some((file, offset)) = choose_byte(&group, rng)? {
             flip_bit(&file, offset)?;
         }
         sleep(rng.millis(0, 300))?;
-        world.cluster().start_node(id)?;
+        world.cluster().start_node(id);
         // One node at a time: with two, no majority might be left that holds every acknowledged
         // entry.
         let healed = poll(TIMEOUT, || {
@@ -145,13 +145,8 @@ impl Nemesis for Lagging {
                 "node {id} does not report its last index"
             )));
         };
-        world.cluster().kill(id)?;
-        let others: Vec<usize> = world
-            .cluster()
-            .ids()
-            .into_iter()
-            .filter(|&other| other != id)
-            .collect();
+        world.cluster().kill_if_running(id);
+        let others: Vec<usize> = world.cluster().ids().filter(|&other| other != id).collect();
         // Reusing a few long keys fills the log quickly and keeps the state at one megabyte.
         let keys: Vec<String> = (0..16).map(|at| format!("{at:060000}")).collect();
         let mut turn = 0;
@@ -175,13 +170,13 @@ impl Nemesis for Lagging {
             let text = format!("nodes {others:?} did not compact their logs beyond {last_index}");
             return Err(Error::Violation(text));
         }
-        world.cluster().start_node(id)?;
+        world.cluster().start_node(id);
         if rng.flip() {
             sleep(rng.millis(0, 150))?;
             if let Some(leader) = world.cluster().leader().filter(|&leader| leader != id) {
-                world.cluster().kill(leader)?;
+                world.cluster().kill_if_running(leader);
                 sleep(rng.millis(0, 300))?;
-                world.cluster().start_node(leader)?;
+                world.cluster().start_node(leader);
             }
         }
         // The missing entries can only come from a snapshot.

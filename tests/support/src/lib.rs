@@ -7,6 +7,7 @@
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their
 //!   `tools`, `error` and `rng`; a `volume` that freezes, and other `hangs`.
 //! - With the feature `certificates`: an `authority` that issues them.
+//! - With the feature `counters`: a cluster of `counters` as processes, with a Redis client.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the
 //!   clients' `history` and of the promises during `stalls`; a transfer of `leadership`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
@@ -23,6 +24,8 @@
 pub mod allocator;
 #[cfg(feature = "certificates")]
 pub mod authority;
+#[cfg(feature = "counters")]
+pub mod counters;
 pub mod error;
 #[cfg(feature = "grpc")]
 pub mod grpc;

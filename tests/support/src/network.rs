@@ -43,9 +43,15 @@ pub fn addr(host: usize) -> String {
 
 /// Starts building a command that runs on a host.
 pub fn on(host: usize) -> Command {
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/run/netns/n{host}"));
+    let [program, namespace] = launcher(host);
+    let mut command = Command::new(program);
+    command.arg(namespace);
     command
+}
+
+/// The words that precede a command line to run it on a host.
+pub(crate) fn launcher(host: usize) -> [String; 2] {
+    ["nsenter".into(), format!("--net=/run/netns/n{host}")]
 }
 
 /// Why packet filtering is unavailable; `None` if it works.

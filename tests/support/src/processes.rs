@@ -16,6 +16,7 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 /// Limit for every wait; far longer than any of them takes.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+#[derive(Debug)]
 pub struct Processes {
     dir: tempfile::TempDir,
     pub running: BTreeMap<usize, Child>,
@@ -98,12 +99,19 @@ impl Processes {
 
     /// Waits until a process exits by itself.
     pub fn until_exit(&mut self, at: usize) -> ExitStatus {
-        let process = self.running.get_mut(&at).expect("the process was started");
-        let status = crate::wait::until_some(format_args!("process {at} exits"), || {
-            process.try_wait().expect("the exit status")
-        });
+        assert!(
+            self.running.contains_key(&at),
+            "process {at} was not started"
+        );
+        crate::wait::until_some(format_args!("process {at} exits"), || self.try_wait(at))
+    }
+
+    /// Reaps a process if it has exited.
+    pub fn try_wait(&mut self, at: usize) -> Option<ExitStatus> {
+        let process = self.running.get_mut(&at)?;
+        let status = process.try_wait().expect("the exit status")?;
         self.running.remove(&at);
-        status
+        Some(status)
     }
 
     /// Sends SIGKILL and reaps the process.
@@ -120,7 +128,8 @@ impl Processes {
 
     /// The own log of a process, across restarts.
     pub fn log_of(&self, at: usize) -> String {
-        fs::read_to_string(self.path(format!("log-{at}"))).unwrap_or_default()
+        let bytes = fs::read(self.path(format!("log-{at}"))).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Waits until there is a value.

@@ -81,7 +81,7 @@ fn build(targets: &[&str]) {
     assert!(status.success(), "building {targets:?}: {status}");
 }
 
-fn folder() -> PathBuf {
+pub(crate) fn folder() -> PathBuf {
     let own = env::current_exe().expect("the path of this executable");
     let folder = own.ancestors().nth(2);
     folder.expect("target/<profile>/deps/<test>").into()

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use serde_json::Value;
 use test_support::authority::Authority;
+use test_support::counters::{Cluster, ask_line};
 use test_support::programs::ringraft;
 
-use crate::cluster::{Cluster, ask_line};
 use crate::load::Load;
 use crate::until;
 

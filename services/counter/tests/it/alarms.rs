@@ -1,8 +1,9 @@
 //! Tests that the alarms of `docs/alarms.md` begin and end with their cause, in the metrics and in
 //! `admin status`. The nodes that show an alarm run on until it has ended.
 
+use test_support::counters::Cluster;
+
 use crate::admin::{admin, done, top};
-use crate::cluster::Cluster;
 use crate::corruption::{Damage, KEEP, files, segments};
 use crate::monitoring::Monitored;
 use crate::snapshots::{fill, snapshot_number};

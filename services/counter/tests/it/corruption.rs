@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use redis::Value;
+use test_support::counters::Cluster;
 use test_support::programs::ringraft;
 
-use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::snapshots::{assert_same_state, fill, snapshot_number};
 use crate::until;

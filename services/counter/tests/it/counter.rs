@@ -8,8 +8,8 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use redis::{Connection, Value};
+use test_support::counters::{Cluster, Outcome, ask, ask_line, bulk, incr};
 
-use crate::cluster::{Cluster, Outcome, ask, ask_line, bulk, incr};
 use crate::{DEADLINE, until};
 
 #[test]

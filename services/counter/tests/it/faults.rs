@@ -5,9 +5,9 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
+use test_support::counters::{Cluster, Outcome, incr};
 use test_support::small_disk::SmallDisk;
 
-use crate::cluster::{Cluster, Outcome, incr};
 use crate::load::Load;
 use crate::{DEADLINE, until};
 

@@ -2,7 +2,8 @@
 //! is byte for byte that of Redis 7, unless its comment says otherwise. `tests/clients` runs the
 //! clients themselves.
 
-use crate::cluster::Cluster;
+use test_support::counters::Cluster;
+
 use crate::counter::raw;
 
 /// Sends inline commands over one connection, and returns the replies without that to the last one,

@@ -4,7 +4,8 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use crate::cluster::{Cluster, Outcome, incr};
+use test_support::counters::{Cluster, Outcome, incr};
+
 use crate::load::Load;
 use crate::{DEADLINE, until};
 

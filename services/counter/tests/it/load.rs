@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Outcome, connect, incr};
+use test_support::counters::{Cluster, Outcome, connect, incr};
+
 use crate::until;
 
 /// A client's pause after a refusal, and between its increments while the test waits for something

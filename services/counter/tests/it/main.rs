@@ -4,12 +4,11 @@
 //! and starved of disk (`faults`), lose their directories (`rejoin`) or single bits (`corruption`),
 //! meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`), join and leave
 //! (`members`), and are administered (`admin`, `patience`, `monitoring`, `alarms`, `runbook`).
-//! `cluster` and `load` are the tools for that. `local_cluster` tests the command `cluster`. This
-//! file runs the suite that every server passes.
+//! `load` and `test_support::counters` are the tools for that. `local_cluster` tests the command
+//! `cluster`. This file runs the suite that every server passes.
 
 mod admin;
 mod alarms;
-mod cluster;
 mod corruption;
 mod counter;
 mod faults;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use redis::Value;
+use test_support::counters::{Cluster, ask_line};
 
-use crate::cluster::{Cluster, ask_line};
 use crate::load::Load;
 use crate::{DEADLINE, until};
 

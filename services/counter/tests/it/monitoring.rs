@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prometheus_parse::{LineInfo, Sample, Scrape, Value};
+use test_support::counters::Cluster;
 use test_support::ports::Ports;
 
-use crate::cluster::Cluster;
 use crate::{DEADLINE, until, until_some};
 
 /// A cluster whose servers have an endpoint each.

@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use redis::{Connection, Value};
-
-use crate::cluster::{Cluster, ask, ask_line, bulk};
+use test_support::counters::{Cluster, ask, ask_line, bulk};
 
 /// Keys of 20 bytes.
 fn keys(count: usize) -> Vec<String> {

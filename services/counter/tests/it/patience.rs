@@ -3,10 +3,10 @@
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 
+use test_support::counters::Cluster;
 use test_support::programs::ringraft;
 
 use crate::admin::done;
-use crate::cluster::Cluster;
 use crate::snapshots::fill;
 use crate::until;
 

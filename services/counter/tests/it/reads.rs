@@ -1,8 +1,8 @@
 //! Tests of the counter server's read modes, and of leases across a pause of the process.
 
 use redis::Value;
+use test_support::counters::{Cluster, Outcome, ask_line, bulk, incr};
 
-use crate::cluster::{Cluster, Outcome, ask_line, bulk, incr};
 use crate::until_some;
 
 const MODES: [&str; 6] = ["index", "lease", "log", "stale 0", "stale 60000", "stale"];

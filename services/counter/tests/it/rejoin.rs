@@ -1,7 +1,8 @@
 //! Tests that a server that lost its directory rejoins under its own id, but only with its
 //! operator's consent.
 
-use crate::cluster::{Cluster, Info};
+use test_support::counters::{Cluster, Info};
+
 use crate::load::Load;
 use crate::{until, until_some};
 

@@ -4,7 +4,8 @@
 use std::fs;
 use std::process::Command;
 
-use crate::cluster::{Cluster, incr};
+use test_support::counters::{Cluster, incr};
+
 use crate::until;
 
 #[test]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redis::{RedisResult, Value};
+use test_support::counters::Cluster;
 
-use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::{until, until_some};
 

@@ -4,10 +4,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use test_support::counters::{Cluster, Outcome, incr};
 use test_support::hangs::{self, Hung, Part};
 use test_support::processes::Signal;
 
-use crate::cluster::{Cluster, Outcome, incr};
 use crate::{DEADLINE, until_some};
 
 #[test]
