@@ -6,10 +6,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use storage::lock::Mutex;
 
 const MODE: u32 = 0o600;
 
@@ -95,7 +96,7 @@ impl Drop for NewFile {
 /// The temporary names that exist. `None` until a thread waits for signals.
 fn temporary_names() -> MutexGuard<'static, Option<BTreeSet<PathBuf>>> {
     static NAMES: Mutex<Option<BTreeSet<PathBuf>>> = Mutex::new(None);
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+    NAMES.lock()
 }
 
 fn remove_names_on_signal() -> io::Result<()> {

@@ -361,7 +361,7 @@ impl<B: FrameBody> Net<B> {
         let again = self.now + ACCEPT_PAUSE;
         self.accept_after = Some(again);
         self.wake_by(again);
-        if let Some(suppressed) = self.log_limiter.allow(self.now) {
+        if let Some(suppressed) = self.log_limiter.allow(self.now, ()) {
             tracing::warn!(
                 target: LOG_TARGET,
                 node = self.config.node_id,

@@ -94,6 +94,8 @@ mod keepalive;
 mod lifecycle;
 mod listener;
 mod local;
+#[allow(unreachable_pub, reason = "the file is also a module of `storage`")]
+mod log_limiter;
 mod names;
 mod net;
 #[cfg(feature = "clap")]

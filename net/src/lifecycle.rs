@@ -12,7 +12,7 @@ use crate::event::{LOG_TARGET, Reason};
 use crate::hello::{Hello, PING, Refusal};
 use crate::names::{Lookup, PeerAddress};
 use crate::net::{Net, Notice, find};
-use crate::peer::Peer;
+use crate::peer::{MAX_REASONS, Peer};
 use crate::send_queue::Lane;
 use crate::socket::{self, is_exhausted};
 
@@ -220,8 +220,8 @@ impl<B: FrameBody> Net<B> {
         self.notices.push_back(Notice::Up { peer: id, nonce });
         self.wake_by(self.now + self.config.keepalive);
         let peer = find(&mut self.peers, id).expect("the peer was found above");
-        peer.log_limiter.forget_reasons();
-        if let Some(suppressed) = peer.connect_log_limiter.allow(self.now) {
+        peer.log_limiter.forget_subjects();
+        if let Some(suppressed) = peer.connect_log_limiter.allow(self.now, ()) {
             let node = self.config.node_id;
             tracing::info!(
                 target: LOG_TARGET,
@@ -260,7 +260,10 @@ impl<B: FrameBody> Net<B> {
                     refusal,
                 });
             }
-            if let Some(suppressed) = peer.log_limiter.allow_reason(self.now, reason) {
+            if let Some(suppressed) =
+                peer.log_limiter
+                    .allow_about(self.now, (), reason, MAX_REASONS)
+            {
                 let (node, remote) = (self.config.node_id, conn.remote);
                 let kept = peer.conn.and_then(|key| self.conns.at(key.index));
                 let kept = kept.map(|(_, conn)| tracing::field::display(conn.remote));
@@ -380,10 +383,11 @@ impl<B: FrameBody> Net<B> {
         if reason.is_crossing() || may_start && reason.is_unreachable() {
             tracing::debug!(target: LOG_TARGET, node, peer = id, %reason, "peer not connected");
         } else if reason.is_expected() || may_start && reason == Reason::Closed {
-            if let Some(suppressed) = peer.log_limiter.allow(now) {
+            if let Some(suppressed) = peer.log_limiter.allow(now, ()) {
                 tracing::info!(target: LOG_TARGET, node, peer = id, %reason, suppressed, "peer disconnected");
             }
-        } else if let Some(suppressed) = peer.log_limiter.allow_reason(now, reason) {
+        } else if let Some(suppressed) = peer.log_limiter.allow_about(now, (), reason, MAX_REASONS)
+        {
             let addr = &peer.address;
             tracing::warn!(target: LOG_TARGET, node, peer = id, %addr, %reason, suppressed, "peer not connected");
         }
@@ -392,7 +396,10 @@ impl<B: FrameBody> Net<B> {
 
     /// Logs the end of a connection whose other side is not a peer, or was not identified.
     fn warn_unidentified(&mut self, conn: &Conn, reason: Reason) {
-        if let Some(suppressed) = self.log_limiter.allow_reason(self.now, reason) {
+        if let Some(suppressed) = self
+            .log_limiter
+            .allow_about(self.now, (), reason, MAX_REASONS)
+        {
             let (node, remote) = (self.config.node_id, conn.remote);
             tracing::warn!(target: LOG_TARGET, node, %remote, %reason, suppressed, "unidentified connection closed");
         }

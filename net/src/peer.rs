@@ -11,11 +11,9 @@ use crate::names::PeerAddress;
 use crate::send_queue::SendQueue;
 
 /// Minimum interval between log lines about one peer, or about unidentified connections.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum interval between log lines with the same reason.
-const REASON_INTERVAL: Duration = Duration::from_secs(60);
-/// Different reasons that are logged within that time.
-const MAX_REASONS: usize = 4;
+const LOG_SECONDS: u64 = 5;
+/// Different reasons that are logged within a minute.
+pub(crate) const MAX_REASONS: usize = 4;
 /// Replaced processes of a peer that are remembered: one more than would ever run by mistake.
 const MAX_REPLACED: usize = 8;
 
@@ -150,58 +148,8 @@ impl Backoff {
     }
 }
 
-/// Limits the rate of log lines, and counts the suppressed ones.
-#[derive(Debug, Default)]
-pub(crate) struct LogLimiter {
-    last: Option<Instant>,
-    suppressed: u64,
-    /// The reasons of the last lines, with their times.
-    reasons: Vec<(Instant, Reason)>,
-    #[cfg(test)]
-    pub(crate) passed: u64,
-    /// The number of passed lines that have a reason.
-    #[cfg(test)]
-    pub(crate) warned: u64,
-}
-
-impl LogLimiter {
-    /// `Some(n)` if a line may be logged now, `n` being the number suppressed since the last one.
-    pub(crate) fn allow(&mut self, now: Instant) -> Option<u64> {
-        if self.last.is_some_and(|last| now < last + LOG_INTERVAL) {
-            self.suppressed += 1;
-            return None;
-        }
-        self.last = Some(now);
-        #[cfg(test)]
-        {
-            self.passed += 1;
-        }
-        Some(std::mem::take(&mut self.suppressed))
-    }
-
-    /// As [`allow`](Self::allow), for a line with a reason. A lasting reason is logged once per
-    /// minute.
-    pub(crate) fn allow_reason(&mut self, now: Instant, reason: Reason) -> Option<u64> {
-        self.reasons.retain(|(at, _)| now < *at + REASON_INTERVAL);
-        let is_known = self.reasons.iter().any(|(_, known)| *known == reason);
-        if is_known || self.reasons.len() == MAX_REASONS {
-            self.suppressed += 1;
-            return None;
-        }
-        let suppressed = self.allow(now)?;
-        self.reasons.push((now, reason));
-        #[cfg(test)]
-        {
-            self.warned += 1;
-        }
-        Some(suppressed)
-    }
-
-    /// Logs the same reasons again, because the peer was connected in between.
-    pub(crate) fn forget_reasons(&mut self) {
-        self.reasons.clear();
-    }
-}
+/// Limits the log lines about one peer. A lasting reason is logged once per minute.
+pub(crate) type LogLimiter = crate::log_limiter::LogLimiter<LOG_SECONDS, Instant, (), Reason>;
 
 /// A seeded random generator for jitter (SplitMix64, Steele et al. 2014).
 #[derive(Debug)]
@@ -257,11 +205,12 @@ mod tests {
 
     #[test]
     fn log_lines_are_limited_and_report_the_suppressed_ones() {
+        const LOG_INTERVAL: Duration = Duration::from_secs(LOG_SECONDS);
         let (mut limiter, start) = (LogLimiter::default(), Instant::now());
-        assert_eq!(limiter.allow(start), Some(0));
-        assert_eq!(limiter.allow(start), None);
-        assert_eq!(limiter.allow(start + LOG_INTERVAL / 2), None);
-        assert_eq!(limiter.allow(start + LOG_INTERVAL), Some(2));
+        assert_eq!(limiter.allow(start, ()), Some(0));
+        assert_eq!(limiter.allow(start, ()), None);
+        assert_eq!(limiter.allow(start + LOG_INTERVAL / 2, ()), None);
+        assert_eq!(limiter.allow(start + LOG_INTERVAL, ()), Some(2));
     }
 
     #[test]
@@ -274,7 +223,7 @@ mod tests {
                 _ => Reason::Closed,
             };
             if let Some(suppressed) =
-                limiter.allow_reason(start + Duration::from_secs(second), reason)
+                limiter.allow_about(start + Duration::from_secs(second), (), reason, MAX_REASONS)
             {
                 lines.push((second, suppressed));
             }

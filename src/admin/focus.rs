@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use net::Guard;
+use storage::lock::Mutex;
 
 use crate::admin::client::Client;
 use crate::admin::message::{Answer, Command, Request};
@@ -76,7 +77,7 @@ impl SilentHosts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Silence>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

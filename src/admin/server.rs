@@ -4,8 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
+
+use storage::lock::Mutex;
+use storage::log_limiter::LogLimiter;
 
 use crate::admin::message::{Answer, Command, PART_OF_FILE, Request};
 use crate::admin::report::{GroupReport, HostReport};
@@ -21,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a client's first request, which the tool sends at once.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Refused clients are logged this often.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_SECONDS: u64 = 60;
 /// A client that takes nothing of its answer for this long is closed.
 const ANSWER_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that takes nothing of a backup for this long is closed.
@@ -51,7 +54,7 @@ impl Nodes {
 
     pub(crate) fn add(&self, group: u32, node: &Node) {
         let mut nodes = self.lock();
-        let mut sweep = self.sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sweep = self.sweep.lock();
         sweep.retain(&mut nodes, WeakNode::is_alive);
         nodes.insert(group, node.downgrade());
     }
@@ -71,11 +74,11 @@ impl Nodes {
 
     /// See [`HostReport::opening`].
     pub(crate) fn opening(&self) -> MutexGuard<'_, BTreeSet<u32>> {
-        self.opening.lock().unwrap_or_else(PoisonError::into_inner)
+        self.opening.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, WeakNode>> {
-        self.by_group.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_group.lock()
     }
 }
 
@@ -86,14 +89,7 @@ pub(crate) struct Server {
     nodes: Arc<Nodes>,
     open: Arc<OpenClients>,
     exports: Arc<Mutex<()>>,
-    refusals: Mutex<Refusals>,
-}
-
-/// Clients that were refused and not logged.
-#[derive(Debug, Default)]
-struct Refusals {
-    logged: Option<Instant>,
-    suppressed: u64,
+    refusals: Mutex<LogLimiter<REFUSAL_LOG_SECONDS, Instant, ()>>,
 }
 
 /// The sockets of the clients, by which they are disconnected.
@@ -102,7 +98,7 @@ struct OpenClients(Mutex<Vec<Arc<TcpStream>>>);
 
 impl OpenClients {
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<TcpStream>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -132,17 +128,9 @@ impl Server {
         let Err(error) = self.start(client) else {
             return;
         };
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if refusals
-            .logged
-            .is_some_and(|logged| logged.elapsed() < REFUSAL_LOG_INTERVAL)
-        {
-            refusals.suppressed += 1;
-            return;
+        if let Some(suppressed) = self.refusals.lock().allow(Instant::now(), ()) {
+            tracing::warn!(node = self.node.0, %error, suppressed, "administration client refused");
         }
-        refusals.logged = Some(Instant::now());
-        let suppressed = std::mem::take(&mut refusals.suppressed);
-        tracing::warn!(node = self.node.0, %error, suppressed, "administration client refused");
     }
 
     fn start(&self, client: net::Client) -> io::Result<()> {

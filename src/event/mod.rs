@@ -8,8 +8,8 @@
 pub(crate) mod notifier;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use once_cell::race::OnceBox;
 use storage::Membership;
@@ -365,7 +365,6 @@ impl EventLog {
 
     fn kept(&self, number: u64) -> Option<Record> {
         let slot = self.slot(number).lock();
-        let slot = slot.unwrap_or_else(PoisonError::into_inner);
         let (kept, record) = slot.as_ref()?;
         (*kept == number).then(|| record.clone())
     }
@@ -403,7 +402,7 @@ mod tests {
     #[test]
     fn an_event_that_found_its_slot_locked_is_counted_as_missed() {
         let (log, mut writer) = log();
-        let reading = log.slot(1).lock().expect("no panic with the lock");
+        let reading = log.slot(1).lock();
         for term in 0..3 {
             writer.publish(leads(term));
         }

@@ -10,7 +10,7 @@
 //! delivered together: a watcher reads the newest state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use atomic_waker::AtomicWaker;
 use storage::lock::Mutex;
@@ -58,7 +58,7 @@ impl Changes {
     }
 
     fn watchers(&self) -> MutexGuard<'_, Vec<Arc<Watcher>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watchers.lock()
     }
 
     pub(crate) fn subscribe(&self) -> Arc<Watcher> {

@@ -5,7 +5,7 @@
 //! the status shows it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard};
 
 use storage::lock::RwLock;
 use storage::{Author, Member, Membership, MembershipError, Recovered};
@@ -36,13 +36,11 @@ impl PublishedMembers {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Arc<Membership>> {
-        self.latest
-            .read_stable()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.latest.read_stable()
     }
 
     pub(crate) fn publish(&self, membership: Arc<Membership>) {
-        *self.latest.write().unwrap_or_else(PoisonError::into_inner) = membership;
+        *self.latest.write() = membership;
         self.version.fetch_add(1, Ordering::Release);
     }
 

@@ -3,7 +3,7 @@
 //! message or snapshot. Readers do not wait for each other.
 
 use std::fmt;
-use std::sync::{PoisonError, RwLockReadGuard};
+use std::sync::RwLockReadGuard;
 
 use storage::lock::RwLock;
 use storage::{Member, Membership};
@@ -53,7 +53,7 @@ impl PeerLevels {
 
     /// `address`: `Place::address`.
     pub(crate) fn set(&self, peer: u64, level: Level, address: u32, command_version: u16) {
-        let mut levels = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut levels = self.0.write();
         let connection = connection_of(&levels, peer).wrapping_add(1);
         levels.retain(|known| known.peer != peer);
         levels.reserve_exact(1); // There are few.
@@ -68,7 +68,7 @@ impl PeerLevels {
 
     /// Forgets the peers that admission has forgotten.
     pub(crate) fn retain(&self, keeps: impl Fn(u64) -> bool) {
-        let mut levels = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut levels = self.0.write();
         levels.retain(|known| keeps(known.peer));
     }
 
@@ -144,7 +144,7 @@ impl PeerLevels {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Vec<Announced>> {
-        self.0.read_stable().unwrap_or_else(PoisonError::into_inner)
+        self.0.read_stable()
     }
 }
 

@@ -11,11 +11,12 @@ mod thread_tests;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use ringbuf::Notify;
+use storage::lock::{Condvar, Mutex};
 
 use crate::admin::server::{Nodes, Server};
 use crate::config::Config;
@@ -461,7 +462,7 @@ fn checked(config: HostConfig) -> Result<HostConfig, StartError> {
 
 impl Inner {
     fn groups(&self) -> MutexGuard<'_, OpenGroups> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     /// Keeps others from opening, restoring or deleting a group. Returns its number on the threads.
@@ -479,7 +480,7 @@ impl Inner {
     }
 
     fn spread_leaders(&self, enabled: bool) -> io::Result<()> {
-        let mut spreader = self.spreader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spreader = self.spreader.lock();
         if enabled != spreader.is_some() {
             let start = || Spreader::start(self.config.id, Arc::downgrade(&self.nodes));
             *spreader = enabled.then(start).transpose()?;
@@ -531,8 +532,7 @@ impl Inner {
                 let stages = vec!["open"];
                 return Err(ShutdownError::StillRunning { stages, limit });
             }
-            let opened = self.opened.wait_timeout(groups, left.min(LONGEST_WAIT));
-            groups = opened.unwrap_or_else(PoisonError::into_inner).0;
+            groups = self.opened.wait_timeout(groups, left.min(LONGEST_WAIT)).0;
         }
         Ok(())
     }

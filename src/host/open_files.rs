@@ -1,8 +1,10 @@
 //! Checks the limit of open files before a group opens. A new group would otherwise keep the
 //! descriptors that all logs have in reserve.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
+
+use storage::lock::{Condvar, Mutex};
 
 use crate::error::StartError;
 use crate::types::NodeId;
@@ -87,8 +89,7 @@ impl OpenFiles {
                 return (state, least);
             }
             let timeout = recent[0] - now;
-            let waited = self.released.wait_timeout(state, timeout);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = self.released.wait_timeout(state, timeout).0;
         }
     }
 
@@ -102,7 +103,7 @@ impl OpenFiles {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

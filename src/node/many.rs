@@ -7,8 +7,6 @@
 //! Invariants: the accepted commands are a prefix, and exactly these get an answer. The caller's
 //! `AsRef` runs before a run takes anything, so its panic leaves no slot behind.
 
-use std::sync::PoisonError;
-
 use storage::entries::{self, MAX_COMMAND_IN_RUN, PACKED_PREFIX};
 
 use crate::error::ProposeError;
@@ -181,7 +179,7 @@ impl Node {
         };
         (slot.token, slot.is_large) = (token.0, bytes > self.inner.inline_bytes);
         slot.inline.clear();
-        let large = slot.large.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let large = slot.large.get_mut();
         let run = if slot.is_large {
             large.insert(shared.large_commands.buffer(bytes))
         } else {

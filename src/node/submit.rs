@@ -1,8 +1,6 @@
 //! Submission: how a request gets its slot in the table, and reaches the stages. Nothing here
 //! blocks.
 
-use std::sync::PoisonError;
-
 use crate::flow::rings::{Proposal, ProposalKind, ReadLevel};
 use crate::flow::shared::Stop;
 use crate::flow::shared::intake;
@@ -102,8 +100,7 @@ impl Node {
             slot.is_large = is_large;
             slot.inline.clear();
             if is_large {
-                let buffer = slot.large.get_mut();
-                *buffer.unwrap_or_else(PoisonError::into_inner) = large.take();
+                *slot.large.get_mut() = large.take();
             } else {
                 slot.inline.extend_from_slice(command);
             }

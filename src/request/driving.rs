@@ -2,11 +2,10 @@
 //! or for one of its groups.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringbuf::Waker;
-use storage::lock::Mutex;
+use storage::lock::{Condvar, Mutex};
 
 use crate::request::own_thread;
 
@@ -63,23 +62,17 @@ impl Driving {
     /// The driver has dropped the stages and the connections.
     pub(crate) fn end(&self) {
         self.thread.store(0, Ordering::Relaxed);
-        *self
-            .has_ended
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
+        *self.has_ended.lock() = true;
         self.ended.notify_all();
     }
 
     /// Returns whether the driver has ended within `limit`.
     pub(crate) fn wait_for_end(&self, limit: Duration) -> bool {
-        let has_ended = self
-            .has_ended
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let waited = self
+        let has_ended = self.has_ended.lock();
+        *self
             .ended
-            .wait_timeout_while(has_ended, limit, |has_ended| !*has_ended);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+            .wait_timeout_while(has_ended, limit, |has_ended| !*has_ended)
+            .0
     }
 
     /// Whether this thread polls the driver: it would wait for itself.

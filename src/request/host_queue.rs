@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use ringbuf::{Notify, ReadySet, Sleeper, Waker};
 use storage::lock::Mutex;
@@ -64,7 +64,7 @@ impl QueueInbox {
     }
 
     fn arrivals(&self) -> MutexGuard<'_, Vec<(usize, GroupQueue)>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.arrivals.lock()
     }
 }
 

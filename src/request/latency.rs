@@ -14,7 +14,6 @@
 //!                          └────────────────────────────── commit ───────────────────┘
 //! ```
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -209,7 +208,7 @@ impl Hops {
     }
 
     fn status_at(&self, now_us: u64) -> Vec<HopStatus> {
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.times.lock();
         times.turn(now_us);
         times.release_memory();
         let Times {

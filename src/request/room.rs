@@ -6,8 +6,8 @@
 //! wakers are user code.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use atomic_waker::AtomicWaker;
@@ -44,10 +44,6 @@ struct Turn {
     task: AtomicWaker,
 }
 
-fn lock<T>(list: &Mutex<T>) -> MutexGuard<'_, T> {
-    list.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl WaitingTasks {
     pub(super) fn new(limits: Waker, reply: Waker) -> Self {
         Self {
@@ -69,7 +65,7 @@ impl WaitingTasks {
             has_come: AtomicBool::new(false),
             task: AtomicWaker::new(),
         });
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.push(turn.clone());
         let is_sooner = self.next_look_us.fetch_min(from_us, Ordering::AcqRel) > from_us;
         drop(waiting);
@@ -92,7 +88,7 @@ impl WaitingTasks {
     fn take_due(&self, now_us: u64, room: usize) -> Vec<Arc<Turn>> {
         let (mut room, mut next_us) = (room.min(MOST_AT_ONCE), u64::MAX);
         let mut due = Vec::new();
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|turn| {
             if Arc::strong_count(turn) == 1 {
                 return false; // Its task gave up.
@@ -118,7 +114,7 @@ impl WaitingTasks {
         for turn in &due {
             turn.has_come.store(true, Ordering::Release);
         }
-        lock(&self.released).append(&mut due);
+        self.released.lock().append(&mut due);
         // Either this thread sees that the node has ended, or `end` sees these tasks.
         self.has_released.store(true, Ordering::SeqCst);
         if self.has_ended.load(Ordering::SeqCst) {
@@ -138,7 +134,7 @@ impl WaitingTasks {
         if !self.has_released.swap(false, Ordering::SeqCst) {
             return 0;
         }
-        let released = std::mem::take(&mut *lock(&self.released));
+        let released = std::mem::take(&mut *self.released.lock());
         wake(&released);
         released.len()
     }
@@ -147,7 +143,7 @@ impl WaitingTasks {
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
         self.wake_released();
-        let waiting = std::mem::take(&mut *lock(&self.waiting));
+        let waiting = std::mem::take(&mut *self.waiting.lock());
         wake(&waiting);
     }
 }

@@ -1,7 +1,7 @@
 //! The lifetime of a host's threads: when they end, and the resources that they hold until then.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use storage::lock::Mutex;
 use storage::{Env, HostDirectory};
@@ -65,21 +65,18 @@ impl Lifetime {
     /// Reads from the directory. It is released only after the last group.
     pub(super) fn directory<T>(&self, read: impl FnOnce(&HostDirectory) -> T) -> T {
         let directory = self.directory.lock();
-        let directory = directory.unwrap_or_else(PoisonError::into_inner);
         read(&directory.as_ref().expect("the host runs").0)
     }
 
     /// The directory, which stays locked while the result lives. `None` once the host has ended.
     pub(super) fn hold_directory(&self) -> Option<Arc<HostDirectory>> {
         let directory = self.directory.lock();
-        let directory = directory.unwrap_or_else(PoisonError::into_inner);
         directory.as_ref().map(|(directory, _)| directory.clone())
     }
 
     /// Writes back what is only in the journal, and unlocks the directory. All threads have ended.
     pub(super) fn release_directory(&self) {
-        let directory = self.directory.lock();
-        if let Some((locked, env)) = directory.unwrap_or_else(PoisonError::into_inner).take()
+        if let Some((locked, env)) = self.directory.lock().take()
             && let Err(error) = env.close()
         {
             let node = locked.identity().node_id;

@@ -12,6 +12,7 @@ use std::{io, mem};
 use net::Listener;
 use net::channel::{Channel, ChannelError, Poller, Registry, Terms};
 use ringraft_session::wire::{self, Outcome};
+use storage::log_limiter::LogLimiter;
 
 use crate::request::completion_queue::CompletionQueue;
 use crate::serve::answers::{Purpose, Tag};
@@ -25,7 +26,6 @@ use crate::serve::router::{Router, Visited};
 use crate::serve::streams::Streams;
 use crate::types::NodeId;
 use crate::util::clock::micros;
-use crate::util::log_limiter::LogLimiter;
 
 /// The number of the listening socket. No connection has it.
 const LISTENER: usize = 1 << 30;

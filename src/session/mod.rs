@@ -87,8 +87,8 @@ mod wait;
 mod window;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use storage::feed::Note;
 use storage::lock::Mutex;
@@ -585,7 +585,7 @@ impl SessionMetrics {
             evicted: of(&self.0.evicted),
             repeated: of(&self.0.repeated),
             refused: of(&self.0.refused),
-            limits: *self.0.limits.lock().unwrap_or_else(PoisonError::into_inner),
+            limits: *self.0.limits.lock(),
         }
     }
 
@@ -597,7 +597,7 @@ impl SessionMetrics {
     }
 
     fn set_limits(&self, limits: SessionLimits) {
-        *self.0.limits.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+        *self.0.limits.lock() = limits;
     }
 
     fn set_has_claims(&self) {

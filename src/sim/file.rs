@@ -1,7 +1,9 @@
 //! The file of an embedder's state machine on a simulated node.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::{fmt, io};
+
+use storage::lock::Mutex;
 
 use crate::sim::rng::Rng;
 
@@ -31,7 +33,7 @@ impl fmt::Debug for File {
 
 impl File {
     fn lock(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The length, in bytes.

@@ -8,7 +8,9 @@
 //! A further action takes a row in [`ACTIONS`], an arm where it begins, and an [`Asked`] whose
 //! outcome is checked.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use storage::lock::Mutex;
 
 use crate::error::{ChangeError, ResetError, TransferError};
 use crate::raft::Id;
@@ -123,7 +125,7 @@ pub(crate) struct Mailbox<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Mailbox<T> {
     pub(crate) fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -132,7 +134,7 @@ impl<T: Send + 'static, E: Send + 'static> Mailbox<Result<T, E>> {
         let slot = Arc::new(Mutex::new(None));
         let mailbox = Self(slot.clone());
         pending.on_complete(move |outcome| {
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+            *slot.lock() = Some(outcome);
         });
         mailbox
     }

@@ -3,7 +3,6 @@
 pub(crate) mod clock;
 pub(crate) mod counts;
 pub(crate) mod lazy_queue;
-pub(crate) mod log_limiter;
 pub(crate) mod memory_limit;
 pub(crate) mod panic;
 pub(crate) mod rate_limit;

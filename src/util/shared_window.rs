@@ -2,8 +2,8 @@
 //! it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use storage::lock::Mutex;
 
@@ -14,7 +14,7 @@ pub(crate) struct SharedWindows(Mutex<BTreeMap<u64, Arc<AtomicU64>>>);
 impl SharedWindows {
     /// Adds a transfer to the window of a peer.
     pub(crate) fn join(&self, peer: u64) -> Share {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.0.lock();
         windows.retain(|_, total| Arc::strong_count(total) > 1);
         let total = windows.entry(peer).or_default().clone();
         Share { total, own: 0 }

@@ -2,7 +2,7 @@
 //! default, which keeps idle groups small.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{MutexGuard, PoisonError, TryLockError};
+use std::sync::{MutexGuard, TryLockError};
 
 use storage::lock::Mutex;
 
@@ -22,7 +22,7 @@ impl<T: Default + PartialEq> Sparse<T> {
 
     pub(crate) fn lock(&self) -> SparseGuard<'_, T> {
         SparseGuard {
-            kept: self.0.lock().unwrap_or_else(PoisonError::into_inner),
+            kept: self.0.lock(),
             blank: T::default(),
         }
     }

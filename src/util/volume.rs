@@ -11,7 +11,7 @@
 //! - Nothing here reads a clock or waits for the disk.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError, Weak};
+use std::sync::{MutexGuard, Weak};
 
 use storage::lock::Mutex;
 
@@ -94,7 +94,7 @@ impl Volume {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

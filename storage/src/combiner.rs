@@ -8,7 +8,7 @@
 //! that returns `None`, after its request and after each release.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{MutexGuard, PoisonError, TryLockError};
+use std::sync::{MutexGuard, TryLockError};
 
 use crate::lock::Mutex;
 
@@ -57,7 +57,7 @@ impl<T> Combiner<T> {
     /// Waits for the state. Only for threads that wait for the disk anyway.
     #[track_caller]
     pub(crate) fn wait_and_take(&self) -> MutexGuard<'_, T> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

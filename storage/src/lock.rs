@@ -3,12 +3,17 @@
 //! A lock without contention makes no system call, so nothing outside of the process can see it.
 //! The code that stages run therefore uses these two types (`tests/it/tidy.rs`), and `tests/locks`
 //! observes them. Without an observer, a call costs one more load.
+//!
+//! A call that waits ignores poison. A caught panic ends only its group, so other threads still
+//! need the lock, at least to report the fault and to stop.
 
 use std::fmt;
 use std::panic::Location;
 use std::sync::{
-    self, LockResult, MutexGuard, OnceLock, RwLockReadGuard, RwLockWriteGuard, TryLockResult,
+    self, MutexGuard, OnceLock, PoisonError, RwLockReadGuard, RwLockWriteGuard, TryLockResult,
+    WaitTimeoutResult,
 };
+use std::time::Duration;
 
 /// Gets the place in the source of a call that may wait for a lock, before that call.
 pub type Observer = fn(&'static Location<'static>);
@@ -40,9 +45,9 @@ impl<T> Mutex<T> {
 
     /// As [`std::sync::Mutex::lock`].
     #[track_caller]
-    pub fn lock(&self) -> LockResult<MutexGuard<'_, T>> {
+    pub fn lock(&self) -> MutexGuard<'_, T> {
         tell_observer();
-        self.0.lock()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// As [`std::sync::Mutex::try_lock`]. It never waits, so the observer is not told.
@@ -51,13 +56,13 @@ impl<T> Mutex<T> {
     }
 
     /// As [`std::sync::Mutex::get_mut`].
-    pub fn get_mut(&mut self) -> LockResult<&mut T> {
-        self.0.get_mut()
+    pub fn get_mut(&mut self) -> &mut T {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// As [`std::sync::Mutex::into_inner`].
-    pub fn into_inner(self) -> LockResult<T> {
-        self.0.into_inner()
+    pub fn into_inner(self) -> T {
+        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -73,16 +78,16 @@ impl<T> RwLock<T> {
 
     /// As [`std::sync::RwLock::read`].
     #[track_caller]
-    pub fn read(&self) -> LockResult<RwLockReadGuard<'_, T>> {
+    pub fn read(&self) -> RwLockReadGuard<'_, T> {
         tell_observer();
-        self.0.read()
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Like [`RwLock::read`], for a value that nothing writes in the steady state. Readers do not
     /// wait for each other, so the observer is told only if this one meets a writer.
     #[track_caller]
-    pub fn read_stable(&self) -> LockResult<RwLockReadGuard<'_, T>> {
-        self.try_read().or_else(|_| self.read())
+    pub fn read_stable(&self) -> RwLockReadGuard<'_, T> {
+        self.try_read().unwrap_or_else(|_| self.read())
     }
 
     /// As [`std::sync::RwLock::try_read`]. It never waits, so the observer is not told.
@@ -92,14 +97,60 @@ impl<T> RwLock<T> {
 
     /// As [`std::sync::RwLock::write`].
     #[track_caller]
-    pub fn write(&self) -> LockResult<RwLockWriteGuard<'_, T>> {
+    pub fn write(&self) -> RwLockWriteGuard<'_, T> {
         tell_observer();
-        self.0.write()
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// As [`std::sync::RwLock::try_write`]. It never waits, so the observer is not told.
     pub fn try_write(&self) -> TryLockResult<RwLockWriteGuard<'_, T>> {
         self.0.try_write()
+    }
+}
+
+/// A [`std::sync::Condvar`] for the guards of a [`Mutex`].
+#[derive(Debug, Default)]
+pub struct Condvar(sync::Condvar);
+
+impl Condvar {
+    /// As [`std::sync::Condvar::new`].
+    pub const fn new() -> Self {
+        Self(sync::Condvar::new())
+    }
+
+    /// As [`std::sync::Condvar::wait`].
+    pub fn wait<'a, T>(&self, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
+        self.0.wait(guard).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`std::sync::Condvar::wait_timeout`].
+    pub fn wait_timeout<'a, T>(
+        &self,
+        guard: MutexGuard<'a, T>,
+        timeout: Duration,
+    ) -> (MutexGuard<'a, T>, WaitTimeoutResult) {
+        (self.0.wait_timeout(guard, timeout)).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`std::sync::Condvar::wait_timeout_while`].
+    pub fn wait_timeout_while<'a, T>(
+        &self,
+        guard: MutexGuard<'a, T>,
+        timeout: Duration,
+        condition: impl FnMut(&mut T) -> bool,
+    ) -> (MutexGuard<'a, T>, WaitTimeoutResult) {
+        let waited = self.0.wait_timeout_while(guard, timeout, condition);
+        waited.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`std::sync::Condvar::notify_one`].
+    pub fn notify_one(&self) {
+        self.0.notify_one();
+    }
+
+    /// As [`std::sync::Condvar::notify_all`].
+    pub fn notify_all(&self) {
+        self.0.notify_all();
     }
 }
 

@@ -2,26 +2,24 @@
 //! caller.
 //!
 //! A failing disk repeats its errors, in every group. So each kind of warning is logged once per
-//! interval for a file, and for a few files only. The limit is for the whole process. The path
+//! minute for a file, and for a few files only. The limit is for the whole process. The path
 //! tells the node and the group.
 
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use crate::log_limiter::LogLimiter;
 
 const LOG_TARGET: &str = "ringraft::storage";
 
-/// Interval between equal warnings. An operator who follows the log still sees that the error
-/// persists.
-const INTERVAL: Duration = Duration::from_secs(60);
-
-/// The most files that one kind of warning names in an interval. More would only repeat that the
+/// The most files that one kind of warning names in a minute. More would only repeat that the
 /// disk is failing.
 const MAX_FILES: usize = 8;
 
 /// An operation that has failed without stopping the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Survived {
     Preallocation,
     Purge,
@@ -52,7 +50,9 @@ pub(crate) enum Survived {
 /// recently.
 #[cold]
 pub(crate) fn warn(what: Survived, path: &Path, error: &dyn Display) {
-    let Some(suppressed) = with_limiter(|limiter| limiter.admit(what, path, Instant::now())) else {
+    let Some(suppressed) =
+        with_limiter(|limiter| limiter.allow_about(Instant::now(), what, path.into(), MAX_FILES))
+    else {
         return;
     };
     let file = path.display();
@@ -149,46 +149,13 @@ pub(crate) fn if_present<T>(result: io::Result<T>, what: Survived, path: &Path) 
     }
 }
 
-/// Decides which warnings are logged.
-struct Limiter {
-    /// The warnings of the last interval.
-    recent: Vec<(Survived, PathBuf, Instant)>,
-    /// The warnings that were left out since the last one of their kind.
-    suppressed: Vec<(Survived, u64)>,
-}
-
-impl Limiter {
-    const fn new() -> Self {
-        Self {
-            recent: Vec::new(),
-            suppressed: Vec::new(),
-        }
-    }
-
-    /// `None` if the warning is left out. Otherwise the number of those of its kind that were left
-    /// out before it.
-    fn admit(&mut self, what: Survived, path: &Path, now: Instant) -> Option<u64> {
-        self.recent
-            .retain(|(_, _, at)| now.duration_since(*at) < INTERVAL);
-        let of_kind = || self.recent.iter().filter(|(kind, ..)| *kind == what);
-        let counted = self.suppressed.iter().position(|(kind, _)| *kind == what);
-        let count = counted.map_or(0, |at| self.suppressed.swap_remove(at).1);
-        if of_kind().count() >= MAX_FILES || of_kind().any(|(_, file, _)| file == path) {
-            self.suppressed.push((what, count + 1));
-            return None;
-        }
-        self.recent.push((what, path.into(), now));
-        Some(count)
-    }
-}
+type Limiter = LogLimiter<0, Instant, Survived, PathBuf>;
 
 #[cfg(not(test))]
 fn with_limiter<T>(call: impl FnOnce(&mut Limiter) -> T) -> T {
-    use std::sync::PoisonError;
-
     use crate::lock::Mutex;
     static LIMITER: Mutex<Limiter> = Mutex::new(Limiter::new());
-    call(&mut LIMITER.lock().unwrap_or_else(PoisonError::into_inner))
+    call(&mut LIMITER.lock())
 }
 
 /// Tests run beside each other with the same paths, so each thread has its own limit.
@@ -202,13 +169,18 @@ fn with_limiter<T>(call: impl FnOnce(&mut Limiter) -> T) -> T {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(60);
 
     #[test]
     fn repeated_warnings_are_counted_and_not_logged() {
         let (mut limiter, begin) = (Limiter::new(), Instant::now());
-        let mut admit =
-            |what, file: usize, now| limiter.admit(what, file.to_string().as_ref(), now);
+        let mut admit = |what, file: usize, now| {
+            limiter.allow_about(now, what, file.to_string().into(), MAX_FILES)
+        };
         assert_eq!(admit(Survived::Read, 0, begin), Some(0));
         assert_eq!(admit(Survived::Read, 0, begin + INTERVAL / 2), None);
         assert_eq!(admit(Survived::Purge, 0, begin), Some(0));

@@ -64,7 +64,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum flush_time lock run_payload sync",
+            "buffer checksum flush_time lock log_limiter run_payload sync",
             "combiner mailbox warnings",
             "damage decision medium record",
             "entries membership",
@@ -89,7 +89,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
-            "body",
+            "body log_limiter",
             "frame gather keepalive listener secrets tls_check unacknowledged",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",

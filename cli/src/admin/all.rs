@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ringraft::admin::AdminError;
+use storage::lock::Mutex;
 
 use super::{Failure, exit_code};
 use crate::CliError;
@@ -43,7 +43,7 @@ pub(crate) fn run<W: Send, J: Sync>(
 ) -> Result<(), Failure> {
     // `None` after a failure.
     let queue = Mutex::new(Some(jobs.iter().enumerate()));
-    let lock = || queue.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || queue.lock();
     let next = || lock().as_mut()?.next();
     let mut progress = Progress::new(jobs.len());
     let mut failures = BTreeMap::new();

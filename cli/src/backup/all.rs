@@ -8,13 +8,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, PoisonError};
 
 use ringraft::admin::{AdminError, Hosts, Restorer, Survey};
 use ringraft::compat::Config;
 use ringraft::{Member, NodeId};
 use serde_json::{Value, json};
 use storage::Backup;
+use storage::lock::{Condvar, Mutex};
 
 use super::{BackupArgs, RestoreArgs, STREAM, hosts, print_made, write};
 use crate::admin::{Failure, all, retry};
@@ -69,7 +69,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
             write(&one, hosts)?
         };
         print_made(node, &backup, args.json, out)?;
-        let mut made = made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = made.lock();
         made.insert(group, backup);
         Ok(())
     };
@@ -78,7 +78,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
     if let Some(why) = source.doubt {
         return Err(AdminError::TimedOut(why).into());
     }
-    let made = made.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let made = made.into_inner();
     write_manifest(folder, &manifest(&made)?).map_err(cannot_write)?;
     all::tell(format_args!(
         "{shown} has all groups of {}; each group's backup has its own point in time",
@@ -182,26 +182,21 @@ impl Senders {
         });
         let mut nodes = Vec::from_iter(followers.map(|(node, _)| node));
         nodes.extend(nodes.is_empty().then_some(leader));
-        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy = self.busy.lock();
         loop {
             if let Some(&node) = nodes.iter().find(|node| !busy.contains(node)) {
                 busy.insert(node);
                 let senders = self;
                 return Some(Turn { senders, node });
             }
-            busy = self
-                .freed
-                .wait(busy)
-                .unwrap_or_else(PoisonError::into_inner);
+            busy = self.freed.wait(busy);
         }
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let busy = self.senders.busy.lock();
-        busy.unwrap_or_else(PoisonError::into_inner)
-            .remove(&self.node);
+        self.senders.busy.lock().remove(&self.node);
         self.senders.freed.notify_all();
     }
 }

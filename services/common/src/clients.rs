@@ -1,39 +1,24 @@
 //! Log lines that clients can cause. Each kind is written once a second at most, so that no client
 //! fills the disk or hides another kind.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use crate::lock::Mutex;
 
 use net::TlsProblem;
+use storage::log_limiter::LogLimiter;
 
-/// Minimum interval between two lines of one kind.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Keeps the lines of each kind a second apart.
+type Limiter = LogLimiter<1, Instant, &'static str>;
 
-static RATES: Mutex<Rates> = Mutex::new(Rates(BTreeMap::new()));
-
-/// For each kind: the time of its last line, and the number of lines suppressed since.
-struct Rates(BTreeMap<&'static str, (Option<Instant>, u64)>);
-
-impl Rates {
-    fn due(&mut self, kind: &'static str, now: Instant) -> Option<u64> {
-        let (last, suppressed) = self.0.entry(kind).or_default();
-        if last.is_some_and(|last| now - last < INTERVAL) {
-            *suppressed += 1;
-            return None;
-        }
-        *last = Some(now);
-        Some(std::mem::take(suppressed))
-    }
-}
+static LIMITER: Mutex<Limiter> = Mutex::new(Limiter::new());
 
 /// If a line of this kind is due: the number of lines suppressed since the last one.
 pub fn due(kind: &'static str) -> Option<u64> {
-    let mut rates = RATES.lock().unwrap_or_else(PoisonError::into_inner);
-    rates.due(kind, Instant::now())
+    LIMITER.lock().allow(Instant::now(), kind)
 }
 
 /// Logs that the server ends the connection of a client.
@@ -73,12 +58,13 @@ mod tests {
 
     #[test]
     fn each_kind_has_one_line_a_second_which_counts_the_others() {
-        let (mut rates, now) = (Rates(BTreeMap::new()), Instant::now());
-        assert_eq!(rates.due("a", now), Some(0));
-        assert_eq!(rates.due("a", now), None);
-        assert_eq!(rates.due("a", now + INTERVAL / 2), None);
-        assert_eq!(rates.due("b", now + INTERVAL / 2), Some(0));
-        assert_eq!(rates.due("a", now + INTERVAL), Some(2));
-        assert_eq!(rates.due("a", now + INTERVAL * 2), Some(0));
+        const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+        let (mut limiter, now) = (Limiter::new(), Instant::now());
+        assert_eq!(limiter.allow(now, "a"), Some(0));
+        assert_eq!(limiter.allow(now, "a"), None);
+        assert_eq!(limiter.allow(now + INTERVAL / 2, "a"), None);
+        assert_eq!(limiter.allow(now + INTERVAL / 2, "b"), Some(0));
+        assert_eq!(limiter.allow(now + INTERVAL, "a"), Some(2));
+        assert_eq!(limiter.allow(now + INTERVAL * 2, "a"), Some(0));
     }
 }

@@ -52,3 +52,6 @@ pub mod start;
 pub mod timing;
 #[doc(hidden)]
 pub mod watchdog;
+
+#[doc(hidden)]
+pub use storage::lock;

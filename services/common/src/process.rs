@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ringraft::Node;
@@ -13,6 +13,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::lock::Mutex;
 use crate::secrets;
 
 /// The server is the whole program. A program that merely embeds one decides by itself when it is
@@ -33,7 +34,7 @@ const LEADER_WAIT: Duration = Duration::from_millis(500);
 /// The process has no thread or descriptor left.
 pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
     static STOP: Mutex<Weak<AtomicBool>> = Mutex::new(Weak::new());
-    let mut current = STOP.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = STOP.lock();
     if let Some(stop) = current.upgrade() {
         return Ok(stop);
     }

@@ -8,10 +8,12 @@ use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
+
+use crate::lock::Mutex;
 
 use net::TlsServer;
 use ringraft::Guard;
@@ -178,7 +180,7 @@ pub(crate) fn request_reload() {
 }
 
 fn watchers() -> std::sync::MutexGuard<'static, Vec<Thread>> {
-    WATCHERS.lock().unwrap_or_else(PoisonError::into_inner)
+    WATCHERS.lock()
 }
 
 fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, RwLockReadGuard, Weak};
 
 use clap::Args;
+use common::lock::RwLock;
 use common::secrets::Secrets;
 use net::{TlsServer, TlsServerOptions};
 use ringraft::Guard;
@@ -121,7 +122,7 @@ impl UsersFile {
     }
 
     fn get(&self) -> RwLockReadGuard<'_, Users> {
-        self.users.read().unwrap_or_else(PoisonError::into_inner)
+        self.users.read()
     }
 
     fn reload(&self) -> Result<(), String> {
@@ -131,7 +132,7 @@ impl UsersFile {
                 user.logins = known.logins.clone();
             }
         }
-        *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
+        *self.users.write() = users;
         Ok(())
     }
 }

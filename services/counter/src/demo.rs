@@ -7,11 +7,12 @@
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
+use common::lock::{Mutex, RwLock};
 use hdrhistogram::Histogram;
 use ringraft::session::{
     self, Request, Sequence, SequenceTracker, Session, SessionLimits, Sessions,
@@ -196,7 +197,7 @@ pub fn run(seconds: u64, data: Option<&Path>) -> Result<(), Failure> {
     cluster.restart(killed)?;
 
     let result = check(&cluster, &counts);
-    let latency = latency.lock().unwrap_or_else(PoisonError::into_inner);
+    let latency = latency.lock();
     report(&cluster, &counts, &latency, seconds)?;
     result?;
     for node in read(&cluster.nodes).iter().flatten() {
@@ -246,10 +247,7 @@ fn check(cluster: &Cluster, counts: &Counts) -> Result<(), Failure> {
             .into());
         }
     }
-    let invalid = counts
-        .invalid
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let invalid = counts.invalid.lock();
     if let Some(first) = invalid.first() {
         return Err(format!("{} invalid replies, the first: {first}", invalid.len()).into());
     }
@@ -373,10 +371,7 @@ impl LoadThread {
             }
             self.step(false);
         }
-        let _ = into
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .add(&self.latency);
+        let _ = into.lock().add(&self.latency);
         Ok(())
     }
 
@@ -481,10 +476,7 @@ impl LoadThread {
                         }
                         other => {
                             let text = format!("{other:?} for increment {sequence}");
-                            let mut invalid = counts
-                                .invalid
-                                .lock()
-                                .unwrap_or_else(PoisonError::into_inner);
+                            let mut invalid = counts.invalid.lock();
                             return invalid.push(text);
                         }
                     };
@@ -536,9 +528,9 @@ fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T, Failur
 }
 
 fn read(nodes: &Nodes) -> std::sync::RwLockReadGuard<'_, Vec<Option<Node>>> {
-    nodes.read().unwrap_or_else(PoisonError::into_inner)
+    nodes.read()
 }
 
 fn write(nodes: &Nodes) -> std::sync::RwLockWriteGuard<'_, Vec<Option<Node>>> {
-    nodes.write().unwrap_or_else(PoisonError::into_inner)
+    nodes.write()
 }

@@ -7,13 +7,13 @@
 //! the write: the stage applies nothing further, and captures no snapshot. If the process ends
 //! meanwhile, the next process applies these entries again.
 
+use storage::log_limiter::LogLimiter;
 use storage::{Reader, StorageError};
 
 use crate::error::Fault;
 use crate::flow::apply::state::State;
 use crate::flow::handoff::space_signals::SpaceNews;
 use crate::flow::shared::Shared;
-use crate::util::log_limiter::LogLimiter;
 
 /// The pause after a failed write. Well below the time after which a node counts as stalled.
 const RETRY_US: u64 = 50_000;

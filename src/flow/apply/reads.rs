@@ -1,6 +1,8 @@
 //! Answers reads whose index is applied: by a query of the state machine, or with a guard under
 //! which the caller reads by itself (`views.rs`).
 
+use storage::log_limiter::LogLimiter;
+
 use crate::flow::apply::held_replies::KEEP_REPLY_BYTES;
 use crate::flow::apply::state::State;
 use crate::flow::apply::waiting::WaitingReads;
@@ -10,7 +12,6 @@ use crate::request::failure::Failure;
 use crate::request::table::Table;
 use crate::request::token::Token;
 use crate::types::Index;
-use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
 
 /// Maximum reads taken, and answered, in one turn.

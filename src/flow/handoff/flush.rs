@@ -1,8 +1,8 @@
 //! The slow part of a checkpoint. The background worker runs it, unless the apply stage needs it to
 //! be over first: the flushes of two checkpoints never overlap.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use storage::lock::Mutex;
 
@@ -38,7 +38,7 @@ impl SharedFlush {
     /// Runs the flush, or waits for the thread that does. A failure has to stop the group: a second
     /// flush may succeed although the system has dropped the data.
     pub(crate) fn finish(&self, clock: &Clock) -> Result<(), StateMachineError> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if let Ok(Some(flush)) = state.as_mut().map(Option::take) {
             let begin_us = clock.now_us();
             *state = attempt(flush).map(|()| None);

@@ -5,7 +5,7 @@
 //! which is cleared when the stages on the path of an entry have ended.
 
 use std::fmt;
-use std::sync::{MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use storage::lock::Mutex;
 
@@ -51,12 +51,12 @@ impl InterimHandoff {
     }
 
     pub(crate) fn set_written(&self, cost: WriteCost) {
-        *lock(&self.written) = Some(cost);
+        *self.written.lock() = Some(cost);
     }
 
     /// The cost of the snapshot that has just ended; `None` if it has failed.
     pub(crate) fn take_written(&self) -> Option<WriteCost> {
-        lock(&self.written).take()
+        self.written.lock().take()
     }
 
     pub(crate) fn note_stop(&self, now_us: u64) {
@@ -70,29 +70,25 @@ impl InterimHandoff {
 
     /// Ends the worker's wait for the last snapshot. Only the first call has an effect.
     pub(crate) fn send_last(&self, capture: Option<Box<Capture>>) {
-        let mut last = lock(&self.last);
+        let mut last = self.last.lock();
         if matches!(*last, LastSnapshot::Awaited) {
             *last = capture.map_or(LastSnapshot::Closed, LastSnapshot::Captured);
         }
     }
 
     pub(crate) fn has_last(&self) -> bool {
-        matches!(*lock(&self.last), LastSnapshot::Captured(_))
+        matches!(*self.last.lock(), LastSnapshot::Captured(_))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        matches!(*lock(&self.last), LastSnapshot::Closed)
+        matches!(*self.last.lock(), LastSnapshot::Closed)
     }
 
     /// Returns the last snapshot if it was captured, and refuses a later one.
     pub(crate) fn close(&self) -> Option<Box<Capture>> {
-        match std::mem::replace(&mut *lock(&self.last), LastSnapshot::Closed) {
+        match std::mem::replace(&mut *self.last.lock(), LastSnapshot::Closed) {
             LastSnapshot::Captured(capture) => Some(capture),
             _ => None,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,5 @@
 //! A slot that passes one value between two threads. Neither thread waits for the other.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use storage::lock::Mutex;
@@ -22,7 +21,7 @@ impl<T> Default for Slot<T> {
 
 impl<T> Slot<T> {
     pub(crate) fn put(&self, value: T) {
-        *self.value.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(value));
+        *self.value.lock() = Some(Box::new(value));
         self.is_full.store(true, Ordering::Release);
     }
 
@@ -34,7 +33,7 @@ impl<T> Slot<T> {
         if !self.is_full() || !self.is_full.swap(false, Ordering::AcqRel) {
             return None;
         }
-        let mut value = self.value.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.value.lock();
         value.take().map(|value| *value)
     }
 }

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::Sender;
+use storage::log_limiter::LogLimiter;
 use storage::{Dir, ExclusionCause, Membership, Reader, record};
 
 use crate::config::group::drawn_number;
@@ -29,7 +30,6 @@ use crate::flow::shared::Shared;
 use crate::flow::shared::intake::weight;
 use crate::life_cycle::History;
 use crate::raft::{Append, MAX_SPANS, Message};
-use crate::util::log_limiter::LogLimiter;
 use crate::wire;
 use crate::wire::forward;
 use crate::wire::level::Level;

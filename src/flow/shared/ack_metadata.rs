@@ -1,8 +1,8 @@
 //! The bytes that the embedder attaches to this node's acknowledgements: any thread sets them, the
 //! network stage sends them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use storage::lock::Mutex;
 
@@ -16,7 +16,7 @@ impl AckMetadata {
     pub(crate) fn set(&self, bytes: &[u8]) {
         let bytes = bytes.into();
         let before = {
-            let mut current = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.bytes.lock();
             std::mem::replace(&mut *current, bytes)
         };
         drop(before);

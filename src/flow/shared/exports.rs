@@ -3,7 +3,7 @@
 //! stage.
 
 use std::fmt;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use storage::lock::Mutex;
 use storage::{Dir, Skipped, SnapshotExport, Snapshots, StorageError, StoredHold};
@@ -73,7 +73,7 @@ impl Exports {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Box<dyn Files>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The newest snapshot with a state; `None` if there is none, or if the node has ended.

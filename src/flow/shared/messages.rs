@@ -1,7 +1,6 @@
 //! The embedder's messages between members, which are neither replicated nor stored. Received ones
 //! wait here for the embedder, and outgoing ones for the network stage.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use storage::lock::Mutex;
@@ -34,7 +33,7 @@ struct Waiting {
 
 impl Messages {
     fn with<T>(&self, run: impl FnOnce(&mut Queues) -> T) -> T {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         run(queues.get_or_insert_default())
     }
 

@@ -4,7 +4,6 @@
 //! The thread that spreads the leaders asks, one question at a time. The network stages carry it
 //! and answer it, so a quiescent group stays quiescent.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 
@@ -92,7 +91,7 @@ impl Readiness {
     }
 
     fn with<T>(&self, run: impl FnOnce(&mut Exchange) -> T) -> T {
-        let mut exchange = self.exchange.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut exchange = self.exchange.lock();
         run(exchange.get_or_insert_default())
     }
 }

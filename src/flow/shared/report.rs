@@ -3,7 +3,7 @@
 //! `Node::status` copies these values under their locks, so no stage waits for one on the path of
 //! an entry or of an acknowledgement: consensus only tries the lock of the peers.
 
-use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use storage::Membership;
 use storage::lock::Mutex;
@@ -61,8 +61,7 @@ impl Report {
     }
 
     pub(crate) fn peers(&self) -> Vec<PeerStatus> {
-        let peers = self.peers.lock();
-        peers.unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.lock().clone()
     }
 
     pub(crate) fn snapshots(&self) -> SparseGuard<'_, SnapshotStatus> {

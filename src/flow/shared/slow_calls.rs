@@ -1,15 +1,14 @@
 //! Tracks slow calls of the state machine. Such calls delay this node's commands and reads, and
 //! those of groups that share the thread.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use once_cell::race::OnceBox;
 use storage::lock::Mutex;
+use storage::log_limiter::LogLimiter;
 
 use crate::status::SlowCalls;
 use crate::types::Index;
-use crate::util::log_limiter::LogLimiter;
 
 /// A call that takes longer is reported.
 const SLOW_US: u64 = 100_000;
@@ -51,7 +50,7 @@ impl SlowCallLog {
             return;
         }
         let inside = self.0.get_or_init(Box::default);
-        let mut inside = inside.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inside = inside.lock();
         let (count, longest_us) = &mut inside.calls[call as usize];
         *count += 1;
         *longest_us = (*longest_us).max(took_us);
@@ -72,8 +71,7 @@ impl SlowCallLog {
     }
 
     pub(crate) fn get(&self) -> Vec<SlowCalls> {
-        let inside = self.0.get().map(|inside| inside.lock());
-        let calls = inside.map(|inside| inside.unwrap_or_else(PoisonError::into_inner).calls);
+        let calls = self.0.get().map(|inside| inside.lock().calls);
         let calls = NAMES.into_iter().zip(calls.unwrap_or_default());
         let slow = calls.map(|(call, (count, longest_us))| SlowCalls {
             call,

@@ -8,7 +8,7 @@
 mod decision;
 
 use std::io;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use ringbuf::Waker;
 use storage::lock::Mutex;
@@ -491,7 +491,7 @@ impl<D: Dir> Space<D> {
 
     /// A panic under the lock stops the group.
     fn state(&self) -> MutexGuard<'_, State<D>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -43,6 +43,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::{Receiver, Sender, Take};
+use storage::log_limiter::LogLimiter;
 use storage::{Dir, SnapshotId};
 
 use self::commit_stall::CommitStall;
@@ -61,7 +62,6 @@ use crate::flow::space::Space;
 use crate::status::{Role, TransferStatus};
 use crate::types::NodeId;
 use crate::util::clock::micros;
-use crate::util::log_limiter::LogLimiter;
 use crate::wire::transfer::TransferMessage;
 
 /// Maximum bytes of a snapshot file in one frame.

@@ -8,10 +8,10 @@
 //!
 //! The test `a_shutdown_returns_when_the_state_machine_is_dropped` checks this order.
 
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use storage::lock::Mutex;
+use storage::lock::{Condvar, Mutex};
 
 use crate::error::ShutdownError;
 use crate::flow::shared::Shared;
@@ -49,7 +49,7 @@ impl Ending {
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for
@@ -101,11 +101,7 @@ impl Ending {
                 }
                 return Err(names);
             }
-            running = self
-                .changed
-                .wait_timeout(running, left.min(LONGEST_WAIT))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            running = self.changed.wait_timeout(running, left.min(LONGEST_WAIT)).0;
         }
         Ok(())
     }

@@ -8,9 +8,10 @@
 
 use std::io::{self, Read as _};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use storage::feed::Note;
+use storage::lock::Mutex;
 
 use crate::session::{Answer, Request, Sessions};
 use crate::sim::file::File;
@@ -63,7 +64,7 @@ struct Saved {
 
 impl MachineDisk {
     fn lock(&self) -> MutexGuard<'_, Option<Saved>> {
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.saved.lock()
     }
 
     /// The last entry in the saved state.

@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
+
+use storage::lock::Mutex;
 
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::machine::timers::TimerHistory;
@@ -454,7 +456,7 @@ pub(crate) struct SharedReference(Arc<Mutex<ReferenceHistory>>);
 impl SharedReference {
     /// Never contended: the simulation has one thread.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ReferenceHistory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

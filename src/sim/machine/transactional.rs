@@ -2,7 +2,9 @@
 //! not flushed, so a power failure may lose the last ones.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
+
+use storage::lock::Mutex;
 
 use crate::sim::machine::model::ModelMachine;
 use crate::sim::rng::Rng;
@@ -33,7 +35,7 @@ struct Commit {
 
 impl Database {
     fn lock(&self) -> MutexGuard<'_, Commits> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The last entry in the state.

@@ -24,10 +24,11 @@ mod pipe;
 mod repeats;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use net::SendError;
 use storage::Membership;
+use storage::lock::Mutex;
 
 use crate::raft::Message;
 use crate::sim::counts::Counts;
@@ -205,7 +206,7 @@ impl SimNetwork {
 
     /// Never contended: the simulation has one thread.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

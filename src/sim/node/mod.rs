@@ -6,9 +6,10 @@ pub(crate) mod job;
 pub(crate) mod task;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use storage::lock::Mutex;
 use storage::medium::OnComplete;
 use storage::{Log, Memory, Reader, Recovered, StorageError};
 
@@ -54,14 +55,11 @@ pub(crate) struct Answers(Arc<Mutex<Vec<Answer>>>);
 
 impl Answers {
     pub(crate) fn push(&self, answer: Answer) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(answer);
+        self.0.lock().push(answer);
     }
 
     pub(crate) fn take(&self) -> Vec<Answer> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

@@ -2,7 +2,9 @@
 //! which history that is from.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use storage::lock::Mutex;
 
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::{Batch, CapturedState, StateMachine};
@@ -42,12 +44,12 @@ pub(super) struct States(Arc<Mutex<Vec<State>>>);
 
 impl States {
     fn push(&self, state: State) {
-        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.0.lock();
         states.push(state);
     }
 
     pub(super) fn take(&self) -> Vec<State> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

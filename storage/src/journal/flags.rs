@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal::{self, Epoch};
-use crate::journal::{Core, locked};
+use crate::journal::Core;
 use crate::lock::Mutex;
 use crate::medium::{Dir, File, parallel};
 
@@ -62,7 +62,7 @@ impl<D: Dir> Core<D> {
     /// succeeds.
     pub(super) fn set_flag(&self, flag: &Flag, meta: &D::File) -> io::Result<()> {
         let epoch = *self.flags.epoch.get().expect("the journal is in use");
-        let mut logs = locked(&self.flags.logs);
+        let mut logs = self.flags.logs.lock();
         logs.insert(self.folder_of(meta.path()), flag.0.clone());
         self.flags
             .most_logs
@@ -86,9 +86,9 @@ impl<D: Dir> Core<D> {
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        locked(&self.log_space).remove(dir);
+        self.log_space.lock().remove(dir);
         let folder = self.folder_of(&dir.join(META_NAME));
-        let Some(is_set) = locked(&self.flags.logs).get(&folder).cloned() else {
+        let Some(is_set) = self.flags.logs.lock().get(&folder).cloned() else {
             return Ok(()); // The journal takes no flush without the flag.
         };
         self.release_all(dir)?;
@@ -103,7 +103,7 @@ impl<D: Dir> Core<D> {
 
     /// Clears the flags of all logs. Everything is written back.
     pub(super) fn clear_flags(&self) -> io::Result<()> {
-        let folders: Vec<_> = locked(&self.flags.logs).keys().cloned().collect();
+        let folders: Vec<_> = self.flags.logs.lock().keys().cloned().collect();
         parallel::try_for_each_on(&self.root, self.flush_threads(), folders.iter(), |it| {
             self.clear_flag(it)
         })
@@ -113,7 +113,7 @@ impl<D: Dir> Core<D> {
         // Another directory may be in its place by now.
         let is_own = |epoch| self.flags.epoch.get() == Some(&epoch);
         needs_journal::clear_if(&self.root, folder, is_own).map_err(StorageError::into_io)?;
-        locked(&self.flags.logs).remove(folder);
+        self.flags.logs.lock().remove(folder);
         Ok(())
     }
 

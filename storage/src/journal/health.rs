@@ -9,8 +9,8 @@
 //! then, so the write-back must leave it alone.
 
 use std::io;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{MutexGuard, PoisonError};
 
 use crate::lock::Mutex;
 use crate::medium::File;
@@ -51,8 +51,7 @@ impl Health {
     }
 
     fn lock(&self) -> MutexGuard<'_, u64> {
-        let locked = self.flushed_below.lock();
-        locked.unwrap_or_else(PoisonError::into_inner)
+        self.flushed_below.lock()
     }
 
     fn flush(&self, flushed_below: &mut u64, file: &impl File, below: u64) -> io::Result<()> {

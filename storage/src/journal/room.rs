@@ -1,8 +1,8 @@
 //! The journal is optional, so it is created only beyond the space that `docs/tuning.md` asks for
 //! the groups. Each decision measures the groups' files anew.
 
+use crate::journal::Core;
 use crate::journal::format::NAMES;
-use crate::journal::{Core, locked};
 use crate::medium::{Dir, File};
 use crate::warnings::{Survived, warn};
 
@@ -15,7 +15,7 @@ impl<D: Dir> Core<D> {
     pub(super) fn has_room(&self, is_shared: bool) -> bool {
         let size = 2 * self.options.file_bytes;
         let free = self.root.free_bytes().unwrap_or(u64::MAX);
-        let (logs, mut needed) = (locked(&self.log_space).clone(), size);
+        let (logs, mut needed) = (self.log_space.lock().clone(), size);
         if logs.is_empty() && !is_shared && D::BACKGROUND {
             needed *= AMPLE_FACTOR;
         } else if let Some(least) = logs.values().min()

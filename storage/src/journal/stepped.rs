@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::journal::gathered::{Waiter, Writing};
 use crate::journal::thread::{IDLE_TIMEOUT, Next, Progress};
-use crate::journal::{Core, Journal, JournalOptions, locked};
+use crate::journal::{Core, Journal, JournalOptions};
 use crate::lock::Mutex;
 use crate::medium::Dir;
 
@@ -140,7 +140,7 @@ impl<D: Dir> SteppedJournal<D> {
 
 impl<D: Dir> Core<D> {
     fn thread_waits(&self) -> ThreadWaits {
-        match &*locked(&self.stepper.thread) {
+        match &*self.stepper.thread.lock() {
             (progress, _) if progress.flushes() => ThreadWaits::Disk,
             (_, Next::Reap) => ThreadWaits::Disk,
             (_, Next::Sleep { wakes }) if *wakes == self.wakes() => ThreadWaits::WakeUp,
@@ -159,7 +159,7 @@ impl<D: Dir> Core<D> {
     }
 
     fn step_thread(self: &Arc<Self>) {
-        let (progress, action) = &mut *locked(&self.stepper.thread);
+        let (progress, action) = &mut *self.stepper.thread.lock();
         match *action {
             Next::Reap => self.poll_direct(true),
             Next::Sleep { wakes } if wakes == self.wakes() => return,

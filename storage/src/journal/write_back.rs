@@ -10,10 +10,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::journal::Core;
 use crate::journal::format::NAMES;
 use crate::journal::gathered::{Gathered, Live};
 use crate::journal::writer::Writer;
-use crate::journal::{Core, locked};
 use crate::lock::Mutex;
 use crate::medium::budget::Throttle;
 use crate::medium::{Dir, File, parallel};
@@ -134,7 +134,7 @@ impl<D: Dir> Core<D> {
 
     /// Flushes one batch of the listed files. Returns whether more are left.
     pub(super) fn step_write_back(&self) -> bool {
-        let listed = &mut *locked(&self.write_back.listed);
+        let listed = &mut *self.write_back.listed.lock();
         self.flush_batch(listed, BATCH_BYTES).is_ok() && !listed.files.is_empty()
     }
 
@@ -144,7 +144,7 @@ impl<D: Dir> Core<D> {
         let is_done = || self.write_back.done_below.load(Ordering::Acquire) >= wanted;
         // Checked before the lock too, which a write-back of later entries may hold.
         while !is_done() {
-            let listed = &mut *locked(&self.write_back.listed);
+            let listed = &mut *self.write_back.listed.lock();
             if is_done() {
                 break;
             }

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use crate::error::{Doing, StorageError};
 use crate::lock::Mutex;
@@ -325,9 +325,8 @@ struct Executor<D: Dir> {
 }
 
 impl<D: Dir> Jobs<D> {
-    /// A panic is caught before it poisons this lock.
     fn executor(&self) -> MutexGuard<'_, Executor<D>> {
-        self.executor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.executor.lock()
     }
 
     fn is_cancelled(&self, job: &Job<D::File>) -> bool {

@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Deref;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
@@ -152,7 +152,7 @@ impl Reserve {
 
     /// No code panics while it holds the lock.
     fn spare(&self) -> MutexGuard<'_, Vec<OwnedFd>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spare.lock()
     }
 
     /// Like [`Reserve::try_open`], but also waits for a descriptor that a [`job`] may hold.

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, PoisonError};
+use std::sync::Arc;
 
-use crate::lock::Mutex;
+use crate::lock::{Condvar, Mutex};
 use crate::medium::File;
 use crate::medium::pool::Pool;
 use crate::medium::ticket::{Request, Ticket};
@@ -46,9 +46,9 @@ impl FlushThread {
 
     pub(crate) fn wait(&self, ticket: &Ticket) {
         let Completions { lock, ended } = &*self.completions;
-        let mut locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = lock.lock();
         while !ticket.is_complete() {
-            locked = ended.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            locked = ended.wait(locked);
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Overlaps the waits for the disk in a step that concerns many logs. A disk serves many flushes at
 //! a time, and a file system commits its own journal once for all that wait.
 
-use std::sync::PoisonError;
 use std::thread;
 
 use crate::lock::Mutex;
@@ -23,7 +22,7 @@ pub fn try_for_each<T, E: Send>(
         return items.try_for_each(run);
     }
     let left = Mutex::new(Ok(items));
-    let lock = || left.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || left.lock();
     let next = || lock().as_mut().ok()?.next();
     let work = || {
         if let Err(error) = job::run(|| std::iter::from_fn(next).try_for_each(&run))
@@ -41,7 +40,7 @@ pub fn try_for_each<T, E: Send>(
         }
         work();
     });
-    let left = left.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let left = left.into_inner();
     left.map(drop)
 }
 

@@ -6,12 +6,12 @@
 //! most the first thread, and all threads inherit the caller's priority and cores.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
-use crate::lock::Mutex;
+use crate::lock::{Condvar, Mutex};
 use crate::medium::job;
 
 /// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
@@ -99,7 +99,7 @@ impl<T: Send + 'static> Pool<T> {
 
 impl<T> Shared<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -132,15 +132,14 @@ impl<T: Send + 'static> Shared<T> {
             } else if state.is_ending {
                 return;
             } else if state.thread_count <= state.min_threads {
-                state = (self.added.wait(state)).unwrap_or_else(PoisonError::into_inner);
+                state = self.added.wait(state);
             } else if has_timed_out && !state.has_one_spare() {
                 state.thread_count -= 1;
                 let own = thread::current().id();
                 state.handles.retain(|handle| handle.thread().id() != own);
                 return;
             } else {
-                let waited = self.added.wait_timeout(state, IDLE_TIMEOUT);
-                let (locked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+                let (locked, timeout) = self.added.wait_timeout(state, IDLE_TIMEOUT);
                 state = locked;
                 has_timed_out = timeout.timed_out();
             }

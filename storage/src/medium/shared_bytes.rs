@@ -3,7 +3,6 @@
 
 use std::cell::UnsafeCell;
 use std::ops::Range;
-use std::sync::PoisonError;
 
 use crate::lock::Mutex;
 
@@ -50,12 +49,12 @@ impl SharedBytes {
 
     /// Fills `out` from `at` on.
     pub(crate) fn copy(&self, at: usize, out: &mut [u8]) {
-        let _no_writer = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _no_writer = self.lock.lock();
         out.copy_from_slice(self.slice(at..at + out.len()));
     }
 
     pub(crate) fn write(&self, at: usize, bytes: &[u8]) {
-        let _alone = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.lock.lock();
         let cells = &self.cells[at..at + bytes.len()];
         // SAFETY: the range is in bounds. `bytes` does not overlap it, because no reader holds a
         // slice of a range that is being written (the `Sync` note above). The lock excludes other

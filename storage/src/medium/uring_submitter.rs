@@ -14,7 +14,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle, Thread};
 
 use crate::lock::Mutex;
@@ -59,7 +59,7 @@ pub(super) struct Submitter {
 impl Submitter {
     /// Starts the thread, unless it runs. It calls `submit` after each wake-up.
     pub(super) fn start(&self, submit: impl Fn() + Send + 'static) -> io::Result<()> {
-        let mut handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handle = self.handle.lock();
         if handle.is_none() {
             let is_stopping = self.is_stopping.clone();
             let builder = thread::Builder::new().name("ringraft-submit".into());
@@ -81,7 +81,7 @@ impl Submitter {
 
     /// Ends the thread. The kernel cancels its requests.
     pub(super) fn stop(&self) {
-        let mut handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handle = self.handle.lock();
         let Some(handle) = handle.take() else { return };
         self.is_stopping.store(true, Ordering::Release);
         self.wake();

@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
-use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::thread::{self, JoinHandle};
 
 use crate::lock::Mutex;
@@ -127,7 +127,7 @@ impl WorkPool {
 
 impl Announced {
     fn lock(&self) -> MutexGuard<'_, HashMap<usize, bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether the work has to be called. Otherwise it leaves the pool.

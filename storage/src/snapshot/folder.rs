@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
 use crate::error::{Doing, StorageError};
 use crate::lock::Mutex;
@@ -62,12 +62,8 @@ impl Inventory {
 }
 
 impl<D: Dir> Folder<D> {
-    /// No code panics while it holds the lock, so the inventory behind a poisoned mutex is still
-    /// consistent.
     pub(super) fn inventory(&self) -> MutexGuard<'_, Inventory> {
-        self.inventory
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inventory.lock()
     }
 
     pub(super) fn throttle(&self) -> Arc<Throttle> {

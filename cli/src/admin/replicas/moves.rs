@@ -10,12 +10,13 @@
 //! next run continues with each of these, or removes it as a *leftover*.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ringraft::admin::{AdminError, Command, GroupReport, Hosts, Request, Survey};
 use ringraft::{Member, MemberChange, NodeId};
+use storage::lock::Mutex;
 
 use super::layout::{INCOMING, Layout, is_incoming};
 use super::planner::Move;
@@ -83,7 +84,7 @@ impl Undeleted {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,9 +2,10 @@
 //! (`tasks/signs.rs`).
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
+use common::lock::Mutex;
 use tokio::sync::watch;
 
 use crate::store::naming::connection_registrations::Incarnation;
@@ -49,11 +50,11 @@ impl Beats {
     }
 
     pub(crate) fn taken(&self) -> MutexGuard<'_, HashSet<u64>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 
     pub(crate) fn heard(&self) -> MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.lock()
     }
 }
 

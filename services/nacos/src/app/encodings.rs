@@ -6,11 +6,12 @@
 //! A slot's lock is taken after that of the map, and before a connection's interests.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::budget::{Budget, Charge, Exhausted};
+use common::lock::Mutex;
 use tokio::time::sleep_until;
 
 use super::cost::{self, WAITER_BYTES};
@@ -134,10 +135,10 @@ impl Encodings {
     ) -> Result<T, Exhausted> {
         let asked = Instant::now();
         let slot_bytes = WAITER_BYTES + subject.bytes();
-        let slot = lock(&self.slots).entry(subject).or_default().clone();
+        let slot = self.slots.lock().entry(subject).or_default().clone();
         slot.is_recent.store(true, Relaxed);
         let cached = || {
-            let latest = lock(&slot.latest);
+            let latest = slot.latest.lock();
             let (encoded, begun) = latest.as_ref()?;
             (encoded.summary.revision == wanted.revision || asked < *begun)
                 .then(|| take(encoded.clone()))
@@ -156,7 +157,7 @@ impl Encodings {
             return Ok(taken);
         }
         cost::offload_if_large(2 * wanted.expected_bytes).await;
-        *lock(&slot.latest) = None; // It is out of date, and its memory may be needed.
+        *slot.latest.lock() = None; // It is out of date, and its memory may be needed.
         let mut charge = self.charge(slot_bytes + wanted.expected_bytes)?;
         let begun = Instant::now();
         let mut json = Vec::with_capacity(wanted.expected_bytes);
@@ -169,7 +170,7 @@ impl Encodings {
             summary,
             charge: Some(charge),
         });
-        let mut latest = lock(&slot.latest);
+        let mut latest = slot.latest.lock();
         *latest = Some((encoded.clone(), begun));
         Ok(take(encoded))
     }
@@ -191,7 +192,7 @@ impl Encodings {
         let is_evicted = |_: &Subject, slot: &mut Arc<Slot>| {
             Arc::strong_count(slot) == 1 && !slot.is_in_transfer() && is_chosen(slot)
         };
-        let evicted: Vec<_> = lock(&self.slots).extract_if(is_evicted).collect();
+        let evicted: Vec<_> = self.slots.lock().extract_if(is_evicted).collect();
         drop(evicted); // Outside of the lock.
     }
 }
@@ -207,21 +208,18 @@ impl Subject {
 
 impl Slot {
     fn end_of_pause(&self) -> Option<Instant> {
-        let latest = lock(&self.latest);
+        let latest = self.latest.lock();
         let (encoded, begun) = latest.as_ref()?;
         let pause = Duration::from_nanos(encoded.json.len() as u64 * PAUSE_NS_PER_BYTE);
         (encoded.json.len() > SHORT_BYTES).then(|| *begun + pause.min(MAX_PAUSE))
     }
 
     fn is_in_transfer(&self) -> bool {
-        lock(&self.latest)
+        self.latest
+            .lock()
             .as_ref()
             .is_some_and(|(encoded, _)| Arc::strong_count(encoded) > 1)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -271,7 +269,7 @@ mod tests {
     async fn readers_that_wait_share_the_next_encoding_whichever_revision_they_saw() {
         let all = Encodings::default();
         get(&all, "a", 1).await.unwrap();
-        let slot = lock(&all.slots).values().next().unwrap().clone();
+        let slot = all.slots.lock().values().next().unwrap().clone();
         let encoder = slot.encoder.lock().await;
         let release = async {
             tokio::time::sleep(Duration::from_millis(1)).await;

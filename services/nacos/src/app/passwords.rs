@@ -2,8 +2,9 @@
 //! at a time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
+use common::lock::Mutex;
 use hmac::Mac;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -99,8 +100,7 @@ impl Passwords {
 
     fn remembered(&self) -> MutexGuard<'_, HashMap<Arc<str>, Secret<Remembered>>> {
         // No change of the map panics half way.
-        let remembered = self.remembered.lock();
-        remembered.unwrap_or_else(PoisonError::into_inner)
+        self.remembered.lock()
     }
 
     fn remembers(&self, password: &str, hash: &Arc<str>) -> bool {

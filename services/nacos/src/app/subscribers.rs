@@ -5,10 +5,11 @@
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use common::budget::{Budget, Charge};
+use common::lock::Mutex;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
@@ -174,7 +175,7 @@ impl Subscribers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Subscriptions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Subscribes a client, or renews its subscription. It gets an answer from `state`. `false`:

@@ -10,9 +10,10 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::task::{Context, Poll, ready};
 
+use common::lock::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The most bytes that are held: a full frame of HTTP/2 with its head. Longer writes go to the
@@ -63,7 +64,7 @@ impl<S> Cork<S> {
 
     /// Never contended: one task has the connection.
     fn lock(&self) -> MutexGuard<'_, Corked<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::mem;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
@@ -12,6 +12,7 @@ use axum::extract::multipart::MultipartError;
 use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
+use common::lock::Mutex;
 use memchr::{memchr, memchr2};
 use tokio::time::timeout;
 
@@ -302,7 +303,7 @@ impl FromRequest<Arc<App>> for Parameters {
     async fn from_request(request: Request, _: &Arc<App>) -> Result<Self, Refusal> {
         let (mut head, body) = request.into_parts();
         if let Some(Known(known)) = head.extensions.get() {
-            let known = known.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let known = known.lock().take();
             return known.ok_or_else(|| Refusal::internal("the request was read twice"));
         }
         let mut parameters = Self::of_head(&mut head)?;

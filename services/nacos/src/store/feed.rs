@@ -3,8 +3,8 @@
 //! visible in the state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use common::lock::Mutex;
 use tokio::sync::Notify;
 
 use super::config::key::Key;
@@ -38,7 +38,7 @@ impl Feed {
         if !self.is_open.load(Ordering::SeqCst) {
             return;
         }
-        let mut changed = self.changed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = self.changed.lock();
         add(&mut changed);
         if changed.configs.len() + changed.services.len() > MAX_NAMES {
             *changed = Changed {
@@ -53,8 +53,7 @@ impl Feed {
     /// Waits for changes, and takes them. Each name comes once.
     pub(crate) async fn take(&self) -> Changed {
         self.wake.notified().await;
-        let changed = self.changed.lock();
-        let mut changed = std::mem::take(&mut *changed.unwrap_or_else(PoisonError::into_inner));
+        let mut changed = std::mem::take(&mut *self.changed.lock());
         changed.configs.sort_unstable();
         changed.configs.dedup();
         changed.services.sort_unstable();

@@ -2,8 +2,9 @@
 //! wait for them.
 
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard};
 
+use common::lock::RwLock;
 use ringraft::{Batch, CapturedState, Entry, Service, StateDigest, StateMachine};
 use serde::{Deserialize, Serialize};
 
@@ -119,7 +120,7 @@ impl Shared {
     /// The state now. Changes wait meanwhile: clone what takes long to read.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         // A panic in `apply` stops the node.
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 }
 
@@ -145,11 +146,7 @@ impl Machine {
         };
         let time_ms = entry.time_us / 1_000;
         // Readers see a change before its answer is sent.
-        let mut state = self
-            .shared
-            .state
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.shared.state.write();
         // The version decides whether a snapshot has the effect of this change.
         if change.version() >= Version::OVERRIDES {
             state.version = state.version.max(change.version());
@@ -203,7 +200,7 @@ impl Machine {
 
     fn replace(&self, state: State) {
         let shared = &self.shared;
-        *shared.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        *shared.state.write() = state;
         shared.listeners.compare_all(&shared.state().config);
         shared.feed.add(|all| all.is_everything = true);
     }

@@ -3,10 +3,11 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use common::lock::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
@@ -295,17 +296,13 @@ impl Published {
     }
 
     pub(crate) fn set(&self, sample: Sample) {
-        *self.sample.lock().unwrap_or_else(PoisonError::into_inner) = sample;
+        *self.sample.lock() = sample;
     }
 }
 
 impl Collector for Published {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let sample = self
-            .sample
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let sample = self.sample.lock().clone();
         let figures = sample.figures(
             self.shared.figures(),
             &self.node.status(),

@@ -9,8 +9,9 @@ pub(crate) mod principal;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use common::lock::RwLock;
 use common::properties;
 use common::secrets::Secrets;
 
@@ -162,7 +163,7 @@ impl Sasl {
             let (options, running) = (options.clone(), users.clone());
             secrets.add(vec![file.clone()], move || {
                 let users = options.users(&options.modules(&file)?);
-                *running.write().unwrap_or_else(PoisonError::into_inner) = users;
+                *running.write() = users;
                 Ok(())
             });
             (Mechanism::Digest(users), String::new())
@@ -209,7 +210,7 @@ impl Sasl {
                 )
             }
             (Mechanism::Digest(users), Login::Digest(challenge)) => {
-                let users = users.read().unwrap_or_else(PoisonError::into_inner);
+                let users = users.read();
                 let (user, token) = challenge.verify(token, &users)?;
                 (
                     Login::Over,

@@ -2,9 +2,10 @@
 //! sessions.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use common::budget::{Budget, Charge};
+use common::lock::Mutex;
 use ringraft::Index;
 
 use crate::protocol::reconfiguration::Configured;
@@ -105,13 +106,11 @@ impl Shared {
 
     /// Hands over the whole state.
     pub(crate) fn export(&self, state: State) {
-        let exported = self.0.exported.lock();
-        *exported.unwrap_or_else(PoisonError::into_inner) = Some(state);
+        *self.0.exported.lock() = Some(state);
     }
 
     pub(crate) fn take_exported(&self) -> Option<State> {
-        let exported = self.0.exported.lock();
-        exported.unwrap_or_else(PoisonError::into_inner).take()
+        self.0.exported.lock().take()
     }
 
     /// Hands over news, before the reply to the request that has caused them.
@@ -119,7 +118,7 @@ impl Shared {
         if news.is_empty() {
             return;
         }
-        let mut all = self.0.news.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.news.lock();
         all.extend(news.drain(..).map(|news| (index, news)));
         drop(all);
         news.shrink_to(KEPT_NEWS);
@@ -135,7 +134,7 @@ impl Shared {
         into.shrink_to(KEPT_NEWS);
         let has_news = &self.0.has_news;
         if has_news.load(Ordering::Acquire) && has_news.swap(false, Ordering::AcqRel) {
-            let mut all = self.0.news.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.news.lock();
             std::mem::swap(&mut *all, into);
         }
     }

@@ -3,13 +3,14 @@
 
 use std::sync::atomic::Ordering;
 
+use storage::log_limiter::LogLimiter;
+
 use crate::error::Fault;
 use crate::flow::network::comparison::outputs::OutputComparison;
 use crate::flow::network::comparison::states::{Comparison, Finding};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::types::Index;
-use crate::util::log_limiter::LogLimiter;
 use crate::wire::digest::{self, DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
 use crate::wire::level::Level;
 

@@ -4,9 +4,10 @@
 //! thread busy afterwards. All times are true times.
 
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use storage::lock::Mutex;
 use storage::medium::{OnComplete, SimulatedQueue, SimulatedTime};
 
 use crate::sim::capacity::bulk_time::Waits;
@@ -89,7 +90,7 @@ impl DiskQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn notify(&self, notice: Notice) {

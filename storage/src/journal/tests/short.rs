@@ -332,7 +332,7 @@ fn a_blocked_background_thread_leaves_few_segments_open() {
     let (end, ended) = std::sync::mpsc::channel::<()>();
     let ended = Mutex::new(ended);
     // Ends when the test drops the other side.
-    let blocks: Work = Arc::new(move || _ = locked(&ended).recv());
+    let blocks: Work = Arc::new(move || _ = ended.lock().recv());
     log.dir.in_background(&blocks);
     let (core, folder) = (log.dir.journal().0.clone(), log.dir.path("log"));
     for _ in 0..120 {

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use common::lock::Mutex;
 use tokio::sync::Notify;
 
 use super::interests::Interests;
@@ -125,11 +126,11 @@ impl Connection {
     }
 
     pub(crate) fn interests(&self) -> MutexGuard<'_, Interests> {
-        (self.interests.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.interests.lock()
     }
 
     pub(crate) fn wanted(&self) -> MutexGuard<'_, Wanted> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wanted.lock()
     }
 
     /// Has the TCP connection closed. The first reason counts, and is returned.

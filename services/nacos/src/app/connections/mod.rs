@@ -13,10 +13,11 @@ pub(crate) mod pattern;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Instant;
 
 use common::budget::Charge;
+use common::lock::Mutex;
 use tokio::sync::Notify;
 
 use self::connection::{Connection, Ending};
@@ -85,7 +86,7 @@ impl Connections {
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     pub(crate) fn open(&self, peer: SocketAddr, budgets: Budgets) -> Arc<Connection> {

@@ -7,8 +7,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
+use common::lock::Mutex;
 use tokio::sync::Notify;
 
 use super::key::Key;
@@ -89,7 +90,7 @@ impl Client {
 impl Listeners {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
         // No change of the maps panics half way.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Registers a client; `None` if too many wait.

@@ -1,0 +1,1 @@
+../../storage/src/log_limiter.rs
