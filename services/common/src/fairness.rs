@@ -1,4 +1,4 @@
-//! Pacing shares a server's time between a client with heavy requests and the other clients.
+//! Shares a server's time fairly between a client with heavy requests and the other clients.
 //!
 //! Connections take turns, but a request runs to its end. With turns alone, a client that awaits
 //! each reply would get one short request for each heavy one. So after repeated heavy requests a
@@ -26,7 +26,7 @@ pub struct LightRequests {
     count: u64,
 }
 
-/// The pacing of one connection.
+/// One connection's share of the server's time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
     last_heavy: Option<Mark>,
@@ -44,7 +44,7 @@ struct Mark {
 struct Pause {
     since: Instant,
     length: Duration,
-    /// Until when the others use the server. `None` until the pause holds a request back.
+    /// Until when the others use the server. `None` until the pause delays a request.
     busy_until: Option<Mark>,
 }
 

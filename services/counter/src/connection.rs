@@ -71,7 +71,7 @@ pub struct Connection {
     pub socket: Socket,
     pub client: Client,
     pub parser: Parser,
-    pub pace: Pace,
+    pub share: Pace,
     pending: VecDeque<Pending>,
     /// Total size of the replies in `pending`.
     pending_reply_bytes: usize,
@@ -110,7 +110,7 @@ impl Connection {
                 ..Client::default()
             },
             parser: Parser::default(),
-            pace: Pace::default(),
+            share: Pace::default(),
             pending: VecDeque::new(),
             pending_reply_bytes: 0,
             front: 0,

@@ -195,7 +195,7 @@ impl<D: Dir> Snapshots<D> {
         self.verify_at(id, |_| ())
     }
 
-    /// Verifies a snapshot at a limited pace: calls `read` with the length of each piece, and
+    /// Verifies a snapshot at a limited rate: calls `read` with the length of each piece, and
     /// continues when it returns.
     ///
     /// # Errors

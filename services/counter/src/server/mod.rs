@@ -173,10 +173,10 @@ impl Service for Server {
         let was_full = !connection.has_room();
         let unsent = connection.socket.unsent();
         let all_written = connection.socket.write()?;
-        if connection.pace.is_heavy(turn.now)
+        if connection.share.is_heavy(turn.now)
             && (!connection.is_idle() || connection.socket.unsent() < unsent)
         {
-            connection.pace.restart_pause(Instant::now());
+            connection.share.restart_pause(Instant::now());
         }
         // No event reports input that was left in the socket or the buffer while there was no room.
         let socket = &connection.socket;
@@ -376,7 +376,7 @@ impl Server {
                 self.slots.mark_ready(index);
                 return false;
             }
-            if connection.pace.is_paused(&self.light, now) {
+            if connection.share.is_paused(&self.light, now) {
                 // Otherwise its next answer makes the connection ready.
                 if connection.is_idle() {
                     self.slots.mark_ready(index);
@@ -408,9 +408,9 @@ impl Server {
             self.encoded.clear();
             self.work += work;
             if work >= HEAVY_WORK {
-                connection.pace.note_heavy(&self.light, now);
+                connection.share.note_heavy(&self.light, now);
             } else {
-                connection.pace.note_request(&mut self.light, now);
+                connection.share.note_request(&mut self.light, now);
             }
             connection.parser.next();
             connection.socket.begin += used;

@@ -122,7 +122,7 @@ pub(crate) struct Connection {
     /// The changes or the `sync` among `pending`, but no handshake.
     pub(crate) backlog: Backlog,
     pub(crate) account: Account,
-    pub(crate) pace: Pace,
+    pub(crate) share: Pace,
     /// The cost of the next request, kept while the request waits.
     pub(crate) cost: Option<Result<Cost, Excess>>,
     /// The socket was full at the last write.
@@ -193,7 +193,7 @@ impl Connection {
             lane: Lane::default(),
             backlog: Backlog::default(),
             account,
-            pace: Pace::default(),
+            share: Pace::default(),
             cost: None,
             is_blocked: false,
             is_closing: false,

@@ -70,9 +70,9 @@ pub(crate) struct Clients {
     /// A connection may be waiting for memory.
     pub(crate) has_starved: bool,
     pub(crate) light: LightRequests,
-    /// Operators share one pace, because each of their questions has its own connection.
+    /// All operators have one share, because each of their questions has its own connection.
     operators: Pace,
-    /// The address and the pace of the last heavy connection that has ended.
+    /// The address and the share of the last heavy connection that has ended.
     departed: Option<(IpAddr, Pace)>,
     pub(crate) slots: Slots<Connection>,
     by_session: HashMap<i64, ConnectionId>,
@@ -203,11 +203,11 @@ impl Clients {
     /// Whether the connection that is being served has to pause. It is served in the next turn in
     /// that case.
     pub(crate) fn pauses(&mut self, connection: &mut Connection, at: usize, now: Instant) -> bool {
-        let pace = match connection.phase {
+        let share = match connection.phase {
             Phase::New if connection.is_closing => &mut self.operators,
-            _ => &mut connection.pace,
+            _ => &mut connection.share,
         };
-        let is_paused = pace.is_paused(&self.light, now);
+        let is_paused = share.is_paused(&self.light, now);
         if is_paused {
             self.slots.mark_ready(at);
         }
@@ -234,12 +234,12 @@ impl Clients {
         let connection = self.slots.get_mut(at).expect("it was found above");
         connection.settle_output();
         if matches!(end, End::Heavy | End::NoRoom) {
-            let pace = match connection.phase {
+            let share = match connection.phase {
                 Phase::New => &mut self.operators,
-                _ => &mut connection.pace,
+                _ => &mut connection.share,
             };
-            pace.note_heavy(&self.light, in_flight.start);
-            pace.restart_pause(in_flight.end);
+            share.note_heavy(&self.light, in_flight.start);
+            share.restart_pause(in_flight.end);
         }
         if count > 0 {
             connection.account.starved_checks = 0;
@@ -313,11 +313,11 @@ impl Clients {
         self.by_ip.get(&ip).copied().unwrap_or(0)
     }
 
-    /// Counts a new connection. Returns its pace: connecting anew ends no pause.
+    /// Counts a new connection. Returns its share: connecting anew ends no pause.
     pub(crate) fn begin(&mut self, ip: IpAddr) -> Pace {
         *self.by_ip.entry(ip).or_default() += 1;
         let departed = self.departed.take_if(|(from, _)| *from == ip);
-        departed.map(|(_, pace)| pace).unwrap_or_default()
+        departed.map(|(_, share)| share).unwrap_or_default()
     }
 
     /// Forgets a connection that was served for the last time.
@@ -338,8 +338,8 @@ impl Clients {
         self.sent_before += connection.packets_sent as i64;
         let has_hung_up = connection.socket.has_ended() && !connection.is_closing;
         self.counters.dropped += u64::from(has_hung_up && !connection.is_admin);
-        if connection.pace.is_heavy(Instant::now()) {
-            self.departed = Some((connection.socket.peer.ip(), connection.pace));
+        if connection.share.is_heavy(Instant::now()) {
+            self.departed = Some((connection.socket.peer.ip(), connection.share));
         }
     }
 
@@ -480,8 +480,8 @@ impl Clients {
         let connection = self.slots.get_mut(at)?;
         let asked = connection.pop_pending()?;
         if asked.is_heavy {
-            connection.pace.note_heavy(&self.light, asked.since);
-            connection.pace.restart_pause(now);
+            connection.share.note_heavy(&self.light, asked.since);
+            connection.share.restart_pause(now);
         }
         // The others are questions of operators.
         if connection.phase != Phase::New {

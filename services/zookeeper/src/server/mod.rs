@@ -311,7 +311,7 @@ impl Service for Server {
 
     fn accepted(&mut self, socket: Socket, listener: usize) -> Connection {
         let mut connection = Connection::new(socket, self.clients.memory.open_account());
-        connection.pace = self.clients.begin(connection.socket.peer.ip());
+        connection.share = self.clients.begin(connection.socket.peer.ip());
         connection.is_admin = self.admin_listener == Some(listener);
         connection
     }

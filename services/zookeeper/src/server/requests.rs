@@ -31,8 +31,8 @@ impl Server {
         let (input, mut used) = connection.take_input();
         let taken = loop {
             if *work >= TURN_WORK {
-                connection.pace.note_heavy(&self.clients.light, self.now);
-                connection.pace.restart_pause(Instant::now());
+                connection.share.note_heavy(&self.clients.light, self.now);
+                connection.share.restart_pause(Instant::now());
                 self.clients.slots.mark_ready(at);
                 break Ok(Taken::Later);
             }
@@ -386,7 +386,7 @@ impl Server {
     ) -> Taken {
         let follows_heavy = connection.pending.back().is_some_and(|it| it.is_heavy);
         if connection.has_to_wait(&asked)
-            || follows_heavy && connection.pace.competes(&self.clients.light, self.now)
+            || follows_heavy && connection.share.competes(&self.clients.light, self.now)
         {
             return Taken::Later;
         }
@@ -409,7 +409,7 @@ impl Server {
         connection.push_pending(asked);
         self.submit_backlog(connection, at);
         connection
-            .pace
+            .share
             .note_request(&mut self.clients.light, self.now);
         self.has_asked = true;
         Taken::Yes

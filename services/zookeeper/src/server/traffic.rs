@@ -39,9 +39,9 @@ impl Server {
             _ => connection.write()?,
         };
         if unsent >= connection.socket.unsent() + LONG_WRITE_BYTES
-            && connection.pace.is_heavy(self.now)
+            && connection.share.is_heavy(self.now)
         {
-            connection.pace.restart_pause(Instant::now());
+            connection.share.restart_pause(Instant::now());
         }
         connection.settle();
         let is_starved = connection.account.is_starved;
