@@ -1,7 +1,7 @@
 //! State that belongs to one thread at a time, and that no thread has to wait for (flat combining).
 //!
 //! A thread with work for the state leaves that in a queue or a flag, and requests a *pass*. If the
-//! state is free, the thread makes the pass itself. Otherwise it goes on, and the holder makes the
+//! state is free, the thread makes the pass itself. Otherwise it goes on, and the owner makes the
 //! pass when it releases the state.
 //!
 //! Invariant: a pass begins after each request, if every thread calls [`Combiner::take_due`] until
@@ -33,9 +33,9 @@ impl<T> Combiner<T> {
         self.is_due.swap(true, Ordering::AcqRel);
     }
 
-    /// Takes the state for a pass, if one is due and no other thread holds the state.
+    /// Takes the state for a pass, if one is due and no other thread owns the state.
     pub(crate) fn take_due(&self) -> Option<MutexGuard<'_, T>> {
-        // Either a requester gets the state, or its holder sees the request after the release.
+        // Either a requester gets the state, or its owner sees the request after the release.
         fence(Ordering::SeqCst);
         if !self.is_due.load(Ordering::Relaxed) {
             return None;
@@ -45,7 +45,7 @@ impl<T> Combiner<T> {
         Some(state)
     }
 
-    /// Takes the state, unless another thread holds it.
+    /// Takes the state, unless another thread owns it.
     pub(crate) fn try_take(&self) -> Option<MutexGuard<'_, T>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
@@ -69,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_to_a_busy_state_is_left_to_its_holder() {
+    fn a_request_to_a_busy_state_is_left_to_its_owner() {
         let combiner = Combiner::new(());
-        let held = combiner.wait_and_take();
+        let guard = combiner.wait_and_take();
         combiner.request();
         assert!(combiner.take_due().is_none());
-        drop(held);
+        drop(guard);
         assert!(combiner.take_due().is_some());
         assert!(combiner.take_due().is_none(), "one pass is enough");
     }

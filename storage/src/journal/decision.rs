@@ -1,11 +1,13 @@
-//! Decides which way a flush of a log takes: through the journal, or by the log's own files. It is
-//! a pure function; `gather.rs` collects the facts, and carries the decision out.
+//! Decides which way a flush of a log takes: through the journal, or by the log's own files.
+//! `decide` is a pure function; `gather.rs` collects the facts, and carries the decision out.
 //!
 //! Invariants:
 //! - The journal takes new files only while it is in use, and only from a log with the flag "needs
 //!   the journal".
 //! - A file of which the journal has entries is never flushed without it, because a replay would
 //!   bring back old bytes.
+//!
+//! The test `no_facts_break_the_invariants` tries all facts.
 
 /// The facts about a flush, its log and the journal.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,7 +21,7 @@ pub(super) struct Facts {
     pub(super) is_small: bool,
     /// The log's flushes are short on the whole, and direct writes are possible.
     pub(super) is_short: bool,
-    /// The flush completes a segment, while the journal still keeps an earlier one open.
+    /// The flush completes a segment, while the journal still keeps an earlier segment open.
     pub(super) seals_another: bool,
     /// The log's flag "needs the journal" is set.
     pub(super) has_flag: bool,
@@ -36,16 +38,16 @@ pub(super) enum Route {
     OwnWithFlag,
     /// All files are copied into a round, as far as that has room.
     Journal,
-    /// The files with entries are copied into a round, and the others are flushed beside it.
+    /// The files with entries are copied into a round, and the other files are flushed beside it.
     KnownFiles,
-    /// All files are flushed beside a round, which makes the journal forget them.
+    /// All files are flushed beside a round, which makes the journal forget their entries.
     Leave,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Decision {
     pub(super) route: Route,
-    /// The log has to earn its credit anew (`pace.rs`).
+    /// The log has to earn its credit anew (`credit.rs`).
     pub(super) resets_credit: bool,
 }
 

@@ -16,6 +16,9 @@
 //! - It is recorded as ended after all its entries are written back, and before the header says so.
 //! - The record only advances, so of two intact copies the later one counts. It is written in
 //!   place, which needs no free space.
+//!
+//! `journal/tests/copies.rs` checks the end of an epoch and the two copies, and the test
+//! `no_two_failures_while_a_journal_is_created_or_removed_prevent_a_start` the beginning.
 
 use std::io;
 

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal::{self, Epoch};
-use crate::journal::Core;
+use crate::journal::Inner;
 use crate::lock::Mutex;
 use crate::medium::{Dir, File, parallel};
 
@@ -27,12 +27,18 @@ use crate::medium::{Dir, File, parallel};
 #[derive(Default)]
 pub(super) struct Flags {
     /// Known once the journal is in use.
-    pub(super) epoch: OnceLock<Epoch>,
+    epoch: OnceLock<Epoch>,
     /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares the value
     /// of a [`Flag`].
     logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
-    /// The most logs that had flags at the same time. Threads of low priority read it.
+    /// The most logs that had flags at the same time. Threads of low priority read this.
     most_logs: AtomicUsize,
+}
+
+impl Flags {
+    pub(super) fn set_epoch(&self, epoch: Epoch) {
+        self.epoch.get_or_init(|| epoch);
+    }
 }
 
 /// The flag as the flusher of a log knows it.
@@ -44,7 +50,7 @@ impl Flag {
         Self(Arc::new(AtomicBool::new(is_set)))
     }
 
-    /// Call it with the journal's state held: a flag is cleared only by the holder.
+    /// Call this with the journal's state locked: a flag is cleared only under that lock.
     pub(super) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -57,9 +63,9 @@ impl Default for Flag {
     }
 }
 
-impl<D: Dir> Core<D> {
-    /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that
-    /// succeeds.
+impl<D: Dir> Inner<D> {
+    /// Writes the flag, for a flush that includes `meta`. The log starts no further flush unless
+    /// this flush succeeds.
     pub(super) fn set_flag(&self, flag: &Flag, meta: &D::File) -> io::Result<()> {
         let epoch = *self.flags.epoch.get().expect("the journal is in use");
         let mut logs = self.flags.logs.lock();
@@ -86,14 +92,14 @@ impl<D: Dir> Core<D> {
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        self.log_space.lock().remove(dir);
+        self.room.forget(dir);
         let folder = self.folder_of(&dir.join(META_NAME));
         let Some(is_set) = self.flags.logs.lock().get(&folder).cloned() else {
             return Ok(()); // The journal takes no flush without the flag.
         };
         self.release_all(dir)?;
         let gathered = self.gathered();
-        if !gathered.files_in(dir).is_empty() {
+        if !gathered.live.files_in(dir).is_empty() {
             return Ok(()); // The log has flushed again meanwhile.
         }
         is_set.store(false, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! The direct rounds in flight. The disk ends them in any order, and they leave in the order of the
-//! journal: a replay stops at the first round that is missing.
+//! The direct rounds in flight. The disk ends the writes in any order, but the rounds leave in the
+//! order of the journal: a replay stops at the first round that is missing.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -26,7 +26,7 @@ struct Flight<F> {
     state: FlightState,
     /// `None` on a medium without a clock.
     began: Option<Instant>,
-    /// No other round was in flight when this one began.
+    /// No other round was in flight when this round began.
     is_lone: bool,
 }
 
@@ -34,8 +34,12 @@ pub(super) struct Flights<F> {
     /// Oldest first.
     queue: VecDeque<Flight<F>>,
     /// The memory of rounds that were reported.
-    pub(super) spare: Vec<Round<F>>,
-    pub(super) overlap: Overlap,
+    spare: Vec<Round<F>>,
+    overlap: Overlap,
+    /// Direct writes are possible, as far as is known.
+    takes_direct: bool,
+    /// Writes have ended since the last attempt to begin a round.
+    has_ended_writes: bool,
 }
 
 impl<F> Flights<F> {
@@ -44,7 +48,30 @@ impl<F> Flights<F> {
             queue: VecDeque::with_capacity(MAX_ROUNDS),
             spare: Vec::with_capacity(MAX_ROUNDS),
             overlap: Overlap::default(),
+            takes_direct: false,
+            has_ended_writes: false,
         }
+    }
+
+    pub(super) fn takes_direct(&self) -> bool {
+        self.takes_direct
+    }
+
+    /// Returns the earlier value.
+    pub(super) fn set_takes_direct(&mut self, takes_direct: bool) -> bool {
+        std::mem::replace(&mut self.takes_direct, takes_direct)
+    }
+
+    pub(super) fn overlaps(&self) -> bool {
+        self.takes_direct && self.overlap.gains()
+    }
+
+    pub(super) fn spare(&mut self) -> &mut Vec<Round<F>> {
+        &mut self.spare
+    }
+
+    pub(super) fn take_has_ended_writes(&mut self) -> bool {
+        std::mem::take(&mut self.has_ended_writes)
     }
 
     pub(super) fn oldest(&self) -> Option<&Round<F>> {
@@ -57,7 +84,7 @@ impl<F> Flights<F> {
         self.queue.iter().filter(is_running).map(|it| it.slot)
     }
 
-    /// Whether rounds are in flight, and a further one may join them.
+    /// Whether rounds are in flight, and a further round may begin.
     pub(super) fn has_room(&self) -> bool {
         let is_sound = |flight: &Flight<F>| flight.state != FlightState::Incomplete;
         (1..MAX_ROUNDS).contains(&self.queue.len())
@@ -65,7 +92,7 @@ impl<F> Flights<F> {
             && self.queue.iter().all(is_sound)
     }
 
-    /// The slot for a round that begins now, if one may.
+    /// The slot for a round that begins now. `None` if no round may begin.
     pub(super) fn free_slot(&self, now: Option<Instant>) -> Option<usize> {
         if let Some(newest) = self.queue.back() {
             let is_early = |(now, began)| now < began + self.overlap.spacing();
@@ -98,6 +125,7 @@ impl<F> Flights<F> {
         let has_ended = matches!(flight.state, FlightState::Ended { .. });
         assert!(!has_ended, "the write in slot {slot} has ended twice");
         flight.state = state;
+        self.has_ended_writes = true;
         if let Some((began, now)) = flight.began.take().zip(now) {
             self.overlap.count(now - began, flight.is_lone);
         }
@@ -111,8 +139,8 @@ impl<F> Flights<F> {
         Some((self.queue.pop_front()?.round, is_direct))
     }
 
-    /// Slot and offset of the oldest round, if it has to be repeated. The page cache may write its
-    /// neighbours too, so that waits for all direct writes.
+    /// Slot and offset of the oldest round, if its write has to be repeated. The page cache may
+    /// write the neighbouring rounds too, so the repetition waits for all direct writes.
     pub(super) fn to_repeat(&self) -> Option<(usize, u64)> {
         let oldest = self.queue.front()?;
         let is_due = oldest.state == FlightState::Incomplete && self.running().next().is_none();

@@ -13,11 +13,11 @@
 //!
 //! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries
 //! are numbered in the order in which they are written; `first` is the number of the first one.
-//! Those below `live_from` are not needed any more. The `unreported` entries before `first` were
+//! Entries below `live_from` are not needed any more. The `unreported` entries before `first` were
 //! still in flight when the round was written. Before version 3 there were none.
 //!
-//! The salt is a random number that never leaves the journal. Entries hold the commands of clients,
-//! and without it a command could pass for a round.
+//! The salt is a random number that never leaves the journal. Entries have the commands of clients,
+//! and without the salt a command could pass for a round.
 
 use std::path::Path;
 

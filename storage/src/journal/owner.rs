@@ -1,39 +1,63 @@
-//! Who owns the journal's state (`gathered.rs`), and what a thread does that finds it taken.
+//! The lock of the journal's state (`gathered.rs`), and what a thread does that finds it taken. The
+//! *owner* is the thread that has the lock.
 //!
-//! While direct rounds run, the thread that appends is its only regular user. The journal's thread
-//! takes it between the steps of its own rounds, and others for a file that leaves the journal.
-//! These wait for it. The thread that appends never does (`combiner.rs`):
+//! While direct rounds run, only the thread that appends uses the state regularly. The journal's
+//! thread locks the state between the steps of its own rounds, and other threads do for a file that
+//! leaves the journal. Both wait for the lock. The thread that appends never does (`combiner.rs`):
 //!
-//! | it wants to | while another thread has the state |
+//! | the thread that appends wants to | while another thread owns the state |
 //! |---|---|
-//! | submit a round | the holder does that, or wakes the journal's thread |
-//! | report the end of a direct write | the holder does that |
-//! | add the flush of a log | the holder wakes the log, whose next poll tries again |
-//! | know whether a flush may overlap, or a journal exists | it reads a watermark |
+//! | submit a round | the owner submits the round, or wakes the journal's thread |
+//! | report the end of a direct write | the owner reports the end |
+//! | add the flush of a log | the owner wakes the log, whose next poll tries again |
+//! | know whether a flush may overlap, or a journal exists | a watermark has the answer |
 //!
-//! A thread that has waited for the state begins no direct write when it releases it. It may flush
-//! a file next, and the kernel posts the end of a write only once its submitter runs again.
+//! A thread that has waited for the lock begins no direct write when it unlocks. Such a thread may
+//! flush a file next, and the kernel posts the end of a write only once its submitter runs again.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, MutexGuard};
 
 use crate::combiner::Combiner;
-use crate::journal::Core;
-use crate::journal::gathered::{Gathered, Handed, Phase, Writing};
+use crate::journal::Inner;
+use crate::journal::gathered::{Gathered, Writing};
+use crate::journal::names::NameFilter;
 use crate::journal::round::Round;
-use crate::medium::Dir;
+use crate::medium::direct::WriteOutcome;
 use crate::medium::ticket::Ticket;
+use crate::medium::{Dir, File};
 
-/// The journal's state, and the ways to reach it without holding it.
+/// The work that a thread has left for the owner.
+pub(super) enum Handed {
+    /// The direct write in this slot has ended.
+    Written(usize, WriteOutcome),
+    /// The log with this ticket has a flush to add, and is to be woken.
+    Deferred(Arc<Ticket>),
+}
+
+/// The part of the state that receives the requests of other threads.
+pub(super) struct Requests {
+    handed: Receiver<Handed>,
+    /// The user of the logs submits rounds. Otherwise few logs do without the journal.
+    has_submitter: bool,
+}
+
+impl Requests {
+    pub(super) fn has_submitter(&self) -> bool {
+        self.has_submitter
+    }
+}
+
+/// The journal's state, and the ways to reach it without its lock.
 pub(super) struct SharedState<F> {
     gathered: Combiner<Gathered<F>>,
-    /// Used only while another thread holds the state. Only then can it allocate.
+    /// Used only while another thread owns the state, since a send may allocate.
     handed: Sender<Handed>,
     /// A round was submitted since the last pass.
     is_submitted: AtomicBool,
-    /// Watermarks, which each holder writes when it releases the state. A submission would change
+    /// Watermarks, which each owner writes when it unlocks the state. A submission would change
     /// something; the files exist or are being created; a flush may join the rounds below this
     /// number.
     needs_submit: AtomicBool,
@@ -41,21 +65,26 @@ pub(super) struct SharedState<F> {
     joinable_below: AtomicU64,
 }
 
-/// The journal's state, held by this thread. Dropping it does the work that others have left.
+/// The journal's state, owned by this thread. A drop does the work that other threads have left.
 pub(super) struct GatheredLock<'a, D: Dir> {
-    core: &'a Core<D>,
-    /// `None` only while it is being dropped.
-    held: Option<MutexGuard<'a, Gathered<D::File>>>,
-    /// It belongs to [`Core::make_due_passes`], which goes on by itself.
+    inner: &'a Inner<D>,
+    /// `None` only during the drop.
+    guard: Option<MutexGuard<'a, Gathered<D::File>>>,
+    /// The lock belongs to [`Inner::make_due_passes`], which goes on by itself.
     is_pass: bool,
-    /// This thread may begin a direct write for others.
+    /// This thread may begin a direct write for other threads.
     may_write: bool,
 }
 
-impl<F> SharedState<F> {
-    pub(super) fn new(gathered: Gathered<F>, handed: Sender<Handed>) -> Self {
+impl<F: File> SharedState<F> {
+    pub(super) fn new(names: Arc<NameFilter>) -> Self {
+        let (handed, received) = mpsc::channel();
+        let requests = Requests {
+            handed: received,
+            has_submitter: false,
+        };
         Self {
-            gathered: Combiner::new(gathered),
+            gathered: Combiner::new(Gathered::new(requests, names)),
             handed,
             is_submitted: AtomicBool::new(false),
             needs_submit: AtomicBool::new(true),
@@ -69,49 +98,55 @@ impl<F> SharedState<F> {
         self.has_files.load(Ordering::Relaxed)
     }
 
-    /// Whether the round with this number has begun, and another may join those in flight.
+    /// Whether the round with this number has begun, and another may join the rounds in flight.
     pub(super) fn may_join(&self, round: u64) -> bool {
         round < self.joinable_below.load(Ordering::Relaxed)
     }
 
     fn publish(&self, gathered: &Gathered<F>) {
-        let needs_submit = !gathered.has_submitter || !gathered.round.is_empty();
+        let needs_submit =
+            !gathered.requests.has_submitter || !gathered.sequence.round().is_empty();
         self.needs_submit.store(needs_submit, Ordering::Relaxed);
-        let has_files = matches!(gathered.phase, Phase::Creating | Phase::InUse);
+        let has_files = gathered.status.is_creating() || gathered.status.is_in_use();
         self.has_files.store(has_files, Ordering::Relaxed);
         let has_room = gathered.flights.has_room();
-        let below = if has_room { gathered.rounds_taken } else { 0 };
+        let below = if has_room {
+            gathered.sequence.taken()
+        } else {
+            0
+        };
         self.joinable_below.store(below, Ordering::Relaxed);
     }
 }
 
-impl<D: Dir> Core<D> {
+impl<D: Dir> Inner<D> {
     /// Waits for the state.
     #[track_caller]
     pub(super) fn gathered(&self) -> GatheredLock<'_, D> {
-        self.hold(self.state.gathered.wait_and_take(), false)
+        self.own(self.state.gathered.wait_and_take(), false)
     }
 
     /// Takes the state, unless another thread has it.
     pub(super) fn try_gathered(&self) -> Option<GatheredLock<'_, D>> {
-        Some(self.hold(self.state.gathered.try_take()?, true))
+        Some(self.own(self.state.gathered.try_take()?, true))
     }
 
-    fn hold<'a>(
+    fn own<'a>(
         &'a self,
-        mut held: MutexGuard<'a, Gathered<D::File>>,
+        mut guard: MutexGuard<'a, Gathered<D::File>>,
         may_write: bool,
     ) -> GatheredLock<'a, D> {
-        self.write_back.report(&mut held);
+        self.write_back.report(&mut guard);
         GatheredLock {
-            core: self,
-            held: Some(held),
+            inner: self,
+            guard: Some(guard),
             is_pass: false,
             may_write,
         }
     }
 
-    /// Begins a round with what the logs have asked for, at once or when those in flight let it.
+    /// Begins a round with what the logs have asked for, at once or when the rounds in flight
+    /// allow.
     pub(super) fn submit(&self) {
         self.submit_as(true);
     }
@@ -128,12 +163,13 @@ impl<D: Dir> Core<D> {
     /// Whether a direct write runs, or may begin without another call.
     pub(super) fn is_writing_directly(&self) -> bool {
         self.try_gathered().is_none_or(|gathered| {
-            let is_due = gathered.is_due || self.state.is_submitted.load(Ordering::Relaxed);
-            gathered.writing() == Writing::Direct || gathered.takes_direct && is_due
+            let is_due =
+                gathered.sequence.is_due() || self.state.is_submitted.load(Ordering::Relaxed);
+            gathered.writing() == Writing::Direct || gathered.flights.takes_direct() && is_due
         })
     }
 
-    /// Leaves something to the thread that holds the state.
+    /// Leaves work to the owner.
     pub(super) fn hand_over(&self, handed: Handed) {
         let sent = self.state.handed.send(handed);
         sent.expect("the state has the receiver");
@@ -157,11 +193,11 @@ impl<D: Dir> Core<D> {
     /// Does the work that was requested, until there is none or another thread has the state.
     fn make_due_passes(&self, may_write: bool) {
         let (mut reported, mut deferred) = (None, Vec::<Arc<Ticket>>::new());
-        while let Some(held) = self.state.gathered.take_due() {
-            let mut gathered = self.hold(held, may_write);
+        while let Some(guard) = self.state.gathered.take_due() {
+            let mut gathered = self.own(guard, may_write);
             gathered.is_pass = true;
-            gathered.flights.spare.extend(reported.take());
-            while let Ok(handed) = gathered.handed.try_recv() {
+            gathered.flights.spare().extend(reported.take());
+            while let Ok(handed) = gathered.requests.handed.try_recv() {
                 match handed {
                     Handed::Written(slot, outcome) => self.end_write(&mut gathered, slot, outcome),
                     Handed::Deferred(ticket) => deferred.push(ticket),
@@ -185,29 +221,31 @@ impl<D: Dir> Core<D> {
             return Some(round);
         }
         let (mut begins, mut wakes) = (false, false);
-        if std::mem::take(&mut gathered.has_ended_writes) {
-            let has_job = !gathered.to_close.is_empty() || gathered.writing() == Writing::ToRepeat;
+        if gathered.flights.take_has_ended_writes() {
+            let has_job = !gathered.live.files_to_close().is_empty()
+                || gathered.writing() == Writing::ToRepeat;
             begins = true;
-            wakes = gathered.wake_waiters() || has_job;
+            wakes = gathered.waiters.wake() || has_job;
         }
         if self.state.is_submitted.swap(false, Ordering::Relaxed) {
-            gathered.has_submitter = true;
-            if !gathered.round.is_empty() {
-                gathered.is_due = true;
+            gathered.requests.has_submitter = true;
+            if !gathered.sequence.round().is_empty() {
+                gathered.sequence.submit();
                 begins = true;
                 // The thread sees to the end of the direct write before its own round, in case no
                 // other thread reaps.
-                wakes |= gathered.writing() == Writing::Direct && !gathered.round.has_only_writes();
+                wakes |= gathered.writing() == Writing::Direct
+                    && !gathered.sequence.round().has_only_writes();
             }
         }
         if begins && gathered.may_write {
             self.begin_due(gathered, wakes);
         } else if begins {
             // Otherwise the end of the running write begins the round, or the next submission.
-            wakes |= gathered.is_due && gathered.writing() == Writing::Nothing;
+            wakes |= gathered.sequence.is_due() && gathered.writing() == Writing::Nothing;
             drop(gathered);
             if wakes {
-                self.wake_thread();
+                self.thread.wake();
             }
         }
         None
@@ -218,22 +256,22 @@ impl<D: Dir> Deref for GatheredLock<'_, D> {
     type Target = Gathered<D::File>;
 
     fn deref(&self) -> &Self::Target {
-        self.held.as_ref().expect("taken only by drop")
+        self.guard.as_ref().expect("taken only by drop")
     }
 }
 
 impl<D: Dir> DerefMut for GatheredLock<'_, D> {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.held.as_mut().expect("taken only by drop")
+        self.guard.as_mut().expect("taken only by drop")
     }
 }
 
 impl<D: Dir> Drop for GatheredLock<'_, D> {
     fn drop(&mut self) {
-        self.core.state.publish(self);
-        self.held = None;
+        self.inner.state.publish(self);
+        self.guard = None;
         if !self.is_pass && !std::thread::panicking() {
-            self.core.make_due_passes(self.may_write);
+            self.inner.make_due_passes(self.may_write);
         }
     }
 }

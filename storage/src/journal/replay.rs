@@ -299,8 +299,8 @@ impl OfLog {
         incarnation_in(root, &self.folder).is_ok_and(|found| found == self.incarnation)
     }
 
-    /// Locks the directory, unless it is that of the journal. Only a lock that is held is an error
-    /// of the whole replay.
+    /// Locks the directory, unless it is that of the journal. Only a lock that another user has
+    /// taken is an error of the whole replay.
     fn lock<D: Dir>(&self, root: &D) -> Result<io::Result<Option<D::Lock>>, StorageError> {
         if self.folder.is_empty() {
             return Ok(Ok(None));
@@ -378,7 +378,7 @@ fn needed_of_earlier<D: Dir>(
 }
 
 /// Whether the journal has entries of this file of any log that are not void, whatever the file
-/// holds.
+/// contains.
 #[cfg(test)]
 pub(super) fn has_entries<D: Dir>(root: &D, file: &str) -> bool {
     needed(root).is_ok_and(|(logs, _)| logs.iter().any(|log| log.patches.contains_key(file)))

@@ -1,8 +1,12 @@
 //! The journal is optional, so it is created only beyond the space that `docs/tuning.md` asks for
 //! the groups. Each decision measures the groups' files anew.
 
-use crate::journal::Core;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::journal::Inner;
 use crate::journal::format::NAMES;
+use crate::lock::Mutex;
 use crate::medium::{Dir, File};
 use crate::warnings::{Survived, warn};
 
@@ -10,12 +14,26 @@ use crate::warnings::{Survived, warn};
 /// Most of many groups stay far below their limits, and all are much slower without a journal.
 const AMPLE_FACTOR: u64 = 16;
 
-impl<D: Dir> Core<D> {
+/// The space that each open log may take, by the log's directory.
+#[derive(Default)]
+pub(super) struct Room(Mutex<BTreeMap<PathBuf, u64>>);
+
+impl Room {
+    pub(super) fn keep_free(&self, dir: PathBuf, log_bytes: u64) {
+        self.0.lock().insert(dir, log_bytes);
+    }
+
+    pub(super) fn forget(&self, dir: &Path) {
+        self.0.lock().remove(dir);
+    }
+}
+
+impl<D: Dir> Inner<D> {
     /// Whether the disk has room for the journal's files. Logs the reason if not.
     pub(super) fn has_room(&self, is_shared: bool) -> bool {
         let size = 2 * self.options.file_bytes;
         let free = self.root.free_bytes().unwrap_or(u64::MAX);
-        let (logs, mut needed) = (self.log_space.lock().clone(), size);
+        let (logs, mut needed) = (self.room.0.lock().clone(), size);
         if logs.is_empty() && !is_shared && D::BACKGROUND {
             needed *= AMPLE_FACTOR;
         } else if let Some(least) = logs.values().min()

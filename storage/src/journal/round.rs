@@ -59,8 +59,8 @@ struct Leaving {
 }
 
 impl<F: File> SeparateFlush<F> {
-    /// Those of one log keep their order: of two flushes of a file, the first one has to learn of a
-    /// failed write.
+    /// The flushes of one log keep their order: the first of two flushes of a file has to learn of
+    /// a failed write.
     fn run_in_order(flushes: &mut [Self]) {
         for flush in flushes {
             let sync = || match &flush.leaving {
@@ -73,8 +73,8 @@ impl<F: File> SeparateFlush<F> {
     }
 }
 
-/// The threads that flush files beside a round. They outlast it, so that under a steady load no
-/// round waits for the start of a thread.
+/// The threads that flush files beside a round. The threads outlast the round, so that under a
+/// steady load no round waits for the start of a thread.
 pub(super) struct FlushPool<F>(Pool<(OfLog<F>, Sender<OfLog<F>>)>);
 
 /// The separate flushes of one log.
@@ -89,7 +89,8 @@ impl<F: File> FlushPool<F> {
         Self(Pool::new("ringraft-io".into(), run))
     }
 
-    /// Makes the flushes, which are sorted by their logs. This thread takes those of the first log.
+    /// Makes the flushes, which are sorted by their logs. This thread takes the flushes of the
+    /// first log.
     fn run(&self, flushes: &mut Vec<SeparateFlush<F>>) {
         let (done, ended) = mpsc::channel();
         while let Some(last) = flushes.last()
@@ -120,9 +121,9 @@ pub(super) struct Round<F> {
     pub(super) live_from: u64,
     /// The entries before `first` that were in flight when the round began.
     pub(super) unreported: u32,
-    /// The `live_from` of the newest direct round that this one vouches for.
+    /// The `live_from` of the newest direct round that this round vouches for.
     pub(super) vouched_void: u64,
-    /// The file that it was written to, as an index, and its offset there.
+    /// The file that the round was written to, as an index, and its offset there.
     pub(super) file: usize,
     pub(super) offset: u64,
     tickets: Vec<(Arc<Ticket>, Option<FlushError>)>,
@@ -156,7 +157,7 @@ impl<F> Round<F> {
         }
     }
 
-    /// Whether it has entries, and needs nothing but its own write.
+    /// Whether the round has entries, and needs nothing but its own write.
     pub(super) fn has_only_writes(&self) -> bool {
         self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
     }
@@ -178,7 +179,7 @@ impl<F> Round<F> {
         format::put_entry(&mut self.bytes, kind, file, value, len)
     }
 
-    /// Adds the entry that makes a replay leave out those that this file has below this number.
+    /// Adds the entry that makes a replay leave out the entries of this file below this number.
     pub(super) fn forget(&mut self, name: &[u8], below: u64) {
         let at = self.put(Kind::Forget, (0, name), below, 0);
         let name = name.into();
@@ -277,7 +278,7 @@ impl<F: File> Round<F> {
     }
 
     /// Completes the flushes of the logs. `root` is the directory of the journal, for an error. The
-    /// caller holds the journal's state, which keeps the rounds in order.
+    /// caller has locked the journal's state, which keeps the rounds in order.
     pub(super) fn complete(
         &mut self,
         root: &impl Dir,

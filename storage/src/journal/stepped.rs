@@ -1,18 +1,19 @@
 //! A journal on a medium without threads. Callers take the steps of its thread (`thread.rs`), and
 //! of its write-back.
 //!
-//! After [`Journal::start`], the logs do that whenever they flush or poll. A [`SteppedJournal`]
-//! leaves it to its owner, such as a simulator. In both cases the thread takes no step while it
-//! would sleep, so a lost wake-up shows.
+//! After [`Journal::start`], the logs take the steps at each flush or poll. A [`SteppedJournal`]
+//! leaves the steps to its owner, such as a simulator. In both cases the thread takes no step while
+//! it would sleep, so a lost wake-up shows.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::journal::gathered::{Waiter, Writing};
+use crate::journal::gathered::Writing;
 use crate::journal::thread::{IDLE_TIMEOUT, Next, Progress};
-use crate::journal::{Core, Journal, JournalOptions};
+use crate::journal::waiters::Waiter;
+use crate::journal::{Inner, Journal, JournalOptions};
 use crate::lock::Mutex;
 use crate::medium::Dir;
 
@@ -33,9 +34,9 @@ pub enum ThreadWaits {
 /// Takes the place of the threads.
 pub(super) struct Stepper<F> {
     /// The owner of the journal takes the steps, and not its logs.
-    pub(super) has_owner: bool,
+    has_owner: bool,
     /// A write-back was asked for, and has not ended.
-    pub(super) writes_back: AtomicBool,
+    writes_back: AtomicBool,
     thread: Mutex<(Progress<F>, Next)>,
 }
 
@@ -46,6 +47,14 @@ impl<F> Stepper<F> {
             writes_back: AtomicBool::new(false),
             thread: Mutex::new((Progress::new(), Next::Step)),
         }
+    }
+
+    pub(super) fn has_owner(&self) -> bool {
+        self.has_owner
+    }
+
+    pub(super) fn announce_write_back(&self) {
+        self.writes_back.store(true, Ordering::Relaxed);
     }
 }
 
@@ -74,7 +83,7 @@ impl<D: Dir> SteppedJournal<D> {
         &self.0
     }
 
-    fn core(&self) -> &Arc<Core<D>> {
+    fn inner(&self) -> &Arc<Inner<D>> {
         &self.0.0
     }
 
@@ -90,61 +99,61 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Whether a direct write is in flight.
     pub fn is_writing_directly(&self) -> bool {
-        self.core().gathered().writing() == Writing::Direct
+        self.inner().gathered().writing() == Writing::Direct
     }
 
     /// A bit for each slot with a running direct write.
     pub fn direct_writes(&self) -> u8 {
-        let gathered = self.core().gathered();
+        let gathered = self.inner().gathered();
         gathered.flights.running().map(|slot| 1 << slot).sum()
     }
 
     /// Ends the direct write in this slot, and reports that as [`Env::reap`](crate::Env::reap)
     /// does.
     pub fn end_direct_write(&self, slot: usize) {
-        self.core().direct[slot].poll(true);
+        self.inner().direct[slot].poll(true);
     }
 
     /// As [`Env::reap`](crate::Env::reap), on a medium that knows when its writes end.
     pub fn reap(&self) {
-        self.core().poll_direct(false);
+        self.inner().poll_direct(false);
     }
 
     /// Returns the event that the thread waits for.
     pub fn thread_waits(&self) -> ThreadWaits {
-        self.core().thread_waits()
+        self.inner().thread_waits()
     }
 
     /// Ends the wait of the thread, unless that is [`ThreadWaits::WakeUp`], and takes one step.
     pub fn step_thread(&self) {
-        self.core().step_thread();
+        self.inner().step_thread();
     }
 
     /// Whether [`SteppedJournal::step_write_back`] has something to do.
     pub fn is_writing_back(&self) -> bool {
-        self.core().stepper.writes_back.load(Ordering::Relaxed)
+        self.inner().stepper.writes_back.load(Ordering::Relaxed)
     }
 
     /// Takes one step of the write-back that the background thread would make.
     pub fn step_write_back(&self) {
-        let core = self.core();
-        let goes_on = core.step_write_back();
-        core.stepper.writes_back.store(goes_on, Ordering::Relaxed);
+        let inner = self.inner();
+        let goes_on = inner.step_write_back();
+        inner.stepper.writes_back.store(goes_on, Ordering::Relaxed);
     }
 
     /// Whether a replay would find nothing to do.
     pub fn is_settled(&self) -> bool {
-        self.core().gathered().is_settled()
+        self.inner().gathered().live.is_settled()
     }
 }
 
-impl<D: Dir> Core<D> {
+impl<D: Dir> Inner<D> {
     fn thread_waits(&self) -> ThreadWaits {
         match &*self.stepper.thread.lock() {
             (progress, _) if progress.flushes() => ThreadWaits::Disk,
             (_, Next::Reap) => ThreadWaits::Disk,
-            (_, Next::Sleep { wakes }) if *wakes == self.wakes() => ThreadWaits::WakeUp,
-            (_, Next::SleepUntilIdle { wakes, .. }) if *wakes == self.wakes() => {
+            (_, Next::Sleep { wakes }) if *wakes == self.thread.wakes() => ThreadWaits::WakeUp,
+            (_, Next::SleepUntilIdle { wakes, .. }) if *wakes == self.thread.wakes() => {
                 ThreadWaits::Timeout(IDLE_TIMEOUT)
             }
             _ => ThreadWaits::Processor,
@@ -162,14 +171,16 @@ impl<D: Dir> Core<D> {
         let (progress, action) = &mut *self.stepper.thread.lock();
         match *action {
             Next::Reap => self.poll_direct(true),
-            Next::Sleep { wakes } if wakes == self.wakes() => return,
-            Next::SleepUntilIdle { wakes, next } if wakes == self.wakes() => self.on_timeout(next),
+            Next::Sleep { wakes } if wakes == self.thread.wakes() => return,
+            Next::SleepUntilIdle { wakes, next } if wakes == self.thread.wakes() => {
+                self.on_timeout(next)
+            }
             _ => {}
         }
         *action = match self.step(progress) {
             // Without a thread to join, later rounds can still be written.
             Next::End => Next::Sleep {
-                wakes: self.wakes(),
+                wakes: self.thread.wakes(),
             },
             action => action,
         };

@@ -12,7 +12,6 @@ mod short;
 use std::time::Duration;
 
 use super::format::{NAMES, ROUND_LEN};
-use super::gathered::Phase;
 use super::*;
 use crate::medium::memory::{Fault, Loss};
 use crate::medium::{FlushOptions, Flusher};
@@ -51,9 +50,9 @@ pub(crate) fn on_memory(dir: &Journaled<Memory>) -> &Memory {
 }
 
 /// Takes the steps of an idle journal: a write-back, a round that says so, and one that vouches.
-fn settle(core: &Arc<Core<Memory>>) {
-    (0..2).for_each(|_| core.settle());
-    (0..2).for_each(|_| core.turn(true));
+fn settle(inner: &Arc<Inner<Memory>>) {
+    (0..2).for_each(|_| inner.settle());
+    (0..2).for_each(|_| inner.turn(true));
 }
 
 /// Three logs with one journal, and what they have acknowledged.
@@ -315,7 +314,7 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
         }
         memory.fail_next_flush(SEGMENT).expect("it is there");
         assert_eq!(flush(bad).is_ok(), way == "by the journal", "{way}");
-        // More rounds than both files hold.
+        // More rounds than fit into both files.
         for round in 0..200 {
             let outcome = others[round % 2].commit(1, 8);
             outcome.unwrap_or_else(|error| panic!("flushed {way}, round {round}: {error}"));
@@ -339,15 +338,18 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
     ];
     for (way, is_written_back, leave) in ways {
         let (memory, mut groups) = journaled();
-        let core = groups[0].log.dir.journal().0.clone();
+        let inner = groups[0].log.dir.journal().0.clone();
         if is_written_back {
-            core.settle();
+            inner.settle();
         }
-        let below = core.gathered().next + 100;
+        let below = inner.gathered().sequence.next() + 100;
         let mut listed = Vec::new();
-        core.gathered().list_write_back(below, &mut listed);
+        inner.gathered().live.list_write_back(below, &mut listed);
         leave(&mut groups).expect("flushed");
-        assert!(!core.gathered().has(SEGMENT.as_bytes()), "{way}");
+        assert!(
+            inner.gathered().live.get(SEGMENT.as_bytes()).is_none(),
+            "{way}"
+        );
         memory.fail_next_flush(SEGMENT).expect("it is there");
         listed.iter().for_each(|live| drop(live.write_back(below)));
         let flushed = memory.open(SEGMENT).expect("it is there").sync();
@@ -534,10 +536,10 @@ fn a_journal_with_a_truncated_file_is_refused() {
 #[test]
 fn a_damaged_round_without_entries_does_not_hide_the_next_one() {
     let (memory, mut groups) = journaled();
-    let core = &groups[0].log.dir.journal().0;
+    let inner = &groups[0].log.dir.journal().0;
     // The thread confirms its round by a round without entries.
-    core.gathered().takes_direct = false;
-    settle(core);
+    inner.gathered().flights.set_takes_direct(false);
+    settle(inner);
     groups[0].commit(1, 8).expect("durable");
     let left = memory.power_cut(Loss::All);
     let damage_last_but_one = |bytes: &mut [u8]| {
@@ -605,9 +607,9 @@ fn an_idle_journal_settles_however_full_it_is() {
         for _ in 0..rounds {
             groups[0].commit(1, 8).expect("durable");
         }
-        let core = &groups[0].log.dir.journal().0;
-        settle(core);
-        assert!(core.gathered().is_settled(), "after {rounds} flushes");
+        let inner = &groups[0].log.dir.journal().0;
+        settle(inner);
+        assert!(inner.gathered().live.is_settled(), "after {rounds} flushes");
         groups[0].commit(1, 8).expect("durable");
         judge(&groups, &memory.power_cut(Loss::All), "used again");
     }
@@ -631,8 +633,8 @@ fn rounds_are_written_at_the_priority_of_the_host() {
         files: &[],
         ticket: &ticket,
     };
-    let (core, mut pace) = (&journal.0, pace::Pace::default());
-    while core.gather(core.gathered(), &flush, &mut pace) != decision::Route::Journal {
+    let (inner, mut history) = (&journal.0, gather::History::default());
+    while inner.gather(inner.gathered(), &flush, &mut history) != decision::Route::Journal {
         std::thread::yield_now();
     }
     journal.submit();
@@ -664,14 +666,14 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
 /// bytes away.
 #[test]
 fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
-    type Leave = fn(&Arc<Core<Memory>>, &mut [Group]);
+    type Leave = fn(&Arc<Inner<Memory>>, &mut [Group]);
     let ways: [(&str, Leave); 3] = [
-        ("when idle", |core, _| settle(core)),
+        ("when idle", |inner, _| settle(inner)),
         ("by its own flush", |_, groups| {
             groups[0].log.dir.leave_journal().expect("flushed");
         }),
-        ("by a round of another log", |core, groups| {
-            core.settle();
+        ("by a round of another log", |inner, groups| {
+            inner.settle();
             groups[1].commit(1, 8).expect("durable");
         }),
     ];
@@ -683,9 +685,9 @@ fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
         let memory = Memory::new(1);
         let mut groups = open_all(&memory).expect("new directories");
         (1..=4).for_each(|term| vote(&mut groups[0], term));
-        let core = groups[0].log.dir.journal().0.clone();
-        leave(&core, &mut groups);
-        core.gathered().leave();
+        let inner = groups[0].log.dir.journal().0.clone();
+        leave(&inner, &mut groups);
+        inner.gathered().status.leave();
         vote(&mut groups[0], 5);
         for at in (0..64 << 10).step_by(4096) {
             let left = memory.power_cut(Loss::All);
@@ -743,7 +745,7 @@ fn a_replay_copes_with_an_unreadable_page_in_a_large_folio() {
 fn errors_that_the_journal_survives_are_logged() {
     let memory = Memory::new(1);
     let journal = Journal::start(memory.clone(), SMALL).expect("it needs no thread");
-    journal.0.gathered().phase = Phase::Creating;
+    assert!(journal.0.gathered().status.should_create());
     memory.fail_at(memory.steps(), Fault::Io);
     journal.0.create();
     warnings::assert_warned_once("journal not created", NAMES[0]);
@@ -759,9 +761,9 @@ fn errors_that_the_journal_survives_are_logged() {
     warnings::assert_warned_once("journal entries set aside", SEGMENT);
 
     memory.fail_next_flush(SEGMENT).expect("there");
-    let core = &groups[0].log.dir.journal().0;
-    let next = core.gathered().next;
-    core.write_back_soon(next);
+    let inner = &groups[0].log.dir.journal().0;
+    let next = inner.gathered().sequence.next();
+    inner.write_back_soon(next);
     warnings::assert_warned_once("journal write-back failed", SEGMENT);
 }
 
@@ -772,12 +774,11 @@ fn background_work_does_without_the_lock_of_the_flushes() {
     for _ in 0..4 {
         groups[0].commit(1, 300).expect("committed");
     }
-    let core = groups[0].log.dir.journal().0.clone();
-    let mut gathered = core.gathered();
-    let next = gathered.next;
-    gathered.write_back_due = next;
-    assert!(core.write_back.list_due(&mut gathered));
-    let (snapshots, own) = (groups[0].log.snapshots(), core.clone());
+    let inner = groups[0].log.dir.journal().0.clone();
+    let mut gathered = inner.gathered();
+    let next = gathered.sequence.next();
+    assert!(inner.write_back.ask(&mut gathered, next));
+    let (snapshots, own) = (groups[0].log.snapshots(), inner.clone());
     let (done, is_done) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         own.write_back_listed();
@@ -790,5 +791,5 @@ fn background_work_does_without_the_lock_of_the_flushes() {
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(60)), Ok(true));
     drop(gathered);
-    assert_eq!(core.gathered().written_back, next);
+    assert_eq!(inner.gathered().live.written_back(), next);
 }

@@ -1,42 +1,75 @@
 //! Write-back: flushes the files of which the journal has entries, so that the entries become void.
 //!
-//! The thread that asks for a write-back lists the files. The background thread flushes them, and
-//! reports through atomics. It has a low priority, so it never takes the journal's state,
+//! The thread that asks for a write-back lists the files. The background thread flushes the files,
+//! and reports through atomics. With its low priority, it must never lock the journal's state,
 //! which every flush of a log needs. A round that has run out of room does the rest itself.
 //!
 //! The files of several logs are flushed in parallel, in batches. A batch counts only when all of
 //! its flushes have succeeded.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::journal::Core;
 use crate::journal::format::NAMES;
-use crate::journal::gathered::{Gathered, Live};
+use crate::journal::gathered::Gathered;
+use crate::journal::live_files::Live;
 use crate::journal::writer::Writer;
+use crate::journal::{Inner, JournalOptions};
 use crate::lock::Mutex;
 use crate::medium::budget::Throttle;
+use crate::medium::worker::Work;
 use crate::medium::{Dir, File, parallel};
 use crate::warnings::{Survived, warn};
 
 /// A write-back makes pauses only while at most this part of the journal's file in use is filled.
-/// Rounds wait for it from three quarters on.
+/// Rounds wait for the write-back from three quarters on.
 const UNHURRIED_PART: u64 = 8;
 
 /// A batch in the background takes no further file once it has so many bytes to write. The rounds
-/// wait behind them at the disk.
+/// wait behind the batch at the disk.
 const BATCH_BYTES: u64 = 1 << 20;
 
 pub(super) struct WriteBack<F> {
-    /// Held while a batch is flushed, so the logs only try to lock it.
+    /// Locked while a batch is flushed, so the logs only try the lock.
     listed: Mutex<Listed<F>>,
     /// The files have everything from the entries below this number, durably.
     done_below: AtomicU64,
     has_failed: AtomicBool,
     is_urgent: AtomicBool,
+    /// The job for the background thread. A panic leaves none of its state half changed.
+    work: AssertUnwindSafe<Work>,
 }
 
-/// The files that the running write-back has still to flush, last one first.
+/// The write-back that has not begun yet.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// The files with entries below this number have yet to be listed.
+    due_below: u64,
+    /// The share of the short flushes since the last write-back.
+    bytes: u64,
+}
+
+impl Backlog {
+    /// Counts a short flush with entries below `next`. Returns whether a write-back becomes due.
+    pub(super) fn count(
+        &mut self,
+        bytes: u64,
+        seals: bool,
+        next: u64,
+        options: &JournalOptions,
+    ) -> bool {
+        self.bytes += options.write_back_share(bytes);
+        let is_due = seals || self.bytes >= options.write_back_bytes();
+        if is_due {
+            self.bytes = 0;
+            self.due_below = next;
+        }
+        is_due
+    }
+}
+
+/// The files that the running write-back has still to flush, in reverse order.
 struct Listed<F> {
     files: Vec<Live<F>>,
     /// The write-back covers the entries below this number.
@@ -44,8 +77,9 @@ struct Listed<F> {
 }
 
 impl<F: File> WriteBack<F> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(work: Work) -> Self {
         Self {
+            work: AssertUnwindSafe(work),
             listed: Mutex::new(Listed {
                 files: Vec::new(),
                 below: 0,
@@ -58,34 +92,36 @@ impl<F: File> WriteBack<F> {
 
     /// Copies the outcome of the write-backs so far.
     pub(super) fn report(&self, gathered: &mut Gathered<F>) {
-        gathered.written_back = self.done_below.load(Ordering::Acquire);
+        let done_below = self.done_below.load(Ordering::Acquire);
+        gathered.live.set_written_back(done_below);
         if self.has_failed.load(Ordering::Acquire) {
-            gathered.leave();
+            gathered.status.leave();
         }
     }
 
-    /// Makes a write-back of the entries below this number due. The caller announces it.
-    pub(super) fn ask(&self, gathered: &mut Gathered<F>, below: u64) {
-        gathered.write_back_due = below.max(gathered.write_back_due);
-        self.list_due(gathered);
+    /// Makes a write-back of the entries below this number due, and calls `list_due`.
+    pub(super) fn ask(&self, gathered: &mut Gathered<F>, below: u64) -> bool {
+        gathered.backlog.due_below = below.max(gathered.backlog.due_below);
+        self.list_due(gathered)
     }
 
-    /// Lists the files of the write-back that is due. `false`: none is, or the last one still runs.
+    /// Lists the files of the write-back that is due. `false`: none is due, or the last write-back
+    /// still runs.
     pub(super) fn list_due(&self, gathered: &mut Gathered<F>) -> bool {
-        if gathered.write_back_due <= gathered.written_back {
+        if gathered.backlog.due_below <= gathered.live.written_back() {
             return false;
         }
         let Some(mut listed) = self.listed.try_lock().ok().filter(|it| it.files.is_empty()) else {
             return false;
         };
-        let below = std::mem::take(&mut gathered.write_back_due);
+        let below = std::mem::take(&mut gathered.backlog.due_below);
         self.list(&mut listed, gathered, below);
         true
     }
 
     fn list(&self, listed: &mut Listed<F>, gathered: &mut Gathered<F>, below: u64) {
         listed.below = below;
-        gathered.list_write_back(below, &mut listed.files);
+        gathered.live.list_write_back(below, &mut listed.files);
         listed.files.reverse();
         self.end_if_flushed(listed);
     }
@@ -97,20 +133,20 @@ impl<F: File> WriteBack<F> {
     }
 }
 
-impl<D: Dir> Core<D> {
+impl<D: Dir> Inner<D> {
     /// Has the files with entries below this number flushed in the background. If a write-back
-    /// runs, a later flush begins this one. An error is kept for the log, and for the round that
-    /// needs the file.
+    /// runs, a later flush begins the new write-back. An error is kept for the log, and for the
+    /// round that needs the file.
     pub(super) fn write_back_soon(&self, below: u64) {
         self.write_back.ask(&mut self.gathered(), below);
         self.announce_write_back();
     }
 
     pub(super) fn announce_write_back(&self) {
-        if !D::BACKGROUND && self.stepper.has_owner {
-            self.stepper.writes_back.store(true, Ordering::Relaxed);
+        if !D::BACKGROUND && self.stepper.has_owner() {
+            self.stepper.announce_write_back();
         } else {
-            self.root.in_background(&self.write_back_work);
+            self.root.in_background(&self.write_back.work);
         }
     }
 
@@ -138,11 +174,11 @@ impl<D: Dir> Core<D> {
         self.flush_batch(listed, BATCH_BYTES).is_ok() && !listed.files.is_empty()
     }
 
-    /// Flushes the files with entries below this number on this thread, after those that are
-    /// listed.
+    /// Flushes the files with entries below this number on this thread, after the listed
+    /// files.
     pub(super) fn write_back(&self, wanted: u64) -> io::Result<()> {
         let is_done = || self.write_back.done_below.load(Ordering::Acquire) >= wanted;
-        // Checked before the lock too, which a write-back of later entries may hold.
+        // Checked before the lock too, which a write-back of later entries may have.
         while !is_done() {
             let listed = &mut *self.write_back.listed.lock();
             if is_done() {

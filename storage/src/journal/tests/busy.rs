@@ -1,5 +1,5 @@
-//! Tests of a thread that appends while another one holds the journal's state. The test holds it
-//! itself, so a call that waited for it would never return.
+//! Tests of a thread that appends while another thread owns the journal's state. The test locks the
+//! state itself, so a call that waited for it would never return.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -43,13 +43,13 @@ impl Host {
         let mut host = Self::new();
         while host.group.log.direct_flushes() == 0 {
             host.group.commit(1, 8).expect("durable");
-            host.core().run_until_asleep();
+            host.inner().run_until_asleep();
         }
         host.take_wakes();
         host
     }
 
-    fn core(&self) -> Arc<Core<Memory>> {
+    fn inner(&self) -> Arc<Inner<Memory>> {
         self.journal.journal().0.clone()
     }
 
@@ -75,29 +75,29 @@ impl Host {
 }
 
 #[test]
-fn a_holder_that_may_block_next_leaves_a_submitted_round_to_the_thread() {
+fn an_owner_that_may_block_next_leaves_a_submitted_round_to_the_thread() {
     let mut host = Host::journaled();
     assert!(host.begin());
-    let core = host.core();
-    let held = core.gathered();
+    let inner = host.inner();
+    let guard = inner.gathered();
     host.journal.submit();
-    drop(held);
+    drop(guard);
     assert_eq!(host.journal.direct_writes(), 0);
-    assert!(core.is_writing_directly(), "a caller has to go on reaping");
-    core.run_until_asleep();
+    assert!(inner.is_writing_directly(), "a caller has to go on reaping");
+    inner.run_until_asleep();
     assert_eq!(host.journal.direct_writes(), 1);
 }
 
 #[test]
-fn a_round_that_such_a_holder_has_left_begins_when_the_running_write_ends() {
+fn a_round_that_such_an_owner_has_left_begins_when_the_running_write_ends() {
     let mut host = Host::journaled();
     assert!(host.begin());
     host.journal.submit();
     assert!(host.begin());
-    let core = host.core();
-    let held = core.gathered();
+    let inner = host.inner();
+    let guard = inner.gathered();
     host.journal.submit();
-    drop(held);
+    drop(guard);
     assert_eq!(host.journal.direct_writes(), 1);
     host.journal.end_direct_write(0);
     assert_eq!(host.poll(), FlushState::Done);
@@ -108,38 +108,38 @@ fn a_round_that_such_a_holder_has_left_begins_when_the_running_write_ends() {
 fn a_thread_that_waits_without_reaping_begins_no_direct_write() {
     let mut host = Host::journaled();
     assert!(host.begin());
-    host.core().wait(|| true, false);
+    host.inner().wait(|| true, false);
     assert_eq!(host.journal.direct_writes(), 0);
-    host.core().run_until_asleep();
+    host.inner().run_until_asleep();
     assert_eq!(host.journal.direct_writes(), 1);
 }
 
 #[test]
-fn a_holder_that_appends_begins_a_round_that_was_submitted_meanwhile() {
+fn an_owner_that_appends_begins_a_round_that_was_submitted_meanwhile() {
     let mut host = Host::journaled();
     assert!(host.begin());
-    let core = host.core();
-    let held = core.try_gathered().expect("it is free");
+    let inner = host.inner();
+    let guard = inner.try_gathered().expect("it is free");
     host.journal.submit();
-    assert!(core.is_writing_directly(), "a caller has to go on reaping");
-    assert_eq!(held.writing(), Writing::Nothing);
-    drop(held);
+    assert!(inner.is_writing_directly(), "a caller has to go on reaping");
+    assert_eq!(guard.writing(), Writing::Nothing);
+    drop(guard);
     assert_eq!(host.journal.direct_writes(), 1);
 }
 
 #[test]
-fn the_holder_reports_writes_that_have_ended_meanwhile() {
+fn the_owner_reports_writes_that_have_ended_meanwhile() {
     let mut host = Host::journaled();
     for _ in 0..2 {
         assert!(host.begin());
         host.journal.submit();
     }
-    let core = host.core();
-    let held = core.gathered();
+    let inner = host.inner();
+    let guard = inner.gathered();
     host.journal.end_direct_write(1);
     host.journal.end_direct_write(0);
     assert_eq!((host.take_wakes(), host.poll()), (0, FlushState::Running));
-    drop(held);
+    drop(guard);
     assert_eq!(host.take_wakes(), 2);
     assert_eq!([host.poll(), host.poll()], [FlushState::Done; 2]);
     assert_eq!(host.group.log.durable(), host.group.log.last());
@@ -150,14 +150,14 @@ fn a_deferred_flush_begins_with_the_poll_after_its_wake_up() {
     let mut host = Host::journaled();
     assert!(host.begin());
     host.journal.submit();
-    let core = host.core();
-    let held = core.gathered();
+    let inner = host.inner();
+    let guard = inner.gathered();
     assert!(host.begin());
     let deferred = host.group.log.last();
     assert!(!host.begin(), "no flush overtakes it");
     assert_eq!([host.poll(), host.poll()], [FlushState::Running; 2]);
     assert_eq!(host.take_wakes(), 0);
-    drop(held);
+    drop(guard);
     assert_eq!(host.take_wakes(), 1);
     assert_eq!(host.poll(), FlushState::Running);
     assert_eq!(host.journal.direct_writes(), 0b11, "without a submission");
@@ -176,24 +176,24 @@ fn a_deferred_flush_begins_with_the_poll_after_its_wake_up() {
 #[test]
 fn a_log_that_waits_begins_its_deferred_flush() {
     for mut host in [Host::new(), Host::journaled()] {
-        let core = host.core();
-        let held = core.gathered();
+        let inner = host.inner();
+        let guard = inner.gathered();
         assert!(host.begin());
-        drop(held);
+        drop(guard);
         host.group.wait().expect("durable");
         assert_eq!(host.poll(), FlushState::Idle);
         assert_eq!(host.group.log.durable(), host.group.log.last());
-        assert_eq!(core.flushing.load(Ordering::Relaxed), 0);
+        assert_eq!(inner.flushers.running(), 0);
     }
 }
 
 #[test]
 fn a_deferred_flush_leaves_the_flag_to_the_next_one() {
     let mut host = Host::new();
-    let core = host.core();
-    while !core.gathered().is_in_use() {
+    let inner = host.inner();
+    while !inner.gathered().status.is_in_use() {
         host.group.commit(1, 8).expect("durable");
-        core.run_until_asleep();
+        inner.run_until_asleep();
     }
     let meta = |host: &Host| {
         let file = host.memory.open("group-1/meta").expect("it exists");
@@ -201,9 +201,9 @@ fn a_deferred_flush_leaves_the_flag_to_the_next_one() {
         file.read_at(0, &mut bytes).expect("read");
         bytes
     };
-    let held = core.gathered();
+    let guard = inner.gathered();
     assert!(host.begin());
-    drop(held);
+    drop(guard);
     let before = meta(&host);
     while host.poll() != FlushState::Done {}
     assert!(meta(&host) == before, "a poll has written the meta file");

@@ -88,8 +88,8 @@ fn a_log_is_complete_or_misses_its_journal_wherever_the_power_fails() {
 fn a_replay_clears_a_flag_only_when_its_log_is_complete() {
     let (memory, mut groups) = journaled();
     // The second and third log keep their flags, and have no entries.
-    let core = groups[0].log.dir.journal().0.clone();
-    (0..2).for_each(|_| core.settle());
+    let inner = groups[0].log.dir.journal().0.clone();
+    (0..2).for_each(|_| inner.settle());
     groups[0].commit(1, 900).expect("durable");
     for step in 0.. {
         let left = memory.power_cut(Loss::All);

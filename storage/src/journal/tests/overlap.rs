@@ -34,7 +34,7 @@ impl Host {
         }
     }
 
-    fn core(&self) -> &Arc<Core<Memory>> {
+    fn inner(&self) -> &Arc<Inner<Memory>> {
         &self.journal.journal().0
     }
 
@@ -76,7 +76,7 @@ impl Host {
 
     /// The offset of the oldest round in flight.
     fn offset(&self) -> usize {
-        self.core()
+        self.inner()
             .gathered()
             .flights
             .oldest()
@@ -114,7 +114,7 @@ fn rounds_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() 
     let mut host = Host::new();
     for step in 0..250 {
         let random = host.memory.random() as usize;
-        let running: Vec<_> = host.core().gathered().flights.running().collect();
+        let running: Vec<_> = host.inner().gathered().flights.running().collect();
         if running.is_empty() || random.is_multiple_of(2) {
             host.begin(random % 3);
         } else {
@@ -124,7 +124,7 @@ fn rounds_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() 
         host.journal.step_thread();
         host.survives_power_cuts(step);
     }
-    let rounds = host.core().gathered().rounds_taken;
+    let rounds = host.inner().gathered().sequence.taken();
     assert!(rounds > 2 * 29, "{rounds} rounds do not fill both files");
 }
 
@@ -149,10 +149,10 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
         if step % 16 != 15 {
             continue;
         }
-        let live_from = host.core().gathered().next;
-        host.core().write_back(live_from).expect("flushed");
+        let live_from = host.inner().gathered().sequence.next();
+        host.inner().write_back(live_from).expect("flushed");
         (0..3).for_each(|at| host.groups[at].commit(1, 600).expect("durable"));
-        let next = host.core().gathered().next;
+        let next = host.inner().gathered().sequence.next();
         let Ok(format::State::InUse { salt, .. }) = replay::state(&host.memory) else {
             panic!("the journal is in use");
         };
@@ -186,17 +186,29 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
 #[test]
 fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed() {
     let mut host = Host::new();
-    let next = host.core().gathered().next;
-    host.core().write_back(next).expect("flushed");
+    let next = host.inner().gathered().sequence.next();
+    host.inner().write_back(next).expect("flushed");
     assert!(host.begin(1) && host.begin(1));
     let offset = host.offset();
     assert_eq!(host.end(0) + host.end(1), 2);
     let has_entries = verify(&host.damaged(offset)).expect("it passes for a torn end");
     assert!(!has_entries, "the second round declares them void too");
-    assert!(host.core().gathered().has(SEGMENT.as_bytes()));
+    assert!(
+        host.inner()
+            .gathered()
+            .live
+            .get(SEGMENT.as_bytes())
+            .is_some()
+    );
     assert!(host.begin(1) && host.end(0) == 1);
     assert_refused(&host.damaged(offset), NAMES[0]);
-    assert!(!host.core().gathered().has(SEGMENT.as_bytes()));
+    assert!(
+        host.inner()
+            .gathered()
+            .live
+            .get(SEGMENT.as_bytes())
+            .is_none()
+    );
 }
 
 #[test]
@@ -219,7 +231,7 @@ fn incomplete_rounds_are_repeated_in_order_when_all_have_ended() {
         assert!(host.begin(0) && host.begin(0));
     }
     for slot in [2, 0, 3, 1] {
-        host.core().run_until_asleep();
+        host.inner().run_until_asleep();
         assert_eq!(host.end(slot), 0);
         assert!(!host.begin(0));
     }
@@ -248,9 +260,9 @@ fn votes_and_truncations_wait_for_the_flushes_before_them() {
 #[test]
 fn records_do_not_wait_for_the_round_of_an_idle_journal() {
     let mut host = Host::new();
-    let next = host.core().gathered().next;
-    host.core().write_back(next).expect("flushed");
-    host.core().settle();
+    let next = host.inner().gathered().sequence.next();
+    host.inner().write_back(next).expect("flushed");
+    host.inner().settle();
     assert!(host.begin(0));
     assert_eq!(host.journal.direct_writes(), 0b11);
 }

@@ -52,16 +52,16 @@ fn run_with_fault(step: u64, fault: Fault) -> u64 {
             .expect("it opens")
             .0
     });
-    assert!(journal.0.gathered().should_create());
-    journal.0.wake_thread();
-    while matches!(journal.0.gathered().phase, Phase::Creating) {
+    assert!(journal.0.gathered().status.should_create());
+    journal.0.thread.wake();
+    while journal.0.gathered().status.is_creating() {
         std::thread::yield_now();
     }
     let before = memory.steps();
     memory.fail_at(before + step, fault);
     for count in [1, 1, 7, 1, 0, 1] {
         if count == 0 {
-            let next = journal.0.gathered().next;
+            let next = journal.0.gathered().sequence.next();
             journal.0.write_back_soon(next);
             continue;
         }

@@ -3,11 +3,13 @@
 use std::time::Instant;
 
 use super::*;
+use crate::journal::gathered::Gathered;
+use crate::journal::thread::ThreadState;
 use crate::medium::direct::WriteOutcome;
 use crate::tests::warnings::count_lines;
 use crate::{Env, FlushBackend, FlushState, SharedDisk};
 
-/// A log uses this journal after a few flushes of up to 4 KiB. Each file holds 29 of them.
+/// A log uses this journal after a few flushes of up to 4 KiB. 29 such flushes fill a file.
 const FOR_FEW: JournalOptions = JournalOptions {
     file_bytes: 128 << 10,
     from_logs: 4,
@@ -110,13 +112,13 @@ fn the_files_take_turns_without_a_round_that_waits() {
 #[test]
 fn a_log_with_long_flushes_leaves_the_journal_and_returns_with_short_ones() {
     let (memory, mut groups) = busy();
-    let core = groups[0].log.dir.journal().0.clone();
+    let inner = groups[0].log.dir.journal().0.clone();
     for _ in 0..5 {
         groups[0].commit(2, 2500).expect("durable");
     }
-    let (before, entries) = (memory.counts(), core.gathered().next);
+    let (before, entries) = (memory.counts(), inner.gathered().sequence.next());
     groups[0].commit(1, 4200).expect("durable");
-    assert_eq!(core.gathered().next, entries, "no round");
+    assert_eq!(inner.gathered().sequence.next(), entries, "no round");
     assert_eq!(memory.counts().flushes, before.flushes + 1);
     let direct = groups[0].log.direct_flushes();
     for _ in 0..5 {
@@ -226,12 +228,12 @@ fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_jour
     (1..=4).for_each(|term| vote(group, term));
     // This writes the second copy of the vote.
     group.commit(1, 8).expect("durable");
-    let core = group.log.dir.journal().0.clone();
-    core.settle();
+    let inner = group.log.dir.journal().0.clone();
+    inner.settle();
     let direct = group.log.direct_flushes();
     group.commit(1, 8).expect("durable");
     assert_eq!(group.log.direct_flushes(), direct + 1);
-    core.gathered().leave();
+    inner.gathered().status.leave();
     vote(group, 5);
     for at in (0..64 << 10).step_by(4096) {
         let left = memory.power_cut(Loss::All);
@@ -307,19 +309,19 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
     let Some((_env, mut log)) = busy_on_disk(root.path()) else {
         return;
     };
-    let core = log.dir.journal().0.clone();
+    let inner = log.dir.journal().0.clone();
     let wait_until = |is_over: fn(&Gathered<_>) -> bool| {
         let start = Instant::now();
-        while !is_over(&core.gathered()) {
+        while !is_over(&inner.gathered()) {
             assert!(start.elapsed().as_secs() < 60, "it does not settle");
             std::thread::sleep(Duration::from_millis(20));
         }
     };
-    wait_until(|gathered| gathered.is_asleep);
+    wait_until(|gathered| gathered.thread == ThreadState::Asleep);
     log.append_some(1, 1, 8);
     log.flush();
-    assert!(!core.gathered().is_settled());
-    wait_until(Gathered::is_settled);
+    assert!(!inner.gathered().live.is_settled());
+    wait_until(|gathered| gathered.live.is_settled());
 }
 
 #[test]
@@ -334,11 +336,11 @@ fn a_blocked_background_thread_leaves_few_segments_open() {
     // Ends when the test drops the other side.
     let blocks: Work = Arc::new(move || _ = ended.lock().recv());
     log.dir.in_background(&blocks);
-    let (core, folder) = (log.dir.journal().0.clone(), log.dir.path("log"));
+    let (inner, folder) = (log.dir.journal().0.clone(), log.dir.path("log"));
     for _ in 0..120 {
         log.append_some(1, 1, 2000);
         log.flush();
-        let open = core.gathered().files_in(&folder).len();
+        let open = inner.gathered().live.files_in(&folder).len();
         assert!(open <= 2, "{open} segments");
     }
     assert!(log.direct_flushes() > 30, "{}", log.direct_flushes());
@@ -362,8 +364,8 @@ fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
             std::thread::yield_now();
         }
     }
-    let core = log.dir.journal().0.clone();
-    assert!(matches!(core.gathered().phase, Phase::Missing));
+    let inner = log.dir.journal().0.clone();
+    assert!(inner.gathered().status.is_missing());
     // Nothing else has kept it from the journal.
     make_busy(&env, &mut log);
 }

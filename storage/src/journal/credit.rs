@@ -1,8 +1,8 @@
-//! Decides which logs use the journal although few flush at the same time: those whose flushes are
-//! short.
+//! Decides which logs use the journal although few flush at the same time: the logs whose flushes
+//! are short.
 //!
-//! A short flush is quickest as one direct write of the journal. A long one is better made in the
-//! segment, which writes its bytes only once. Leaving the journal takes three flushes in a row, so
+//! A short flush is quickest as one direct write of the journal. A long flush is better made in the
+//! segment, which writes the bytes only once. Leaving the journal takes three flushes in a row, so
 //! a log must not change its way often:
 //!
 //! ```text
@@ -12,15 +12,13 @@
 //!                           its credit is gone
 //! ```
 //!
-//! The limits are those of the default journal. They shrink with its files, so that tests reach
-//! them.
+//! The constants suit the default journal. A test's journal with shorter files has lower limits.
 
 use std::time::{Duration, Instant};
 
 use crate::journal::JournalOptions;
-use crate::journal::flags::Flag;
 
-/// The most bytes in a short flush. Writing them twice takes less time than the further requests
+/// The most bytes in a short flush. Writing so many twice takes less time than the further requests
 /// for a flush of new blocks.
 const SHORT_BYTES: u64 = 128 << 10;
 const FULL_CREDIT: u64 = 128;
@@ -30,27 +28,19 @@ const FULL_CREDIT: u64 = 128;
 const DEMAND: u64 = 1024;
 const DEMAND_TIME: Duration = Duration::from_secs(10);
 
-/// A flush count that is `most` for long files, and less for short ones.
+/// A flush count that is `most` for long files, and less for short files.
 fn scaled(options: &JournalOptions, most: u64) -> u32 {
     (options.file_bytes >> 15).clamp(2, most) as u32
 }
 
-/// The recent flushes of one log.
+/// The lengths of a log's recent flushes.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct Credit {
     credit: u32,
     is_short: bool,
-    /// The journal keeps a full segment of the log open until the entries below this number are
-    /// void.
-    pub(super) sealed_below: u64,
-    pub(super) flag: Flag,
-    /// The number of the round with the log's last flush.
-    pub(super) last_round: u64,
-    /// That flush went to a journal whose rounds overlap.
-    pub(super) overlaps: bool,
 }
 
-impl Pace {
+impl Credit {
     /// Counts a flush. Returns whether the log's flushes are short on the whole.
     pub(super) fn count(&mut self, bytes: u64, options: &JournalOptions) -> bool {
         let full = scaled(options, FULL_CREDIT);
@@ -65,7 +55,7 @@ impl Pace {
 
     /// The log has to leave the journal, and earns its credit anew.
     pub(super) fn reset(&mut self) {
-        (self.credit, self.is_short) = (0, false);
+        *self = Self::default();
     }
 }
 
@@ -77,8 +67,8 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// Counts one. Returns whether they come often enough. Without a clock, only their number
-    /// decides.
+    /// Counts a flush. Returns whether the flushes come often enough. Without a clock, only the
+    /// count decides.
     pub(super) fn count(&mut self, options: &JournalOptions, now: Option<Instant>) -> bool {
         if self.count == 0 {
             self.since = now;
@@ -95,9 +85,9 @@ mod tests {
 
     /// The numbers of the flushes at which a log with these flushes changes its way.
     fn changes(flushes: impl Iterator<Item = u64>) -> Vec<usize> {
-        let (mut pace, mut way) = (Pace::default(), false);
+        let (mut credit, mut way) = (Credit::default(), false);
         let mut changes = |bytes| {
-            let is_short = pace.count(bytes, &JournalOptions::default());
+            let is_short = credit.count(bytes, &JournalOptions::default());
             std::mem::replace(&mut way, is_short) != is_short
         };
         let changed = (1..).zip(flushes).filter(|(_, bytes)| changes(*bytes));
