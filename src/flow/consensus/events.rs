@@ -194,6 +194,17 @@ impl Engine {
         }
     }
 
+    /// Whether a peer has come or gone, or has yet to catch up with this leader.
+    pub(super) fn watches_peers(&self) -> bool {
+        let is_behind = |peer: &Peer| {
+            !peer.has_caught_up
+                && self.core.is_leader()
+                && self.core.membership().1.has(Id(peer.id))
+        };
+        let mut peers = self.events.peers.iter();
+        peers.any(|peer| peer.was_lost || !peer.is_reported || is_behind(peer))
+    }
+
     /// Records which peers have come and gone in this turn and, as a leader, which members have the
     /// log now. A peer whose connection was lost many times in one turn is reported once, so that
     /// the other events stay in the log of events.

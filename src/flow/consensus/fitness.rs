@@ -63,6 +63,14 @@ impl Sampler {
         self.needs_read_index = false;
     }
 
+    pub(super) fn due_us(&self) -> u64 {
+        self.due_us
+    }
+
+    pub(super) fn was_quiescent(&self) -> bool {
+        self.was_quiescent
+    }
+
     /// Asks for a sample at the end of this turn.
     pub(super) fn expedite(&mut self) {
         self.due_us = 0;

@@ -120,7 +120,7 @@ impl Engine {
             _ => {}
         }
         if !slot.ack_metadata.is_empty() {
-            (self.publisher).note_ack_metadata(slot.from, &slot.ack_metadata);
+            self.note_ack_metadata(slot.from, &slot.ack_metadata);
         }
     }
 
@@ -203,6 +203,7 @@ impl Engine {
         if !self.senders.has_room() {
             return Take::Stop;
         }
+        self.agenda.flag();
         match *event {
             TransferEvent::Downloaded { index, term } => {
                 let verdict = SnapshotRequest::Verdict {

@@ -29,6 +29,12 @@ pub(super) struct LeadershipTransfer {
     final_write: Option<u64>,
 }
 
+impl LeadershipTransfer {
+    pub(super) fn is_requested(&self) -> bool {
+        self.request.is_some()
+    }
+}
+
 impl Engine {
     /// Takes the request to transfer the leadership.
     pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal, by_request: bool) {

@@ -106,9 +106,36 @@ impl Engine {
         }
     }
 
-    /// Carries out the controller's next action. The rings have room for an entry.
-    #[cold]
-    pub(super) fn review_life_cycle(&mut self, now_us: u64) {
+    /// Nothing is in progress in a quiescent group, and whatever wakes the group leads to a review.
+    pub(super) fn life_cycle_due_us(&self) -> u64 {
+        if self.core.is_quiescent() {
+            u64::MAX
+        } else {
+            self.life_cycle.deadline_us()
+        }
+    }
+
+    pub(super) fn can_review_life_cycle(&mut self) -> bool {
+        (self.life_cycle.is_review_due() || self.life_cycle.can_leave())
+            && self.senders.has_bulk_room()
+    }
+
+    /// Carries out the controller's next action. A node that has left its group reviews its new
+    /// state in the same turn.
+    pub(super) fn run_life_cycle(&mut self, now_us: u64) -> usize {
+        if self.life_cycle_due_us() <= now_us {
+            self.notify(Event::Timer);
+        }
+        let max_reviews = 1 + usize::from(self.life_cycle.can_leave());
+        let mut reviews = 0;
+        while reviews < max_reviews && self.can_review_life_cycle() {
+            self.review_life_cycle(now_us);
+            reviews += 1;
+        }
+        reviews
+    }
+
+    fn review_life_cycle(&mut self, now_us: u64) {
         let action = self.with_facts(|it, facts| it.next_action(now_us, facts));
         if self.life_cycle.awaits_successor() && self.core.is_leader() {
             self.wake(now_us);

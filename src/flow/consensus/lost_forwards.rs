@@ -39,10 +39,7 @@ impl Engine {
         lost.map_or(u64::MAX, |lost| lost.due_us)
     }
 
-    pub(super) fn give_up_lost_forwards(&mut self, now_us: u64) -> usize {
-        if now_us < self.lost_forwards_due_us() {
-            return 0;
-        }
+    pub(super) fn give_up_lost_forwards(&mut self) -> usize {
         let lost = self
             .lost_forwards
             .take()

@@ -8,7 +8,6 @@ use crate::lazy_deque::LazyDeque;
 pub(super) struct QueuedWrites(LazyDeque<(u64, LogOperation)>);
 
 impl QueuedWrites {
-    #[cfg(any(test, feature = "sim"))]
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

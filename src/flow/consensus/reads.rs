@@ -84,21 +84,28 @@ impl Reads {
 }
 
 impl Engine {
-    pub(super) fn can_ask_for_commit_index(&self) -> bool {
+    pub(super) fn needs_commit_index(&self) -> bool {
         let is_due =
             |state: &StateAhead| state.asked_in < self.core.term() && self.core.leader().is_some();
         self.sampler.needs_read_index() || self.reads.state_ahead.as_deref().is_some_and(is_due)
     }
 
+    pub(super) fn can_ask_for_commit_index(&mut self) -> bool {
+        self.needs_commit_index() && self.senders.has_room()
+    }
+
     /// Requests a confirmation without a read. Even if nobody reads or writes, a node then notices
     /// that it has caught up, or that its state is ahead of the whole group.
-    #[cold]
-    pub(super) fn ask_for_commit_index(&mut self, now_us: u64) {
+    pub(super) fn ask_for_commit_index(&mut self, now_us: u64) -> usize {
+        if !self.can_ask_for_commit_index() {
+            return 0;
+        }
         self.sampler.note_read_index_request();
         if let Some(state) = &mut self.reads.state_ahead {
             state.asked_in = self.core.term();
         }
         self.request_confirmation(now_us);
+        1
     }
 
     fn request_confirmation(&mut self, now_us: u64) {

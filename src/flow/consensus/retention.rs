@@ -120,9 +120,6 @@ impl Engine {
     }
 
     pub(super) fn compact(&mut self, now_us: u64) -> usize {
-        if !self.can_compact() && now_us < self.retention_due_us() {
-            return 0;
-        }
         if !self.senders.has_room_to_compact() {
             self.retention.due_us = now_us + REVIEW_US;
             return 0;

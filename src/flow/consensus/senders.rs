@@ -111,14 +111,20 @@ impl Senders {
         self.queued.len()
     }
 
+    pub(super) fn has_queued_writes(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
     pub(super) fn can_send_queued_writes(&mut self) -> bool {
         !self.queued.is_empty() && self.rings.entry.has_room(1)
     }
 
-    pub(super) fn send_queued_writes(&mut self) {
+    pub(super) fn send_queued_writes(&mut self) -> usize {
         let mut queued = std::mem::take(&mut self.queued);
+        let before = queued.len();
         queued.send(|seq, operation| self.try_send_write(seq, operation, |_| {}));
         self.queued = queued;
+        before - self.queued.len()
     }
 
     fn try_send_write(

@@ -230,7 +230,11 @@ impl Process {
         let work = match task {
             Task::Receive => unreachable!("the host receives for all of its nodes"),
             Task::FinishFlush => append.finish(now_us)?,
-            Task::Consensus => consensus.poll(now_us),
+            Task::Consensus => {
+                let work = consensus.poll(now_us);
+                assert_eq!(consensus.skipped_duty(), None, "a skipped duty has work");
+                work
+            }
             Task::Write => append.write(now_us, Wait::Flushes)?.0,
             Task::Apply => apply.poll(now_us)?,
             Task::Reply => reply.poll(),

@@ -1,0 +1,190 @@
+//! A turn of the consensus stage: the steps on a command's path, which run in every turn. All other
+//! work is in `duties.rs`.
+//!
+//! | step of a command | here | then |
+//! |---|---|---|
+//! | ingest | `take_proposals`, `take_bulk_messages` | the core gives the batch its indexes |
+//! | append | `take_durable_writes` | `flow/append.rs` has written and flushed the batch |
+//! | replicate | `take_small_messages` | `flow/network` has sent the batch, and received the acknowledgements |
+//! | apply | `publish_commit`, after either of the last two | `flow/apply` reads the committed entries |
+//!
+//! A turn finishes old commands before it ingests new ones, and bounds each step. So heartbeats
+//! stay alive under load, and a commit leaves in one write with the next batch.
+
+use crate::flow::consensus::{Consensus, TURN};
+use crate::flow::rings::bit;
+
+impl Consensus {
+    /// Runs one turn. Returns the number of inputs taken.
+    pub(crate) fn poll(&mut self, now_us: u64) -> usize {
+        let mut work = self.run_timers(now_us);
+        work += self.engine.run_early_duties(now_us);
+        if self.engine.senders.has_room() {
+            // Replicate and append: a quorum of disks commits entries, for the apply stage.
+            work += self.take_small_messages(now_us);
+            work += self.take_reads(now_us);
+            work += self.take_durable_writes(now_us);
+            work += self.take_transfer_events(now_us);
+            // Ingest: the next batch goes to the append and network stages.
+            work += self.admit_batch(now_us);
+            work += self.take_bulk_messages(now_us);
+            work += self.take_proposals(now_us);
+        }
+        work + self.engine.run_late_duties(now_us)
+    }
+
+    /// Whether a turn would do something now. The simulator's check "stages say when they have
+    /// work" finds a step that is missing here, or in [`Consensus::deadline_us`].
+    pub(crate) fn has_work(&mut self) -> bool {
+        let engine = &mut self.engine;
+        engine.pacer.is_waiting() && (engine.shared.intake.is_open() || !engine.keeps_leading())
+            || engine.has_work_for_duties()
+            || engine.senders.has_room() && self.has_input()
+    }
+
+    fn has_input(&mut self) -> bool {
+        let Self { inputs, engine } = self;
+        let rings = &inputs.rings;
+        rings.has_slots(bit::IN_SMALL, &inputs.small) && !engine.life_cycle.defers_small_ring()
+            || rings.has_slots(bit::READ, &inputs.read)
+            || engine.can_repeat_reads()
+            || engine.shared.watermarks.durable_write.get() > engine.durable_write
+            || rings.has_slots(bit::TRANSFER_EVENT, &inputs.transfer)
+            || engine.has_missed_commit()
+            || engine.can_raise_version()
+            || engine.senders.has_bulk_room()
+                && (rings.has_slots(bit::IN_BULK, &inputs.bulk) && !engine.defers_proposals()
+                    || rings.has_slots(bit::PROPOSE, &inputs.propose) && engine.takes_proposals())
+    }
+
+    /// The time at which a turn is due without any input.
+    pub(crate) fn deadline_us(&self) -> u64 {
+        let engine = &self.engine;
+        (engine.core.next_deadline())
+            .min(engine.load_deadline_us())
+            .min(engine.pacer.deadline_us())
+            .min(engine.agenda.deadline_us())
+    }
+
+    /// Runs the timers of heartbeats and elections, of overload, and of pacing.
+    fn run_timers(&mut self, now_us: u64) -> usize {
+        let engine = &mut self.engine;
+        if let Some(lags) = engine.shared.lags.get()
+            && let version = lags.version()
+            && version != engine.lags_version
+            && let Some(lags) = lags.try_get()
+        {
+            engine.lags_version = version;
+            engine.core.set_lags(lags);
+        }
+        let is_due = engine.core.next_deadline() <= now_us;
+        if is_due {
+            if engine.life_cycle.awaits_successor() {
+                engine.core.stay_awake(now_us);
+            }
+            engine.core.tick(now_us, &engine.sizes);
+            engine.act(now_us, None);
+        }
+        if engine.load_deadline_us() <= now_us {
+            engine.review_load(now_us);
+        }
+        usize::from(is_due) + self.end_pacing_wait(now_us)
+    }
+
+    /// Takes acknowledgements, heartbeats, votes and changes of the connections.
+    fn take_small_messages(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        (inputs.rings).visit(bit::IN_SMALL, &mut inputs.small, |ring| {
+            ring.drain_while(TURN, |slot| engine.small(now_us, slot))
+        })
+    }
+
+    /// Finds the index of new reads, and of reads that have waited for the next leader.
+    fn take_reads(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        if engine.can_repeat_reads() {
+            return engine.reads(now_us, &mut inputs.read);
+        }
+        (inputs.rings).visit(bit::READ, &mut inputs.read, |ring| {
+            engine.reads(now_us, ring)
+        })
+    }
+
+    /// Tells the core which writes are durable.
+    fn take_durable_writes(&mut self, now_us: u64) -> usize {
+        let engine = &mut self.engine;
+        let durable = engine.shared.watermarks.durable_write.get();
+        if durable == engine.durable_write || !engine.senders.has_room() {
+            return 0;
+        }
+        engine.durable_write = durable;
+        let marks = &engine.shared.watermarks;
+        (engine.pacer).on_flush(marks.flush_us.get(), marks.overlap.get() != 0);
+        engine.core.persisted(now_us, durable, &engine.sizes);
+        engine.act(now_us, None);
+        if engine.publisher.is_truncating() {
+            engine.publish_commit();
+        }
+        1
+    }
+
+    /// Takes the outcomes of snapshot transfers, and of reads from the cold log.
+    fn take_transfer_events(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        (inputs.rings).visit(bit::TRANSFER_EVENT, &mut inputs.transfer, |ring| {
+            ring.drain_while(TURN, |slot| engine.transfer(now_us, slot))
+        })
+    }
+
+    /// Decides after the commits of this turn whether a batch may begin, and how long the batch may
+    /// be. A new version comes first, so that a new group applies its first command under the
+    /// version of its founders.
+    fn admit_batch(&mut self, now_us: u64) -> usize {
+        let engine = &mut self.engine;
+        let backlog_bytes = engine.core.uncommitted_bytes();
+        if engine.overload.needs_review(now_us, backlog_bytes) || engine.has_missed_commit() {
+            engine.review_load(now_us);
+        }
+        let mut work = self.end_pacing_wait(now_us);
+        if self.engine.can_raise_version() {
+            self.engine.raise_version(now_us);
+            work += 1;
+        }
+        work
+    }
+
+    fn end_pacing_wait(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        let has_ended = engine.pacer.is_waiting()
+            && (engine.pacer).end_wait(now_us, !engine.keeps_leading(), &engine.shared.intake);
+        if has_ended {
+            inputs.rings.mark(bit::PROPOSE);
+        }
+        has_ended.into()
+    }
+
+    /// Takes entries from the leader, and proposals from the followers.
+    fn take_bulk_messages(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        (inputs.rings).visit(bit::IN_BULK, &mut inputs.bulk, |ring| {
+            ring.drain_while(TURN, |slot| engine.bulk(now_us, slot))
+        })
+    }
+
+    /// Appends or forwards this node's proposals. After the last proposal, a node that shuts down
+    /// hands over.
+    fn take_proposals(&mut self, now_us: u64) -> usize {
+        let Self { inputs, engine } = self;
+        let mut work = (inputs.rings).visit(bit::PROPOSE, &mut inputs.propose, |ring| {
+            engine.proposals(now_us, ring)
+        });
+        engine.end_batch(now_us);
+        if engine.shared.is_stopping()
+            && !engine.pacer.is_waiting()
+            && !inputs.rings.has_slots(bit::PROPOSE, &inputs.propose)
+        {
+            work += engine.leave(now_us);
+        }
+        work
+    }
+}
