@@ -366,10 +366,10 @@ impl Core {
 
     /// When the next confirmation begins, unless replies bring that time forward.
     pub(super) fn confirmation_deadline(&self) -> u64 {
-        if !self.has_committed_in_term() {
-            return u64::MAX;
+        match self.role.as_leader() {
+            Some(leader) if self.has_committed_in_term() => leader.reads.due_us(),
+            _ => u64::MAX,
         }
-        self.role.leading().reads.due_us()
     }
 
     /// Begins a confirmation for the waiting reads, if that is due.
