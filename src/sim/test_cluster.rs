@@ -242,9 +242,7 @@ impl TestCluster {
                 let has_seats = !process.shared.life_cycle.flags().is_tentative;
                 has_seats && 2 * voters.iter().filter(follows).count() > voters.len()
             };
-            (1..=is_cut.len() as u64)
-                .find(leads)
-                .map(|id| NodeId::from_wide(id))
+            (1..=is_cut.len() as u64).find(leads).map(NodeId::from_wide)
         })
     }
 

@@ -127,7 +127,7 @@ impl Shared {
             version_held_back_by: self.versions.held_back_by(),
             founding: self.report.members.get().founding,
             open_seats: open_seats(&self.report.members.get())
-                .map(|id| NodeId::from_wide(id))
+                .map(NodeId::from_wide)
                 .collect(),
             members,
             change,
