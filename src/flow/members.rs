@@ -11,6 +11,7 @@ use storage::lock::RwLock;
 use storage::{Author, Member, Membership, MembershipError, Recovered};
 
 use crate::config::group::is_restored;
+use crate::flow::writers::ConsensusWriter;
 use crate::life_cycle::Seat;
 use crate::raft::{self, Id};
 
@@ -39,7 +40,7 @@ impl PublishedMembers {
         self.latest.read_stable()
     }
 
-    pub(crate) fn publish(&self, membership: Arc<Membership>) {
+    pub(crate) fn publish(&self, _: &ConsensusWriter, membership: Arc<Membership>) {
         *self.latest.write() = membership;
         self.version.fetch_add(1, Ordering::Release);
     }

@@ -27,3 +27,4 @@ pub(crate) mod rings;
 pub(crate) mod shared;
 pub(crate) mod space;
 pub(crate) mod wakers;
+pub(crate) mod writers;

@@ -9,6 +9,7 @@ use storage::lock::RwLock;
 use storage::{Member, Membership};
 
 use crate::flow::members::seat_of;
+use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::Seat;
 use crate::wire::level::Level;
 
@@ -52,7 +53,14 @@ impl PeerLevels {
     }
 
     /// `address`: `Place::address`.
-    pub(crate) fn set(&self, peer: u64, level: Level, address: u32, command_version: u16) {
+    pub(crate) fn set(
+        &self,
+        _: &NetworkWriter,
+        peer: u64,
+        level: Level,
+        address: u32,
+        command_version: u16,
+    ) {
         let mut levels = self.0.write();
         let connection = connection_of(&levels, peer).wrapping_add(1);
         levels.retain(|known| known.peer != peer);
@@ -67,7 +75,7 @@ impl PeerLevels {
     }
 
     /// Forgets the peers that admission has forgotten.
-    pub(crate) fn retain(&self, keeps: impl Fn(u64) -> bool) {
+    pub(crate) fn retain(&self, _: &NetworkWriter, keeps: impl Fn(u64) -> bool) {
         let mut levels = self.0.write();
         levels.retain(|known| keeps(known.peer));
     }
@@ -175,14 +183,14 @@ mod tests {
         let members = (1..=3).map(|id| Member::voter(id, ""));
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let levels = PeerLevels::default();
-        levels.set(2, Level::from_bits(9), 0, 0);
+        levels.set(&NetworkWriter::default(), 2, Level::from_bits(9), 0, 0);
         assert_eq!(levels.common(&members, 1), Level::BASE, "3 is unknown");
         assert_eq!(levels.lowest(&members), Level::OWN);
-        levels.set(3, Level::BASE, 0, 0);
+        levels.set(&NetworkWriter::default(), 3, Level::BASE, 0, 0);
         assert_eq!(levels.lowest(&members), Level::BASE);
         assert_eq!(levels.common(&members, 1), Level::BASE);
-        levels.set(3, Level::from_bits(9), 0, 0);
-        levels.set(4, Level::BASE, 0, 0); // No member.
+        levels.set(&NetworkWriter::default(), 3, Level::from_bits(9), 0, 0);
+        levels.set(&NetworkWriter::default(), 4, Level::BASE, 0, 0); // No member.
         assert_eq!(levels.common(&members, 1), Level::OWN);
         assert_eq!(levels.lowest(&members), Level::OWN);
     }
@@ -193,12 +201,12 @@ mod tests {
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let (levels, later) = (PeerLevels::default(), Level::from_bits(9));
         let holds_back = || [Level::ASSUMED, later].map(|it| levels.holds_back(it, &members, 1));
-        levels.set(2, later, 0, 0);
-        levels.set(4, Level::BASE, 0, 0); // No member.
+        levels.set(&NetworkWriter::default(), 2, later, 0, 0);
+        levels.set(&NetworkWriter::default(), 4, Level::BASE, 0, 0); // No member.
         assert_eq!(holds_back(), [None, Some(3)]);
-        levels.set(3, Level::BASE, 0, 0);
+        levels.set(&NetworkWriter::default(), 3, Level::BASE, 0, 0);
         assert_eq!(holds_back(), [Some(3), Some(3)]);
-        levels.set(3, later, 0, 0);
+        levels.set(&NetworkWriter::default(), 3, later, 0, 0);
         assert_eq!(holds_back(), [None, None]);
     }
 }

@@ -132,7 +132,7 @@ fn an_earlier_member_holds_back_runs_until_it_is_upgraded() {
     leader
         .shared()
         .levels
-        .set(earlier.0.into(), Level::ASSUMED, 0, 0);
+        .set(&Default::default(), earlier.0.into(), Level::ASSUMED, 0, 0);
     cluster.kill(earlier);
     cluster.run_for(10 * SECOND);
     let first = write(&mut cluster, &leader, b"abc");

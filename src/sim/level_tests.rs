@@ -69,7 +69,9 @@ fn an_earlier_member_holds_back_timers_and_their_snapshots_until_it_is_upgraded(
     let leader = cluster.leader();
     let (node, earlier) = (cluster.node(leader), u64::from(leader.0 % 3 + 1));
     assert_eq!(state_after_a_minute(&mut cluster, &node), b"a");
-    node.shared().levels.set(earlier, Level::BASE, 0, 0);
+    node.shared()
+        .levels
+        .set(&Default::default(), earlier, Level::BASE, 0, 0);
     let snapshot = |cluster: &mut TestCluster| cluster.block_on(node.snapshot().expect("it runs"));
     snapshot(&mut cluster).expect("every release reads a snapshot without timers");
     let set = cluster.block_on(node.propose(b"timer").expect("it leads"));
@@ -80,7 +82,9 @@ fn an_earlier_member_holds_back_timers_and_their_snapshots_until_it_is_upgraded(
     let names_it = format!("held back: node {earlier} has not announced");
     assert!(refused.to_string().contains(&names_it), "{refused}");
 
-    node.shared().levels.set(earlier, Level::OWN, 0, 0);
+    node.shared()
+        .levels
+        .set(&Default::default(), earlier, Level::OWN, 0, 0);
     snapshot(&mut cluster).expect("all members read it");
     assert_eq!(state_after_a_minute(&mut cluster, &node), b"a!");
 }
@@ -100,7 +104,7 @@ fn an_earlier_member_holds_back_a_changed_setting_until_it_is_upgraded() {
     let node = cluster.node(restarted);
     node.shared()
         .levels
-        .set(earlier.0.into(), Level::BASE, 0, 0);
+        .set(&Default::default(), earlier.0.into(), Level::BASE, 0, 0);
     assert_eq!(state_after_a_minute(&mut cluster, &node), b"a");
     cluster.restore_link(restarted, earlier);
     assert_eq!(state_after_a_minute(&mut cluster, &node), b"ab");

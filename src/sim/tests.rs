@@ -459,7 +459,10 @@ fn a_quiescent_follower_sends_new_metadata_although_its_network_stage_runs_first
 fn a_leader_shows_new_metadata_although_its_status_was_being_read() {
     let (mut world, leader, follower) = quiescent_cluster();
     let leader = shared(&world, leader);
-    let reading = leader.report.try_peers().expect("nobody else has it");
+    let reading = leader
+        .report
+        .try_peers(&Default::default())
+        .expect("nobody else has it");
     shared(&world, follower).set_ack_metadata(b"zone");
     world.schedule_all(follower.host);
     run_for_timeouts(&mut world, 10);
@@ -610,8 +613,8 @@ fn a_node_that_commits_again_does_not_wait_for_the_rest_of_a_snapshot() {
         .max_by_key(|it| it.watermarks.applied.get());
     let shared = current.expect("all run");
     let committed = shared.watermarks.committed.get();
-    shared.set_receiving(Some(committed));
+    shared.set_receiving(&Default::default(), Some(committed));
     assert!(shared.awaits_snapshot());
-    shared.set_receiving(Some(committed - 1));
+    shared.set_receiving(&Default::default(), Some(committed - 1));
     assert!(!shared.awaits_snapshot());
 }

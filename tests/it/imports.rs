@@ -23,7 +23,8 @@ struct Layers {
 const FLOW: Layers = Layers {
     sources: "src/flow",
     order: &[
-        "gap handoff members wakers",
+        "gap handoff wakers writers",
+        "members",
         "peer_levels",
         "life_cycle",
         "context",

@@ -10,7 +10,6 @@
 //!   is left afterwards.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
 use ringbuf::Waker;
 use storage::record::Record;
@@ -169,11 +168,12 @@ impl DigestTrigger {
                 after: self.outputs_after,
                 sum: state.effects().feed.output_sum(),
             };
-            shared.digests.push(OwnDigests {
+            let own = OwnDigests {
                 index,
                 state: of_state,
                 outputs,
-            });
+            };
+            shared.digests.push(state.writer(), own);
             self.network.wake();
         }
         Ok(())
@@ -202,6 +202,5 @@ impl DigestTrigger {
 
 #[inline]
 fn has_outputs(shared: &Shared, state: &State) -> bool {
-    state.effects().feed.output_sum() != 0
-        || shared.digests.has_peer_outputs.load(Ordering::Relaxed)
+    state.effects().feed.output_sum() != 0 || shared.digests.has_peer_outputs()
 }

@@ -31,7 +31,7 @@ impl Leadership {
         match self.changes.pop_front() {
             Some(ApplyEvent::LeaderStart { term, .. }) if shared.leads(term) => {
                 state.guard("leader_start", |machine| machine.leader_start(term))?;
-                shared.set_machine_term(Some(term));
+                shared.set_machine_term(state.writer(), Some(term));
                 shared.changes.announce();
                 Ok(false)
             }
@@ -49,7 +49,7 @@ impl Leadership {
         let Some(term) = shared.machine_term() else {
             return Ok(());
         };
-        shared.set_machine_term(None);
+        shared.set_machine_term(state.writer(), None);
         state.guard("leader_stop", |machine| machine.leader_stop(term))
     }
 

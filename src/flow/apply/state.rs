@@ -26,6 +26,7 @@ use crate::flow::apply::settings::{Founding, OwnSettings};
 use crate::flow::context::{Context, StartState};
 use crate::flow::gap::Gap;
 use crate::flow::shared::Shared;
+use crate::flow::writers::ApplyWriter;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
@@ -57,6 +58,7 @@ pub(super) struct State {
     replays_to: Index,
     effects: Effects,
     reply: Vec<u8>,
+    writer: ApplyWriter,
 }
 
 impl State {
@@ -64,6 +66,7 @@ impl State {
         context: &Context<'_, D>,
         machine: Box<dyn StateMachine>,
         start: StartState,
+        writer: ApplyWriter,
     ) -> Self {
         let (meta, mut known) = (start.meta, context.member.memberships.iter());
         let known = known.find(|known| ***known == meta.membership).cloned();
@@ -83,11 +86,16 @@ impl State {
                 timer_entries: 0,
             },
             reply: Vec::new(),
+            writer,
         }
     }
 
     pub(super) fn has_machine(&self) -> bool {
         self.machine.is_some()
+    }
+
+    pub(super) fn writer(&self) -> &ApplyWriter {
+        &self.writer
     }
 
     pub(super) fn reader(&self) -> &Reader {
@@ -286,7 +294,7 @@ impl State {
         }
         attempt(|| upgrade(here(&mut self.machine), version, index))
             .map_err(|failure| machine_fault("upgrade", index, failure))?;
-        versions.set_in_force(version);
+        versions.set_in_force(&self.writer, version);
         let (node, group) = shared.ids();
         tracing::info!(
             node,

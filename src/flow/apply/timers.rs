@@ -7,7 +7,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use ringbuf::ManySender;
 
@@ -104,8 +103,7 @@ impl TimerProposer {
         if wave.in_flight > 0 {
             return 0;
         }
-        let offset_us = shared.log_offset_us.load(Ordering::Relaxed);
-        let reference_us = shared.log_reference_us.load(Ordering::Relaxed);
+        let (offset_us, reference_us) = shared.log_time_offset_us();
         let log_us = reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us);
         let mut pause_us = u64::MAX;
         let most = MAX_WAVE_ENTRIES.min(propose.gauge().capacity() / 4);

@@ -133,7 +133,8 @@ impl Engine {
         } else {
             now_us + self.core.fitness_limit_us()
         };
-        self.shared.published_fitness.set(verdict, expires_us);
+        let published = &self.shared.published_fitness;
+        published.set(&self.writer, verdict, expires_us);
         if is_quiescent && !self.sampler.was_quiescent {
             self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
         }

@@ -65,6 +65,7 @@ impl Engine {
         let is_in_force = core.membership().1.has(Id(self.life_cycle.own().id));
         let facts = Facts {
             ids: shared.ids(),
+            writer: &self.writer,
             timeouts: Timeouts {
                 heartbeat_us: self.limits.heartbeat_us,
                 election_us: self.limits.election_timeout_us,
@@ -101,7 +102,8 @@ impl Engine {
     }
 
     fn publish_flags(&self) {
-        if self.shared.life_cycle.publish(self.life_cycle.flags()) {
+        let flags = self.life_cycle.flags();
+        if self.shared.life_cycle.publish(&self.writer, flags) {
             self.network.wake();
         }
     }
@@ -220,9 +222,10 @@ impl Engine {
         let list = self.with_payload(slot, Membership::decode);
         let list = Arc::new(list.expect("this process has encoded it"));
         let outcome = if self.life_cycle.replace_list(&list) {
-            *self.shared.life_cycle.new_list.lock() = Some(list);
+            self.shared.life_cycle.set_new_list(&self.writer, list);
             // The network stage takes the list with the members.
-            self.shared.report.members.publish(self.membership());
+            let members = self.membership();
+            self.shared.report.members.publish(&self.writer, members);
             self.network.wake();
             Ok(0)
         } else {

@@ -19,7 +19,6 @@
 //! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the
 //! whole log: the simulator's reference history checks that for each entry.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::flow::consensus::Engine;
@@ -117,13 +116,7 @@ impl Engine {
         // The turn's time may be too old: the thread can be suspended at any point.
         let now_us = self.shared.clock.now_us();
         let log_us = self.log_clock.steer(now_us, wall_us);
-        let offset_us = log_us.wrapping_sub(now_us);
-        self.shared
-            .log_offset_us
-            .store(offset_us, Ordering::Relaxed);
-        self.shared
-            .log_reference_us
-            .store(log_us, Ordering::Relaxed);
+        self.shared.set_log_time(&self.writer, now_us, log_us);
         log_us
     }
 

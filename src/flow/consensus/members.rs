@@ -120,7 +120,7 @@ impl Engine {
         if joint {
             self.publisher.expedite_peers(); // The last copy may predate a new voter's first reply.
         }
-        self.shared.report.members.publish(current);
+        self.shared.report.members.publish(&self.writer, current);
         self.follow_levels();
         self.network.wake(); // It tells the connections whom to dial.
     }

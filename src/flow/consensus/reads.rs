@@ -223,7 +223,7 @@ impl Engine {
             self.reads.state_ahead = None;
         }
         if let Some((when_us, index)) = self.core.commit_bound() {
-            self.shared.commit_bound.set(when_us, index);
+            self.shared.set_commit_bound(&self.writer, when_us, index);
         }
         while let Some(read) = self.reads.next_of(request) {
             let index = index.saturating_sub(read.max_lag);

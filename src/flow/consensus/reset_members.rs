@@ -21,7 +21,6 @@
 //! can then reach no peer, and the reset has to be repeated.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use storage::Membership;
 
@@ -54,7 +53,7 @@ impl Engine {
             "members are being reset: this node goes on alone, and refuses the others from now on; before: {members}"
         );
         self.shared.table.sent(token, self.core.term());
-        let before = self.shared.life_cycle.number.load(Ordering::Acquire);
+        let before = self.shared.life_cycle.number();
         // The origin has the random number of this process in its low half.
         let founding =
             Membership::founding_after_reset(before, self.shared.origin << 32 ^ now_us << 42);

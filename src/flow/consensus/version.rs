@@ -29,7 +29,7 @@ impl Engine {
     pub(super) fn follow_versions(&mut self) {
         let own = &self.shared.versions;
         if !self.core.is_leader() {
-            own.set_lacking(None);
+            own.set_lacking(&self.writer, None);
             return;
         }
         let members = self.membership();
@@ -45,7 +45,8 @@ impl Engine {
         let newest = announced
             .map(|(version, _)| version)
             .fold(own.newest, u16::max);
-        own.set_lacking((common < newest).then_some((NodeId::from_wide(member), newest)));
+        let lacking = (common < newest).then_some((NodeId::from_wide(member), newest));
+        own.set_lacking(&self.writer, lacking);
         let in_log = self.version_in_log();
         if let Some(leader) = &mut self.leader {
             leader.versions = LeaderVersions { common, in_log };

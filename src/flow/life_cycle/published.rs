@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use storage::Membership;
 
+use crate::flow::writers::{ConsensusWriter, NetworkWriter};
 use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
 use crate::wire::member_status::MemberStatus;
@@ -85,9 +86,9 @@ pub(crate) struct PublishedLifeCycle {
     /// consensus → all.
     flags: AtomicU16,
     /// network → all: the number of the history; 0 until the node has joined.
-    pub(crate) number: AtomicU64,
+    number: AtomicU64,
     /// consensus → network: a list that replaces that of the start.
-    pub(crate) new_list: Sparse<Option<Arc<Membership>>>,
+    new_list: Sparse<Option<Arc<Membership>>>,
     /// network → consensus: what the connected peers have said last.
     statuses: Sparse<Vec<(u64, Arc<MemberStatus>)>>,
     /// network → status: the lines of the list that the members do not have.
@@ -118,9 +119,25 @@ impl PublishedLifeCycle {
     }
 
     /// Returns whether that is a change.
-    pub(crate) fn publish(&self, flags: MemberFlags) -> bool {
+    pub(crate) fn publish(&self, _: &ConsensusWriter, flags: MemberFlags) -> bool {
         let bits = flags.bits();
         self.flags.swap(bits, Ordering::AcqRel) != bits
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.number.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_number(&self, _: &NetworkWriter, number: u64) {
+        self.number.store(number, Ordering::Release);
+    }
+
+    pub(crate) fn set_new_list(&self, _: &ConsensusWriter, list: Arc<Membership>) {
+        *self.new_list.lock() = Some(list);
+    }
+
+    pub(crate) fn take_new_list(&self, _: &NetworkWriter) -> Option<Arc<Membership>> {
+        self.new_list.lock().take()
     }
 
     pub(crate) fn statuses(&self) -> Vec<(u64, Arc<MemberStatus>)> {
@@ -136,6 +153,7 @@ impl PublishedLifeCycle {
     /// `None` forgets it. Returns whether that is a change.
     pub(crate) fn set_member_status(
         &self,
+        _: &NetworkWriter,
         peer: u64,
         member_status: Option<Arc<MemberStatus>>,
     ) -> bool {
@@ -155,7 +173,7 @@ impl PublishedLifeCycle {
         self.listed.lock().iter().map(member).collect()
     }
 
-    pub(crate) fn set_listed(&self, lines: &[(u64, String)]) {
+    pub(crate) fn set_listed(&self, _: &NetworkWriter, lines: &[(u64, String)]) {
         *self.listed.lock() = lines.to_vec();
     }
 
@@ -164,7 +182,7 @@ impl PublishedLifeCycle {
     }
 
     /// Returns whether that is a change.
-    pub(crate) fn set_list_problem(&self, problem: Option<&str>) -> bool {
+    pub(crate) fn set_list_problem(&self, _: &ConsensusWriter, problem: Option<&str>) -> bool {
         let mut known = self.list_problem.lock();
         let has_changed = known.as_deref() != problem;
         if has_changed {
@@ -173,7 +191,7 @@ impl PublishedLifeCycle {
         has_changed
     }
 
-    pub(crate) fn count_follower_loss(&self) {
+    pub(crate) fn count_follower_loss(&self, _: &ConsensusWriter) {
         self.lost_by_followers.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -32,6 +32,7 @@ use crate::flow::network::receive::Inbound;
 use crate::flow::network::send::Outbound;
 use crate::flow::rings::{InBulk, InSmall, InTransfer, SendBulk, SendSmall, SendTransfer};
 use crate::flow::shared::Shared;
+use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::{History, Place};
 use crate::util::clock::micros;
 use crate::wire::level::Level;
@@ -100,8 +101,9 @@ impl Network {
         inputs: Inputs,
         outputs: Outputs,
         peer_files: Arc<UpdateRequest>,
+        writer: NetworkWriter,
     ) -> Self {
-        let inbound = Inbound::new(context, shared.clone(), outputs, peer_files);
+        let inbound = Inbound::new(context, shared.clone(), outputs, peer_files, writer);
         Self {
             announcement: Announcement {
                 group: shared.group,
@@ -185,7 +187,8 @@ impl Network {
         let sent = self.outbound.small(link) + self.outbound.bulk(link);
         let mut sent = refused.len() + sent + self.outbound.transfer(link);
         if self.inbound.digests.has_work(&self.shared) {
-            sent += self.inbound.digests.send(&self.shared, link);
+            let writer = &self.inbound.writer;
+            sent += self.inbound.digests.send(&self.shared, writer, link);
         }
         if self.inbound.term_check.has_work() {
             sent += self.inbound.term_check.send(&self.shared, link);

@@ -28,6 +28,7 @@ use crate::flow::network::link::LinkEvent;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::intake::weight;
+use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::History;
 use crate::raft::{Append, MAX_SPANS, Message};
 use crate::wire;
@@ -52,6 +53,7 @@ pub(crate) struct Inbound {
     /// To the transfer stage.
     transfer: Sender<InTransfer>,
     pub(super) shared: Arc<Shared>,
+    pub(super) writer: NetworkWriter,
     max_entry_bytes: usize,
     pub(super) own: Own,
     pub(super) peers: Peers,
@@ -97,6 +99,7 @@ impl Inbound {
         shared: Arc<Shared>,
         outputs: Outputs,
         peer_files: Arc<UpdateRequest>,
+        writer: NetworkWriter,
     ) -> Self {
         let (config, member) = (&context.config.group, &context.member);
         let known = context.log.known_peers();
@@ -107,19 +110,20 @@ impl Inbound {
             peer_files,
         );
         let timeout = context.config.host.connection_timeout;
-        let statuses = StatusExchange::new(member, known.ancestors(), timeout, shared.clone());
+        let statuses =
+            StatusExchange::new(member, known.ancestors(), timeout, shared.clone(), &writer);
         peers.set_listed(statuses.dialed.listed());
-        let generation = context.options.generation.unwrap_or(0);
+        let generation = shared.generation();
         let Outputs {
             small,
             bulk,
             transfer,
         } = outputs;
-        shared.set_generation(generation);
         Self {
             backlog: Backlog::new(small, bulk, max_waiting_bytes(config)),
             transfer,
             shared,
+            writer,
             max_entry_bytes: config.max_entry_bytes,
             own: Own::of(context.recovered),
             peers,
@@ -298,9 +302,13 @@ impl Inbound {
                     slot.bytes.extend_from_slice(body);
                 });
             }
-            Ok(wire::Frame::Digest(message)) => self.digests.receive(&self.shared, peer, message),
+            Ok(wire::Frame::Digest(message)) => {
+                self.digests
+                    .receive(&self.shared, &self.writer, peer, message)
+            }
             Ok(wire::Frame::Outputs(message)) => {
-                self.digests.receive_outputs(&self.shared, peer, message)
+                self.digests
+                    .receive_outputs(&self.shared, &self.writer, peer, message)
             }
             Ok(wire::Frame::Ready(message)) => {
                 let is_ready = |index| self.shared.is_ready_to_lead(index);

@@ -11,7 +11,7 @@ pub(crate) struct CommitBound {
 }
 
 impl CommitBound {
-    pub(crate) fn set(&self, when_us: u64, index: u64) {
+    pub(super) fn set(&self, when_us: u64, index: u64) {
         self.index.store(index, Ordering::Relaxed);
         self.when_us.store(when_us, Ordering::Release);
     }

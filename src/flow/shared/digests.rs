@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::flow::writers::{ApplyWriter, NetworkWriter};
 use crate::types::{Index, StateDigest};
 use crate::util::sparse::Sparse;
 use crate::wire::digest::OutputDigest;
@@ -24,16 +25,16 @@ pub(crate) struct OwnDigests {
 pub(crate) struct Digests {
     new: Sparse<VecDeque<OwnDigests>>,
     has_new: AtomicBool,
-    /// A peer has outputs, so this node compares its own, also if it has none.
-    pub(crate) has_peer_outputs: AtomicBool,
+    /// A peer has outputs, so this node compares its outputs, also if there are none.
+    has_peer_outputs: AtomicBool,
     /// The last index at which a majority of the voters had this node's digest.
-    pub(crate) verified: AtomicU64,
+    verified: AtomicU64,
     /// How often a peer had another digest.
-    pub(crate) mismatches: AtomicU64,
+    mismatches: AtomicU64,
 }
 
 impl Digests {
-    pub(crate) fn push(&self, digests: OwnDigests) {
+    pub(crate) fn push(&self, _: &ApplyWriter, digests: OwnDigests) {
         let mut new = self.new.lock();
         if new.len() == KEPT {
             new.pop_front();
@@ -47,9 +48,35 @@ impl Digests {
         self.has_new.load(Ordering::Acquire)
     }
 
-    pub(crate) fn take(&self) -> VecDeque<OwnDigests> {
+    pub(crate) fn take(&self, _: &NetworkWriter) -> VecDeque<OwnDigests> {
         let mut new = self.new.lock();
         self.has_new.store(false, Ordering::Release);
         std::mem::take(&mut new)
+    }
+
+    #[inline]
+    pub(crate) fn has_peer_outputs(&self) -> bool {
+        self.has_peer_outputs.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether that is news.
+    pub(crate) fn note_peer_outputs(&self, _: &NetworkWriter) -> bool {
+        !self.has_peer_outputs.swap(true, Ordering::Relaxed)
+    }
+
+    pub(super) fn verified(&self) -> Index {
+        self.verified.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_verified(&self, _: &NetworkWriter, index: Index) {
+        self.verified.fetch_max(index, Ordering::Relaxed);
+    }
+
+    pub(super) fn mismatches(&self) -> u64 {
+        self.mismatches.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_mismatch(&self, _: &NetworkWriter) {
+        self.mismatches.fetch_add(1, Ordering::Relaxed);
     }
 }

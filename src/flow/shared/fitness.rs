@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use crate::config::group::GroupConfig;
+use crate::flow::writers::ConsensusWriter;
 use crate::raft::LIMIT_TIMEOUTS;
 use crate::unfit::Unfit;
 
@@ -39,7 +40,7 @@ impl PublishedFitness {
         u64::from(self.grace_ms) * 1000
     }
 
-    pub(crate) fn set(&self, verdict: Option<Unfit>, expires_us: u64) {
+    pub(crate) fn set(&self, _: &ConsensusWriter, verdict: Option<Unfit>, expires_us: u64) {
         self.verdict
             .store(verdict.map_or(FIT, |it| it as u8), Ordering::Relaxed);
         self.expires_us.store(expires_us, Ordering::Release);
@@ -85,7 +86,7 @@ mod tests {
     fn every_verdict_holds_until_it_expires() {
         let published = PublishedFitness::new(&GroupConfig::new(0, Vec::new()));
         for verdict in Unfit::ALL.iter().copied().map(Some).chain([None]) {
-            published.set(verdict, 10);
+            published.set(&ConsensusWriter::default(), verdict, 10);
             assert_eq!(published.get(9), verdict);
             assert_eq!(published.get(10), Some(Unfit::Unresponsive));
         }

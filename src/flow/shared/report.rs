@@ -1,7 +1,7 @@
 //! The values that the stages report about themselves for `Node::status`.
 //!
-//! `Node::status` copies these values under their locks, so no stage waits for one on the path of
-//! an entry or of an acknowledgement: consensus only tries the lock of the peers.
+//! `Node::status` copies these values under their locks, so no stage waits for a lock on the path
+//! of an entry or of an acknowledgement: consensus only tries the lock of the peers.
 
 use std::sync::{Arc, MutexGuard, OnceLock};
 
@@ -13,6 +13,7 @@ use crate::flow::members::PublishedMembers;
 use crate::flow::shared::failures::Failures;
 use crate::flow::shared::refusals::Refusals;
 use crate::flow::shared::slow_calls::SlowCallLog;
+use crate::flow::writers::ConsensusWriter;
 use crate::status::{Exclusion, PeerStatus, Repairs, SnapshotStatus};
 use crate::types::NodeId;
 use crate::util::sparse::{Sparse, SparseGuard};
@@ -55,8 +56,8 @@ impl Report {
     }
 
     /// The peers as the leader last saw them, to be updated; `None` while another thread copies
-    /// them.
-    pub(crate) fn try_peers(&self) -> Option<MutexGuard<'_, Vec<PeerStatus>>> {
+    /// the list.
+    pub(crate) fn try_peers(&self, _: &ConsensusWriter) -> Option<MutexGuard<'_, Vec<PeerStatus>>> {
         self.peers.try_lock().ok()
     }
 

@@ -1,8 +1,9 @@
-//! This node's versions of the commands (`StateMachine::newest_version`). Those of the peers are in
-//! `flow/peer_levels.rs`.
+//! This node's versions of the commands (`StateMachine::newest_version`). The peers' versions are
+//! in `flow/peer_levels.rs`.
 
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
+use crate::flow::writers::{ApplyWriter, ConsensusWriter};
 use crate::state_machine::StateMachine;
 use crate::types::NodeId;
 
@@ -12,10 +13,10 @@ pub(crate) struct Versions {
     pub(crate) newest: u16,
     /// `newest`, limited by `Builder::max_version`.
     pub(crate) announced: u16,
-    /// The version of the applied state. The apply stage writes it before the applied index.
+    /// The version of the applied state, which is published before the applied index.
     in_force: AtomicU16,
-    /// `version << 32 | member`: the member lacks this version, which another one has. The
-    /// consensus stage of a leader writes it; 0 otherwise.
+    /// `version << 32 | member`: the member lacks this version, which another member has. 0
+    /// unless this node leads.
     lacking: AtomicU64,
 }
 
@@ -34,12 +35,12 @@ impl Versions {
         self.in_force.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_in_force(&self, version: u16) {
+    pub(crate) fn set_in_force(&self, _: &ApplyWriter, version: u16) {
         self.in_force.store(version, Ordering::Release);
     }
 
     /// Publishes a member, and a version that it has not announced.
-    pub(crate) fn set_lacking(&self, lacking: Option<(NodeId, u16)>) {
+    pub(crate) fn set_lacking(&self, _: &ConsensusWriter, lacking: Option<(NodeId, u16)>) {
         let bits =
             |(member, version): (NodeId, u16)| u64::from(version) << 32 | u64::from(member.0);
         self.lacking

@@ -59,6 +59,7 @@ use crate::flow::rings::{InTransfer, SendTransfer, SnapshotRequest, TransferEven
 use crate::flow::shared::Shared;
 use crate::flow::shared::failures::Work;
 use crate::flow::space::Space;
+use crate::flow::writers::TransferWriter;
 use crate::status::{Role, TransferStatus};
 use crate::types::NodeId;
 use crate::util::clock::micros;
@@ -88,6 +89,7 @@ pub(crate) struct Outputs {
 struct Tools<D: Dir> {
     space: Arc<Space<D>>,
     shared: Arc<Shared>,
+    writer: TransferWriter,
     outputs: Outputs,
     times: Times,
     /// Maximum unacknowledged bytes to one follower.
@@ -134,6 +136,7 @@ impl<D: Dir> Transfer<D> {
         outputs: Outputs,
         repair_request: Arc<RepairRequest>,
         peer_files: Arc<UpdateRequest>,
+        writer: TransferWriter,
     ) -> Self {
         let Context { config, log, .. } = context;
         let shared = space.shared.clone();
@@ -147,6 +150,7 @@ impl<D: Dir> Transfer<D> {
         let tools = Tools {
             space,
             shared,
+            writer,
             outputs,
             times,
             window: config.group.snapshot_window_bytes as u64,
@@ -241,7 +245,8 @@ impl<D: Dir> Transfer<D> {
             let mut view = tools.shared.report.snapshots();
             sending.report(&mut view.sending, now_us);
             view.receiving = receiving.status(now_us);
-            tools.shared.set_receiving(receiving.committed_then());
+            let committed = receiving.committed_then();
+            tools.shared.set_receiving(&tools.writer, committed);
         }
         recorded + work
     }

@@ -9,8 +9,6 @@
 //! Two restores of the same backup may have the same numbers. The stamp in a position tells them
 //! apart (`reader.rs`).
 
-use std::sync::atomic::Ordering;
-
 use crate::flow::shared::Shared;
 
 /// The name of this node's history; `None` until the group is founded, or the node has joined it.
@@ -24,7 +22,7 @@ pub(super) fn name(shared: &Shared) -> Option<u64> {
         let fields = [shared.cluster(), group, number].map(u64::to_le_bytes);
         u64::from(crc32c::crc32c(fields.as_flattened()).max(1))
     };
-    let announced = life.number.load(Ordering::Acquire);
+    let announced = life.number();
     let logged = match shared.report.members.get().founding {
         0 => announced,
         logged => logged,

@@ -58,7 +58,7 @@ fn no_stage_waits_for_a_thread_that_takes_the_status() {
         let _held = (
             report.members.read(),
             shared.levels.read(),
-            report.try_peers(),
+            report.try_peers(&Default::default()),
             report.snapshots(),
             report.repairs(),
             shared.reader(),

@@ -102,14 +102,14 @@ impl<D: Dir> Group<D> {
         };
         let is_on_disk = machine.durable().is_some();
         let settings = settings::configured(&*machine);
-        let shared = Arc::new(Shared::new(
+        let (shared, cell_writers) = Shared::new(
             &context,
             &state,
             &*machine,
             settings,
             table.clone(),
             readers,
-        ));
+        );
         let handles = Handles {
             ending: Arc::new(Ending::new(shared.clone(), config.group.proposal_timeout)),
             shared: shared.clone(),
@@ -125,10 +125,12 @@ impl<D: Dir> Group<D> {
             inputs,
             outputs,
             peer_files.clone(),
+            cell_writers.network,
         );
         let (inputs, outputs) = ends.consensus;
         let published = consensus::Writers {
             watermarks: writers.consensus,
+            cells: cell_writers.consensus,
             role: role_writer,
             events: event_writer,
         };
@@ -148,7 +150,7 @@ impl<D: Dir> Group<D> {
             state,
             ends.apply,
             &handles.ingress.propose,
-            writers.apply,
+            (writers.apply, cell_writers.apply),
         );
         let ((inputs, outputs), of_limits) = (ends.transfer, shared.clone());
         let room = move || of_limits.room_for_proposals();
@@ -156,7 +158,15 @@ impl<D: Dir> Group<D> {
         let background = BackgroundStages {
             limits: Limits::new(table.clone(), changes.clone(), room, config),
             worker: BackgroundWorker::new(&context, space.clone(), repair.clone()),
-            transfer: Transfer::new(&context, space, inputs, outputs, repair, peer_files),
+            transfer: Transfer::new(
+                &context,
+                space,
+                inputs,
+                outputs,
+                repair,
+                peer_files,
+                cell_writers.transfer,
+            ),
         };
         let stages = Stages {
             consensus,

@@ -2,7 +2,6 @@
 //! (`reconcile.rs`) into an action.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use storage::{Author, Member, Membership};
 
@@ -44,7 +43,7 @@ impl LifeCycle {
         let statuses = self.statuses(facts);
         let group = Group {
             members: &facts.members,
-            number: facts.published.number.load(Ordering::Acquire),
+            number: facts.published.number(),
             statuses: &statuses,
             is_up: &|id| id == own || facts.met.is_up(id),
             has_caught_up: &|id| id == own || (facts.has_caught_up)(id),

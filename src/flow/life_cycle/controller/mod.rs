@@ -40,6 +40,7 @@ use crate::flow::life_cycle::desired::DesiredMembers;
 use crate::flow::life_cycle::published::{MemberFlags, PublishedLifeCycle};
 use crate::flow::members::{MetNodes, Own};
 use crate::flow::peer_levels::PeerLevels;
+use crate::flow::writers::ConsensusWriter;
 use crate::request::token::Token;
 use crate::wire::member_status::MemberStatus;
 
@@ -122,6 +123,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Facts<'a> {
     /// Node and group, for log lines.
     pub(crate) ids: (u32, u32),
+    pub(crate) writer: &'a ConsensusWriter,
     pub(crate) timeouts: Timeouts,
     /// The members in force.
     pub(crate) members: Arc<Membership>,

@@ -126,7 +126,7 @@ fn report(facts: &Facts<'_>, problem: Option<Problem>) {
     let text = problem.as_ref().map(|problem| match problem {
         Problem::Note(text) | Problem::Warning(text) | Problem::Error(text) => text.as_str(),
     });
-    if !facts.published.set_list_problem(text) {
+    if !facts.published.set_list_problem(facts.writer, text) {
         return;
     }
     let (node, group) = facts.ids;

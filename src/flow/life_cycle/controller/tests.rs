@@ -5,6 +5,7 @@ use ringbuf::Waker;
 use super::*;
 use crate::flow::life_cycle::desired::tests::members;
 use crate::flow::members::open_seats;
+use crate::flow::writers::NetworkWriter;
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
@@ -75,8 +76,13 @@ impl Node {
     }
 
     fn announce(&mut self, id: u64) {
-        self.levels
-            .set(id, Level::OWN, address_number(&format!("n{id}")), 0);
+        self.levels.set(
+            &NetworkWriter::default(),
+            id,
+            Level::OWN,
+            address_number(&format!("n{id}")),
+            0,
+        );
         self.life_cycle.on(Event::PeerChanged);
     }
 
@@ -96,12 +102,14 @@ impl Node {
             list: Some(list),
             ..MemberStatus::default()
         };
-        self.published.set_member_status(2, Some(Arc::new(status)));
+        self.published
+            .set_member_status(&NetworkWriter::default(), 2, Some(Arc::new(status)));
     }
 
     fn with_facts<T>(&mut self, call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T) -> T {
         let facts = Facts {
             ids: (1, 0),
+            writer: &ConsensusWriter::default(),
             timeouts: Timeouts {
                 heartbeat_us: 1,
                 election_us: 10,

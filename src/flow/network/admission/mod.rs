@@ -7,7 +7,6 @@ pub(super) mod statuses;
 mod verdicts;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use net::Refusal;
 
@@ -66,9 +65,8 @@ impl Inbound {
     fn on_up(&mut self, peer: u64, directory: Directory, level: Level, command_version: u16) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
         tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
-        self.shared
-            .levels
-            .set(peer, level, directory.place.address, command_version);
+        let (levels, address) = (&self.shared.levels, directory.place.address);
+        levels.set(&self.writer, peer, level, address, command_version);
         self.peers.level = self.peers.level.min(level);
         let contact = self.statuses.meet(peer, ContactState::Up);
         (contact.is_earlier_version, contact.expects) = (level < Level::LIFE_CYCLE, None);
@@ -83,7 +81,7 @@ impl Inbound {
         }
         let members = self.shared.report.members.get();
         let keeps = |id| self.peers.remembers(id) || members.member(id).is_some();
-        self.shared.levels.retain(keeps);
+        self.shared.levels.retain(&self.writer, keeps);
     }
 
     fn on_refusal(&mut self, peer: u64, by_peer: bool, refusal: GroupRefusal, is_routine: bool) {
@@ -312,7 +310,8 @@ impl Inbound {
     }
 
     fn set_member_status(&mut self, peer: u64, theirs: Option<Arc<MemberStatus>>) {
-        if self.shared.life_cycle.set_member_status(peer, theirs) {
+        let published = &self.shared.life_cycle;
+        if published.set_member_status(&self.writer, peer, theirs) {
             self.backlog.small(peer, PeerEvent::MemberStatus, &[]);
         }
     }
@@ -329,7 +328,7 @@ impl Inbound {
 /// This node itself.
 impl Inbound {
     pub(super) fn follow_members(&mut self) {
-        self.statuses.follow_members();
+        self.statuses.follow_members(&self.writer);
         self.clear_former_refusals();
         self.peers.set_listed(self.statuses.dialed.listed());
         for peer in self.peers.arrivals(&self.shared.report.members.get()) {
@@ -363,8 +362,8 @@ impl Inbound {
     }
 
     fn group_changed(&mut self) {
-        let published = &self.shared.life_cycle.number;
-        published.store(self.peers.history.number, Ordering::Release);
+        let published = &self.shared.life_cycle;
+        published.set_number(&self.writer, self.peers.history.number);
         self.statuses.told = None;
     }
 
@@ -379,9 +378,9 @@ impl Inbound {
             ..
         }) = group
         {
-            self.shared.set_cluster(cluster);
             self.generation = generation.unwrap_or(self.generation);
-            self.shared.set_generation(self.generation);
+            self.shared
+                .set_group(&self.writer, cluster, self.generation);
             (self.own.has_joined, self.outranked) = (true, None);
         }
         if group.is_some() {

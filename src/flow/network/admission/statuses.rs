@@ -15,6 +15,7 @@ use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::flow::shared::refusals::Lifetime;
+use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::Place;
 use crate::wire::member_status::{MemberStatus, address_number};
 
@@ -76,6 +77,7 @@ impl StatusExchange {
         ancestors: &[u64],
         connection_timeout: Duration,
         shared: Arc<Shared>,
+        writer: &NetworkWriter,
     ) -> Self {
         let timeout_ms = connection_timeout.as_millis();
         let mut exchange = Self {
@@ -94,11 +96,11 @@ impl StatusExchange {
             told: None,
             has_untold: false,
         };
-        exchange.follow_members();
+        exchange.follow_members(writer);
         exchange
     }
 
-    pub(super) fn follow_members(&mut self) {
+    pub(super) fn follow_members(&mut self, writer: &NetworkWriter) {
         let (members, id) = (self.shared.report.members.get(), self.shared.id.0.into());
         let address = self.own.own_address;
         let seated = members.member(id).filter(|it| it.has_confirmed_address());
@@ -109,7 +111,7 @@ impl StatusExchange {
         self.place = Place { address, seat };
         let before = self.dialed.nodes();
         self.dialed.follow(members.clone(), id);
-        if let Some(list) = self.shared.life_cycle.new_list.lock().take() {
+        if let Some(list) = self.shared.life_cycle.take_new_list(writer) {
             self.dialed = Dialed::new(members, &list);
             self.own.list = Some(list);
         }
@@ -118,7 +120,8 @@ impl StatusExchange {
         let has_left = |id| before.member(id).is_some() && dialed.member(id).is_none();
         self.contacts
             .retain(|(id, it)| it.state >= ContactState::Refused || !has_left(*id));
-        self.shared.life_cycle.set_listed(self.dialed.listed());
+        let listed = self.dialed.listed();
+        self.shared.life_cycle.set_listed(writer, listed);
         self.told = None;
     }
 

@@ -1,8 +1,6 @@
 //! Digests on the network stage: passes them between the apply stage, the peers, `states.rs` and
 //! `outputs.rs`, and acts on what they show.
 
-use std::sync::atomic::Ordering;
-
 use storage::log_limiter::LogLimiter;
 
 use crate::error::Fault;
@@ -10,6 +8,7 @@ use crate::flow::network::comparison::outputs::OutputComparison;
 use crate::flow::network::comparison::states::{Comparison, Finding};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
+use crate::flow::writers::NetworkWriter;
 use crate::types::Index;
 use crate::wire::digest::{self, DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
 use crate::wire::level::Level;
@@ -46,14 +45,20 @@ impl DigestExchange {
         }
     }
 
-    pub(crate) fn receive(&mut self, shared: &Shared, peer: u64, message: DigestMessage) {
+    pub(crate) fn receive(
+        &mut self,
+        shared: &Shared,
+        writer: &NetworkWriter,
+        peer: u64,
+        message: DigestMessage,
+    ) {
         self.has_work = true;
         let members = shared.report.members.get();
         let Some(finding) = self.comparison().states.hear(peer, message, &members) else {
             return;
         };
         if finding.differs {
-            shared.digests.mismatches.fetch_add(1, Ordering::Relaxed);
+            shared.digests.count_mismatch(writer);
             if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer) {
                 let ((node, group), index) = (shared.ids(), finding.index);
                 tracing::warn!(
@@ -67,35 +72,34 @@ impl DigestExchange {
                 );
             }
         }
-        self.conclude(shared, finding);
+        self.conclude(shared, writer, finding);
     }
 
     /// A difference of the outputs stops no node, since its state may be right.
-    pub(crate) fn receive_outputs(&mut self, shared: &Shared, peer: u64, message: OutputsMessage) {
+    pub(crate) fn receive_outputs(
+        &mut self,
+        shared: &Shared,
+        writer: &NetworkWriter,
+        peer: u64,
+        message: OutputsMessage,
+    ) {
         self.has_work = true;
         let OutputsMessage { index, asks, .. } = message;
         if let Some(digest) = message.state {
-            self.receive(
-                shared,
-                peer,
-                DigestMessage {
-                    index,
-                    digest,
-                    asks,
-                },
-            );
-        } else if !shared
-            .digests
-            .has_peer_outputs
-            .swap(true, Ordering::Relaxed)
-        {
+            let message = DigestMessage {
+                index,
+                digest,
+                asks,
+            };
+            self.receive(shared, writer, peer, message);
+        } else if shared.digests.note_peer_outputs(writer) {
             shared.wake_all(); // The apply stage may take no digests so far.
         }
         let members = shared.report.members.get();
         let Some(after) = self.comparison().outputs.hear(peer, message, &members) else {
             return;
         };
-        shared.digests.mismatches.fetch_add(1, Ordering::Relaxed);
+        shared.digests.count_mismatch(writer);
         if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer) {
             let (node, group) = shared.ids();
             tracing::warn!(
@@ -114,14 +118,9 @@ impl DigestExchange {
         self.comparison.get_or_insert_default()
     }
 
-    fn conclude(&mut self, shared: &Shared, finding: Finding) {
+    fn conclude(&mut self, shared: &Shared, writer: &NetworkWriter, finding: Finding) {
         match finding.is_with_majority {
-            Some(true) => {
-                shared
-                    .digests
-                    .verified
-                    .fetch_max(finding.index, Ordering::Relaxed);
-            }
+            Some(true) => shared.digests.note_verified(writer, finding.index),
             Some(false) => self.diverged = Some(finding.index),
             None => {}
         }
@@ -129,15 +128,20 @@ impl DigestExchange {
 
     /// Takes the new digests of this node, and sends what is to be sent.
     #[cold]
-    pub(crate) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
+    pub(crate) fn send(
+        &mut self,
+        shared: &Shared,
+        writer: &NetworkWriter,
+        link: &mut impl Link,
+    ) -> usize {
         let members = shared.report.members.get();
         let id = shared.id.0.into();
-        for own in shared.digests.take() {
+        for own in shared.digests.take(writer) {
             let Comparisons { states, outputs } = self.comparison();
             outputs.begin(id, (own.index, own.outputs), &members);
             if let Some(state) = own.state {
                 let finding = states.begin(id, (own.index, state), &members);
-                self.conclude(shared, finding);
+                self.conclude(shared, writer, finding);
             }
         }
         let mut outputs = std::mem::take(&mut self.comparison().outputs.outgoing);
