@@ -95,7 +95,7 @@ impl Reads {
             Some(false) => match state.query(query) {
                 Ok(reply) => table.complete(token, Ok(index), reply),
                 Err(panic) => {
-                    self.log_panic(shared, index, &text(&*panic));
+                    self.log_panic(shared, index, text(&*panic));
                     table.complete(token, Err(Failure::QueryPanicked), &[]);
                 }
             },

@@ -1,18 +1,19 @@
 //! The jobs that the apply stage hands to the background worker: snapshots to write and to restore.
 //!
-//! 1. The apply stage captures the state, which is fast, hands it over here, and continues.
+//! 1. The apply stage captures the state, which is fast, hands the capture over, and continues.
 //! 2. The snapshot is written, flushed, named, and read back from the disk.
-//! 3. Only then does the owner of the space (`flow/space`) let it replace older files.
+//! 3. Only then does the owner of the space (`flow/space`) let the snapshot replace older files.
 //!
 //! A failure here, such as a full disk or an error of the state machine, shows in the status and
 //! costs only this snapshot. To restore a snapshot, the worker gets the state machine itself, since
-//! that may take long.
+//! a restore may take long.
 //!
 //! A state on disk is not copied: the worker waits until its checkpoint is durable, and writes a
-//! snapshot that only marks it.
+//! snapshot that only marks the checkpoint.
 //!
 //! Invariant: unless the group stops, each captured state is called once, whatever fails before.
-//! It may hold resources that only its call releases.
+//! A captured state may hold resources that only its call releases. `run` asserts that no state is
+//! left, and `tests/it/api/user_code.rs` and `trial.rs` count the calls.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -51,10 +52,11 @@ pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
             };
             let purpose = capture.purpose;
             let taken = take_and_measure(space, &mut capture);
-            if let (Err(error), Some((_, state))) = (&taken, capture.state.take())
-                && !shared.is_stopping()
-            {
-                release(state, error);
+            if let Some((_, state)) = capture.state.take() {
+                debug_assert!(taken.is_err(), "snapshot {index} lacks its state");
+                if let (Err(error), false) = (&taken, shared.is_stopping()) {
+                    release(state, error);
+                }
             }
             let answer = match taken {
                 // The last snapshot takes its place.
@@ -70,7 +72,7 @@ pub(super) fn run<D: Dir>(space: &Space<D>, job: Job) {
             if has_state {
                 shared.end_want_of_state();
             }
-            // Before the caller is answered: it may request the next one.
+            // Before the caller is answered, who may request the next snapshot.
             shared.handoff.taken();
             if let Some(caller) = caller {
                 shared.table.complete(caller, answer, &[]);
@@ -128,7 +130,7 @@ fn take_and_measure<D: Dir>(
         return take(space, capture);
     };
     if capture.purpose != Purpose::Regular {
-        check_stop(&space.shared, capture.purpose)?; // It may have waited for a thread.
+        check_stop(&space.shared, capture.purpose)?; // The job may have waited for a thread.
     }
     let clock = &space.shared.clock;
     let before_us = clock.thread_cpu_us();
@@ -167,7 +169,7 @@ fn take<D: Dir>(space: &Space<D>, capture: &mut Capture) -> io::Result<Option<Sn
         // The rate limit has counted these bytes already.
         if let Err(error) = verify(&space.snapshots, id, shared, |_| end_pauses_if_low(space)) {
             // The file of an equal interim snapshot has stayed, and may be the only one. A lack of
-            // descriptors or memory says nothing about it.
+            // descriptors or memory says nothing about the file.
             if !(error.is_exhausted() && verified.contains(&id)) {
                 space.snapshots.reject(id).map_err(io::Error::other)?;
             }
@@ -210,7 +212,8 @@ fn write<D: Dir>(
     file.finish().map_err(io::Error::other)
 }
 
-/// Calls a captured state. Its panic costs only this snapshot: it has no access to the machine.
+/// Calls a captured state. A panic costs only this snapshot: the closure has no access to the
+/// machine.
 fn call(state: CapturedState, to: &mut dyn Write) -> io::Result<()> {
     catch_unwind(AssertUnwindSafe(|| state(to))).unwrap_or_else(|panic| {
         let text = text(&*panic);

@@ -1,8 +1,9 @@
 //! The state that the stages share with the subscriptions (`node/subscription`): the notes of
 //! applied entries, the holds on the log, and the wakers.
 //!
-//! Invariant: a stage only tries the locks. A subscriber that has the lock of the wakers calls them
-//! in the stage's place. While one has the lock of the holds, compaction is put off.
+//! Invariant: a stage only tries the locks, as `node/tests/locks.rs` checks. A subscriber that has
+//! the lock of the wakers calls the wakers in the stage's place. While a subscriber has the lock of
+//! the holds, compaction is put off.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};

@@ -5,8 +5,9 @@
 //! newest. It gives up more with each [`Pressure`]. Log that is held for a follower also has to
 //! leave room for the other users of the volume (`util/volume.rs`).
 //!
-//! Invariants:
-//! - The newest snapshot stays, as does one that is still to be verified, installed or restored.
+//! Invariants, which `Decision::check` asserts:
+//! - The newest snapshot stays, as does a snapshot that is still to be verified, installed or
+//!   restored.
 //! - The log is compacted only up to a snapshot that stays, and never beyond the state.
 
 use storage::SnapshotId;
@@ -191,7 +192,7 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
 
     let frees_segment = before_segment(base_index) < before_segment(facts.applied);
     let is_late = log.bytes_after(base_index) / 3 > limits.every_bytes / 2;
-    Decision {
+    let decision = Decision {
         pressure,
         removals: facts.removals(pressure).collect(),
         compact,
@@ -210,6 +211,29 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
         hurries_sending: held_bytes > 0 && pressure >= Pressure::Low
             || held_bytes > limits.catch_up_bytes / 2
             || held_bytes > spare_for_hold.unwrap_or(0),
+    };
+    if cfg!(debug_assertions) {
+        decision.check(facts);
+    }
+    decision
+}
+
+impl Decision<'_> {
+    fn check(&self, facts: &Facts<'_>) {
+        let newest = facts.snapshots().pop();
+        for file in &self.removals {
+            let FileKind::Whole(id) = file.kind else {
+                continue;
+            };
+            let is_in_use =
+                [facts.activity.taking, facts.activity.restoring].contains(&Some(id.index));
+            let is_awaited = facts.committed < id.index
+                || facts.applied < id.index && id.index == facts.installed;
+            assert!(Some(id) < newest && !is_in_use && !is_awaited, "{id} goes");
+        }
+        let compact = (self.compact.max(self.compact_past_followers)).max(self.must_compact);
+        let limit = (facts.applied.max(facts.installed)).min(newest.map_or(0, |id| id.index));
+        assert!(compact <= limit, "compaction to {compact}, beyond {limit}");
     }
 }
 
