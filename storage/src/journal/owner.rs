@@ -17,38 +17,17 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, MutexGuard};
 
 use crate::combiner::Combiner;
 use crate::journal::Inner;
 use crate::journal::gathered::{Gathered, Writing};
 use crate::journal::names::NameFilter;
+use crate::journal::requests::{Handed, Requests};
 use crate::journal::round::Round;
-use crate::medium::direct::WriteOutcome;
 use crate::medium::ticket::Ticket;
 use crate::medium::{Dir, File};
-
-/// The work that a thread has left for the owner.
-pub(super) enum Handed {
-    /// The direct write in this slot has ended.
-    Written(usize, WriteOutcome),
-    /// The log with this ticket has a flush to add, and is to be woken.
-    Deferred(Arc<Ticket>),
-}
-
-/// The part of the state that receives the requests of other threads.
-pub(super) struct Requests {
-    handed: Receiver<Handed>,
-    /// The user of the logs submits rounds. Otherwise few logs do without the journal.
-    has_submitter: bool,
-}
-
-impl Requests {
-    pub(super) fn has_submitter(&self) -> bool {
-        self.has_submitter
-    }
-}
 
 /// The journal's state, and the ways to reach it without its lock.
 pub(super) struct SharedState<F> {
@@ -79,12 +58,8 @@ pub(super) struct GatheredLock<'a, D: Dir> {
 impl<F: File> SharedState<F> {
     pub(super) fn new(names: Arc<NameFilter>) -> Self {
         let (handed, received) = mpsc::channel();
-        let requests = Requests {
-            handed: received,
-            has_submitter: false,
-        };
         Self {
-            gathered: Combiner::new(Gathered::new(requests, names)),
+            gathered: Combiner::new(Gathered::new(Requests::new(received), names)),
             handed,
             is_submitted: AtomicBool::new(false),
             needs_submit: AtomicBool::new(true),
@@ -105,7 +80,7 @@ impl<F: File> SharedState<F> {
 
     fn publish(&self, gathered: &Gathered<F>) {
         let needs_submit =
-            !gathered.requests.has_submitter || !gathered.sequence.round().is_empty();
+            !gathered.requests.has_submitter() || !gathered.sequence.round().is_empty();
         self.needs_submit.store(needs_submit, Ordering::Relaxed);
         let has_files = gathered.status.is_creating() || gathered.status.is_in_use();
         self.has_files.store(has_files, Ordering::Relaxed);
@@ -197,7 +172,7 @@ impl<D: Dir> Inner<D> {
             let mut gathered = self.own(guard, may_write);
             gathered.is_pass = true;
             gathered.flights.spare().extend(reported.take());
-            while let Ok(handed) = gathered.requests.handed.try_recv() {
+            while let Some(handed) = gathered.requests.take_handed() {
                 match handed {
                     Handed::Written(slot, outcome) => self.end_write(&mut gathered, slot, outcome),
                     Handed::Deferred(ticket) => deferred.push(ticket),
@@ -228,7 +203,7 @@ impl<D: Dir> Inner<D> {
             wakes = gathered.waiters.wake() || has_job;
         }
         if self.state.is_submitted.swap(false, Ordering::Relaxed) {
-            gathered.requests.has_submitter = true;
+            gathered.requests.note_submitter();
             if !gathered.sequence.round().is_empty() {
                 gathered.sequence.submit();
                 begins = true;

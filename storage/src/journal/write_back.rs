@@ -11,11 +11,11 @@ use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::journal::Inner;
 use crate::journal::format::NAMES;
 use crate::journal::gathered::Gathered;
 use crate::journal::live_files::Live;
 use crate::journal::writer::Writer;
-use crate::journal::{Inner, JournalOptions};
 use crate::lock::Mutex;
 use crate::medium::budget::Throttle;
 use crate::medium::worker::Work;
@@ -39,34 +39,6 @@ pub(super) struct WriteBack<F> {
     is_urgent: AtomicBool,
     /// The job for the background thread. A panic leaves none of its state half changed.
     work: AssertUnwindSafe<Work>,
-}
-
-/// The write-back that has not begun yet.
-#[derive(Default)]
-pub(super) struct Backlog {
-    /// The files with entries below this number have yet to be listed.
-    due_below: u64,
-    /// The share of the short flushes since the last write-back.
-    bytes: u64,
-}
-
-impl Backlog {
-    /// Counts a short flush with entries below `next`. Returns whether a write-back becomes due.
-    pub(super) fn count(
-        &mut self,
-        bytes: u64,
-        seals: bool,
-        next: u64,
-        options: &JournalOptions,
-    ) -> bool {
-        self.bytes += options.write_back_share(bytes);
-        let is_due = seals || self.bytes >= options.write_back_bytes();
-        if is_due {
-            self.bytes = 0;
-            self.due_below = next;
-        }
-        is_due
-    }
 }
 
 /// The files that the running write-back has still to flush, in reverse order.
@@ -101,20 +73,20 @@ impl<F: File> WriteBack<F> {
 
     /// Makes a write-back of the entries below this number due, and calls `list_due`.
     pub(super) fn ask(&self, gathered: &mut Gathered<F>, below: u64) -> bool {
-        gathered.backlog.due_below = below.max(gathered.backlog.due_below);
+        gathered.backlog.ask(below);
         self.list_due(gathered)
     }
 
     /// Lists the files of the write-back that is due. `false`: none is due, or the last write-back
     /// still runs.
     pub(super) fn list_due(&self, gathered: &mut Gathered<F>) -> bool {
-        if gathered.backlog.due_below <= gathered.live.written_back() {
+        if gathered.backlog.due_below() <= gathered.live.written_back() {
             return false;
         }
         let Some(mut listed) = self.listed.try_lock().ok().filter(|it| it.files.is_empty()) else {
             return false;
         };
-        let below = std::mem::take(&mut gathered.backlog.due_below);
+        let below = gathered.backlog.take();
         self.list(&mut listed, gathered, below);
         true
     }

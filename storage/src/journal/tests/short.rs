@@ -3,8 +3,7 @@
 use std::time::Instant;
 
 use super::*;
-use crate::journal::gathered::Gathered;
-use crate::journal::thread::ThreadState;
+use crate::journal::gathered::{Gathered, ThreadState};
 use crate::medium::direct::WriteOutcome;
 use crate::tests::warnings::count_lines;
 use crate::{Env, FlushBackend, FlushState, SharedDisk};
