@@ -11,23 +11,28 @@
 //!
 //! # Invariants
 //!
-//! - Without lag, nothing here has any effect.
-//! - A peer whose host is silent or disconnected has no allowance.
-//! - A peer that lags alone delays no election.
+//! - Without lag, nothing here has any effect: the scripts in `testdata` run without lags.
+//! - A peer whose host is silent or disconnected has no allowance
+//!   (`a_silent_host_has_no_allowance`).
+//! - A peer that lags alone delays no election
+//!   (`a_leader_that_lags_alone_is_replaced_after_the_usual_timeout`).
 //! - The allowance is bounded, and counts from the group's own last message. So a live host cannot
-//!   cover for a group that has stalled or stepped down, and no message has to say that it has.
-//! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes none.
-//! - The heartbeat's timer keeps its pace, for lease requests and transfers. Leases, reads and
-//!   commits do not depend on any lag.
+//!   cover for a group that has stalled or stepped down, and no message has to report a stall
+//!   (`a_live_host_covers_for_a_mute_group_only_for_the_allowance`).
+//! - Only a peer's own announcement makes its heartbeats rarer. An earlier release makes no
+//!   announcement. The heartbeat's timer keeps its interval, for lease requests and transfers
+//!   (`only_a_lagging_peer_gets_fewer_heartbeats_and_leases_keep_their_pace`).
+//! - Leases, reads and commits do not depend on any lag
+//!   (`an_allowance_extends_no_lease_and_confirms_no_read`).
 //!
-//! Tests: `tests/lag.rs`.
+//! The named tests are in `tests/lag.rs`.
 
 use std::sync::Arc;
 
-use crate::raft::{Core, Role};
+use crate::raft::{Core, Id, Role};
 
-/// The allowance in lags. A message may wait for the rest of one round and for all of the next, and
-/// so may the timer or the flush that precedes it.
+/// The allowance in lags. A message may wait for the rest of one pass over the groups and for all
+/// of the next pass, and so may the timer or the flush that precedes the message.
 const ALLOWED_LAGS: u64 = 4;
 /// A host lags alone beyond so many times the lag of the quickest quorum. A host that leads all
 /// groups has about twice the work of its followers.
@@ -51,15 +56,15 @@ impl Core {
         self.lags = lags;
     }
 
-    /// The lag of a peer's host, if any host lags and this one is alive.
-    pub(super) fn lag_of(&self, id: u64) -> Option<u64> {
+    /// The lag of a peer's host, if any host lags and the peer's host is alive.
+    pub(super) fn lag_of(&self, id: Id) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
-        let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
+        let at = peers.binary_search_by_key(&id.0, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
-    pub(super) fn has_slow_host(&self, id: u64) -> bool {
-        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id))
+    pub(super) fn has_slow_host(&self, id: Id) -> bool {
+        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id.0))
     }
 
     /// How much longer than usual a message may take, from a peer with this lag.
@@ -94,8 +99,8 @@ impl Core {
     }
 
     /// How much longer than usual a message of the peer may take.
-    fn allowance_us(&self, id: u64) -> u64 {
-        let is_excused = |lag_us: &u64| self.role == Role::Leader || !self.lags_alone(*lag_us);
+    fn allowance_us(&self, id: Id) -> u64 {
+        let is_excused = |lag_us: &u64| self.is_leader() || !self.lags_alone(*lag_us);
         let lag_us = self.lag_of(id).filter(is_excused);
         lag_us.map_or(0, |lag_us| self.allow_for(lag_us))
     }
@@ -112,35 +117,38 @@ impl Core {
     }
 
     /// How long a peer counts as heard after its last message.
-    pub(super) fn timeout_of(&self, id: u64) -> u64 {
+    pub(super) fn timeout_of(&self, id: Id) -> u64 {
         self.config.election_timeout_us + self.allowance_us(id)
     }
 
     /// Whether lag explains why the election timer has expired.
     pub(super) fn is_late_by_lag(&self) -> bool {
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
         // If all live voters have answered, the vote is split, and no message is late.
-        let is_awaited = |id: &u64| {
-            self.role != Role::Candidate
+        let is_awaited = |id: &Id| {
+            self.role() != Role::Candidate
                 || self.memberships.current().is_voter(*id)
-                    && self.votes.iter().all(|vote| vote.0 != *id)
+                    && self
+                        .role
+                        .votes()
+                        .is_some_and(|votes| votes.of(*id).is_none())
         };
         let awaited = self.peers.iter().map(|peer| peer.id).filter(is_awaited);
         let allowance_us = awaited.map(|id| self.allowance_us(id)).max().unwrap_or(0);
         let is_open = |due_us| self.now_us < due_us + allowance_us;
-        allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
+        allowance_us > 0 && self.timer.outcome_due_us().is_some_and(is_open)
     }
 
     /// Postpones the election only briefly: the allowance ends as soon as a host falls silent.
     pub(super) fn postpone_election(&mut self) {
         let fifth = self.config.election_timeout_us.div_ceil(5);
-        self.election_due_us = self.now_us + fifth + self.rng.below(fifth);
+        self.set_election_timer(self.now_us + fifth, fifth);
     }
 
-    /// Whether a peer gets the periodic heartbeat or offer that is due now; notes it if so.
-    pub(super) fn pace_heartbeat(&mut self, at: usize) -> bool {
+    /// Whether a peer gets the periodic heartbeat or offer that is due now; if so, notes the time.
+    pub(super) fn take_due_heartbeat(&mut self, at: usize) -> bool {
         let lag_us = self.lag_of(self.peers[at].id).unwrap_or(0);
         // A follower samples its fitness in the turns that heartbeats cause.
         let pause_us = lag_us.min(self.config.election_timeout_us);

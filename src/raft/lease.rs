@@ -1,64 +1,63 @@
-//! Leader lease: linearizable reads without a round of messages (thesis §6.4.1).
+//! Leader lease: linearizable reads without an exchange of messages (thesis §6.4.1).
 //!
-//! With its heartbeats a leader sends the voters lease requests. A voter that grants one votes for
-//! no other node, and does not campaign, for one election timeout from when it got the request. The
-//! leader's lease runs from when it *sent* the latest request that a quorum has granted, for an
-//! election timeout less the possible clock drift: clocks whose rates are off by at most `d` agree
-//! on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the election timeout times
-//! `(1 - d) / (1 + d)`. It has ended before the first voter is free again.
+//! With its heartbeats a leader sends the voters lease requests. A voter that grants a request
+//! votes for no other node, and does not campaign, for one election timeout from the arrival of the
+//! request. The leader's lease runs from when the leader *sent* the latest request that a quorum
+//! has granted, for an election timeout less the possible clock drift: clocks whose rates are off
+//! by at most `d` agree on a duration within a factor of `(1 + d) / (1 - d)`, so the lease is the
+//! election timeout times `(1 - d) / (1 + d)`. The lease has ended before the first voter is free
+//! again.
 //!
-//! In the thesis a reply to a heartbeat implies the grant. Here it is explicit, since a voter may
-//! have another configuration, restart, or shorten its timeout.
+//! In the thesis a reply to a heartbeat implies the grant. Here the grant is explicit, since a
+//! voter may have another configuration, restart, or shorten its timeout.
 //!
 //! # Invariants
 //!
 //! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a
-//!   vote for the node itself.
-//! - A node that starts may have granted a lease in its previous process, so it does not vote for
-//!   an election timeout. It grants nothing longer than that, and nothing at all if leases are not
-//!   configured. So nodes with different configurations have no lease rather than a wrong one.
-//! - The leader reads its clock before the request is sent, a voter after it has arrived
+//!   vote for the node itself (`testdata/lease_refuses_vote.txt`, `tests/votes.rs`).
+//! - A node that starts may have granted a lease in its previous process, so the node does not vote
+//!   for an election timeout. A node grants nothing longer than an election timeout, and nothing at
+//!   all if leases are not configured. So nodes with different configurations have no lease rather
+//!   than a wrong lease (`tests/votes.rs`).
+//! - The leader reads its clock before the request is sent, a voter after the request has arrived
 //!   ([`Core::observe_clock`]). A thread that is paused in between only shortens the lease or
-//!   lengthens the grant.
-//! - A leader that steps down has no lease. Check-quorum, which a lease depends on, cannot be
-//!   switched off.
-//! - A new membership ends the lease: the next leader may need no voter that has granted it
-//!   (`membership.rs`). So does a transfer of the leadership, in which these voters vote
-//!   nevertheless (`leader_transfer.rs`).
+//!   lengthens the grant (`testdata/lease_grant.txt`).
+//! - A leader that steps down has no lease: the [`Lease`] is a part of the leader's role.
+//!   Check-quorum, which a lease depends on, cannot be switched off.
+//! - A new membership ends the lease: the next leader may need none of the granting voters
+//!   (`testdata/lease_ends_with_a_change.txt`). So does a transfer of the leadership, in which the
+//!   granting voters vote nevertheless ([`Core::check_lease`]).
 //!
 //! # Why such a read is linearizable
 //!
 //! Let the leader read its clock at a moment `m` after the read has arrived, and find the lease
-//! valid. Then no other node was elected before `m`, since a quorum for it would include a voter
-//! that has granted the lease. So everything that was acknowledged anywhere before `m` was
+//! valid. Then no other node was elected before `m`, since a quorum for another node would include
+//! a voter that has granted the lease. So everything that was acknowledged anywhere before `m` was
 //! committed by this leader or its predecessors, and is covered by its commit index at `m`, given
 //! that an entry of its own term is committed. The read is answered from a state that has this
-//! index applied: it sees every write that was acknowledged before it arrived, and nothing
-//! uncommitted.
+//! index applied: the read sees every write that was acknowledged before the read arrived, and
+//! nothing uncommitted.
 //!
 //! That stays true however late the answer is given. So a pause after `m` is harmless, and the
 //! deadline need not be checked again. A pause *before* `m` must be noticed: hence the clock is
-//! read after the read was taken from its ring, never before, and it is a clock that advances while
-//! the machine is suspended.
+//! read after the read was taken from its ring, never before, and the clock advances while the
+//! machine is suspended.
 //!
 //! Tests: `testdata/lease.txt`, `lease_grant.txt`, `tests/votes.rs`; random runs check each valid
 //! lease at every step.
 
 use std::collections::VecDeque;
 
-use crate::raft::{Core, CoreConfig, Message, Role};
+use crate::raft::{Core, CoreConfig, Id, Message};
 
-/// Lease requests whose send time is remembered. Grants of older ones no longer count.
+/// Lease requests whose send time is remembered. Grants of older requests no longer count.
 const MAX_REQUESTS: usize = 64;
 
-#[derive(Debug)]
-pub(crate) struct Lease {
-    /// Only on a leader that has requested a lease.
-    asked: Option<Box<Asked>>,
-    /// The number of the latest request. Numbers rise over the whole life of the process.
+/// The state of leases that a node has in every role.
+#[derive(Debug, Default)]
+pub(super) struct Leases {
+    /// The number of this node's latest request. Numbers rise over the whole life of the process.
     last_request: u64,
-    /// As a leader: when the lease ends.
-    until_us: u64,
     /// The latest request that this node has granted.
     granted: LeaseRequestId,
     /// The time until which the grants forbid votes for other nodes, and campaigns.
@@ -69,8 +68,11 @@ pub(crate) struct Lease {
     observed_us: u64,
 }
 
+/// A leader's lease.
 #[derive(Debug, Default)]
-struct Asked {
+pub(super) struct Lease {
+    /// When the lease ends; 0 until a quorum has granted a request.
+    until_us: u64,
     /// The latest requests, oldest first; at most [`MAX_REQUESTS`].
     requests: VecDeque<SentRequest>,
     /// At most one grant for each peer.
@@ -85,19 +87,19 @@ struct SentRequest {
 
 #[derive(Debug)]
 struct Grant {
-    peer: u64,
+    peer: Id,
     /// The number of the latest request that the peer has granted.
     number: u64,
 }
 
-/// Names a lease request among those of all leaders. Ordered by term, and then by number.
+/// Names a lease request among the requests of all leaders. Ordered by term, and then by number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeaseRequestId {
     pub(super) term: u64,
     pub(super) number: u64,
 }
 
-impl Lease {
+impl Leases {
     /// The state after a start. In its previous process the node may have granted a lease, unless
     /// it is the only voter.
     pub(super) fn new(config: &CoreConfig, is_sole_voter: bool, now_us: u64) -> Self {
@@ -106,13 +108,8 @@ impl Lease {
             _ => 0,
         };
         Self {
-            asked: None,
-            last_request: 0,
-            until_us: 0,
-            granted: LeaseRequestId::default(),
-            granted_until_us: 0,
             forgotten_until_us,
-            observed_us: 0,
+            ..Self::default()
         }
     }
 }
@@ -131,8 +128,9 @@ impl Core {
     /// The index that a linearizable read must see, if the lease is valid. `now_us` must have been
     /// read from the clock after the read arrived.
     pub(crate) fn lease_index(&self, now_us: u64) -> Option<u64> {
-        let is_valid = self.role == Role::Leader && now_us < self.lease.until_us;
-        (is_valid && self.has_committed_in_term()).then_some(self.commit)
+        let lease = self.role.as_leader()?.lease.as_ref()?;
+        let is_valid = now_us < lease.until_us;
+        (is_valid && self.has_committed_in_term()).then_some(self.commit())
     }
 
     /// Sends a lease request to all voters. Due with every heartbeat.
@@ -140,35 +138,38 @@ impl Core {
         if self.config.lease_us.is_none() || self.is_transferring() {
             return;
         }
-        let requests = &mut self.lease.asked.get_or_insert_default().requests;
+        debug_assert!(!self.is_quiescent(), "a quiescent leader renews its lease");
+        let requests = &mut self
+            .role
+            .leading_mut()
+            .lease
+            .get_or_insert_default()
+            .requests;
         if requests.len() == MAX_REQUESTS {
             requests.pop_front();
         }
-        self.lease.last_request += 1;
-        let number = self.lease.last_request;
+        self.leases.last_request += 1;
+        let number = self.leases.last_request;
         requests.push_back(SentRequest {
             number,
             sent_us: self.now_us,
         });
         let request = Message::LeaseRequest {
-            term: self.term,
+            term: self.term(),
             number,
             duration_us: self.config.election_timeout_us,
         };
-        for at in 0..self.peers.len() {
-            let to = self.peers[at].id;
-            if self.peers[at].connected && self.memberships.current().is_voter(to) {
-                self.send(to, request);
-            }
-        }
+        self.broadcast(request, |core, peer| {
+            peer.is_connected() && core.is_voter(peer.id)
+        });
         self.extend_lease(); // A sole voter needs no grant.
     }
 
-    pub(super) fn on_lease_grant(&mut self, from: u64, term: u64, number: u64) {
-        if term != self.term || self.role != Role::Leader || number > self.lease.last_request {
+    pub(super) fn on_lease_grant(&mut self, from: Id, term: u64, number: u64) {
+        if term != self.term() || !self.is_leader() || number > self.leases.last_request {
             return;
         }
-        let grants = &mut self.lease.asked.get_or_insert_default().grants;
+        let grants = &mut self.role.leading_mut().lease.get_or_insert_default().grants;
         match grants.iter_mut().find(|grant| grant.peer == from) {
             Some(grant) => grant.number = grant.number.max(number),
             None => grants.push(Grant { peer: from, number }),
@@ -178,65 +179,72 @@ impl Core {
 
     /// Lets the lease run from when the latest request that a quorum has granted was sent.
     fn extend_lease(&mut self) {
-        let (Some(lease_us), Some(asked)) = (self.config.lease_us, &self.lease.asked) else {
+        let (own, last_request) = (self.id(), self.leases.last_request);
+        let lease = &mut self.role.leading_mut().lease;
+        let (Some(lease_us), Some(lease)) = (self.config.lease_us, lease) else {
             return;
         };
-        let own = self.id();
-        let last_request = self.lease.last_request;
         let granted = self.memberships.current().quorum_index(|id| {
             if id == own {
                 last_request
             } else {
-                let grant = asked.grants.iter().find(|grant| grant.peer == id);
+                let grant = lease.grants.iter().find(|grant| grant.peer == id);
                 grant.map_or(0, |grant| grant.number)
             }
         });
-        let mut requests = asked.requests.iter();
+        let mut requests = lease.requests.iter();
         if let Some(&SentRequest { sent_us, .. }) =
             requests.find(|request| request.number == granted)
         {
-            self.lease.until_us = self.lease.until_us.max(sent_us + lease_us);
+            lease.until_us = lease.until_us.max(sent_us + lease_us);
         }
     }
 
     /// The number of the latest request.
     pub(super) fn last_lease_request(&self) -> u64 {
-        self.lease.last_request
+        self.leases.last_request
     }
 
     pub(super) fn end_lease(&mut self) {
-        self.lease.asked = None;
-        self.lease.until_us = 0;
+        self.role.leading_mut().lease = None;
+    }
+
+    pub(super) fn check_lease(&self) {
+        let has_lease = self.lease_index(self.now_us).is_some();
+        debug_assert!(
+            !(has_lease && self.is_transferring()),
+            "a lease in a transfer"
+        );
     }
 }
 
 /// The voter's side.
 impl Core {
-    /// Records the time after a message has arrived; a lease grant runs from it. The time passed to
-    /// [`Core::receive`] may be from before the message was sent.
+    /// Records the time after a message has arrived; a lease grant runs from that time. The time
+    /// passed to [`Core::receive`] may be from before the message was sent.
     pub(crate) fn observe_clock(&mut self, now_us: u64) {
-        self.lease.observed_us = now_us;
+        self.leases.observed_us = now_us;
     }
 
-    pub(super) fn on_lease_request(&mut self, from: u64, term: u64, number: u64, duration_us: u64) {
+    pub(super) fn on_lease_request(&mut self, from: Id, term: u64, number: u64, duration_us: u64) {
         if !self.accept_leader(from, term)
             || self.config.lease_us.is_none()
             || duration_us > self.config.election_timeout_us
         {
             return;
         }
-        let until_us = self.now_us.max(self.lease.observed_us) + duration_us;
-        self.lease.granted = self.lease.granted.max(LeaseRequestId { term, number });
-        self.lease.granted_until_us = self.lease.granted_until_us.max(until_us);
-        let term = self.term;
+        let until_us = self.now_us.max(self.leases.observed_us) + duration_us;
+        self.leases.granted = self.leases.granted.max(LeaseRequestId { term, number });
+        self.leases.granted_until_us = self.leases.granted_until_us.max(until_us);
+        let term = self.term();
         let grant = Message::LeaseGrant { term, number };
         self.send_when_durable(self.writes.vote(), from, grant);
     }
 
-    /// When this node may vote and campaign again, if a lease that it granted forbids it now.
-    /// `ended`: the last lease request of a leader that has ended its lease.
+    /// When this node may vote and campaign again, if a granted lease forbids both now. `ended`:
+    /// the last lease request of a leader that has ended its lease.
     pub(super) fn vote_blocked_until(&self, ended: Option<LeaseRequestId>) -> Option<u64> {
-        let lease = &self.lease;
+        let lease = &self.leases;
         let until_us = match ended {
             Some(ended) if lease.granted <= ended => lease.forgotten_until_us,
             _ => lease.forgotten_until_us.max(lease.granted_until_us),

@@ -7,15 +7,15 @@
 //!   base_index│ spans[0].1 ...│spans[1]│ spans[2] ... last
 //! ```
 //!
-//! Invariants: terms and first indexes of the spans rise, and the indexes are in
-//! `base_index + 1 ..= last`. There is one span per leadership, so this stays small however long
-//! the log is.
+//! Invariants ([`TermSpans::check`]): terms and first indexes of the spans rise, and the indexes
+//! are in `base_index + 1 ..= last`. There is one span per leadership, so the list stays short
+//! however long the log is.
 
 use crate::raft::message::{MAX_SPANS, Spans};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TermSpans {
-    /// The last compacted entry and its term; zeros if there is none.
+    /// The last compacted entry and its term; zeros without compaction.
     base_index: u64,
     base_term: u64,
     /// `(term, first index)`.
@@ -42,6 +42,12 @@ impl TermSpans {
         }
     }
 
+    pub(super) fn check(&self) {
+        let rise = self.spans.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1);
+        let is_in_log = |span: &(u64, u64)| self.base_index < span.1 && span.1 <= self.last;
+        debug_assert!(rise && self.spans.iter().all(is_in_log), "{self:?}");
+    }
+
     pub(crate) fn release_memory(&mut self) {
         self.spans.shrink_to_fit();
     }
@@ -58,7 +64,7 @@ impl TermSpans {
         self.spans.last().map_or(self.base_term, |span| span.0)
     }
 
-    /// The position in `spans` of the span that holds `index`, which must be in the log.
+    /// The position in `spans` of the span that contains `index`, which must be in the log.
     fn span_of(&self, index: u64) -> usize {
         self.spans.partition_point(|span| span.1 <= index) - 1
     }
@@ -119,10 +125,12 @@ impl TermSpans {
         }
     }
 
-    /// Empties the log: it continues after entry `index` of `term`, the last of a snapshot.
+    /// Empties the log. The log continues after entry `index` of `term`, the last of a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
         self.spans.clear();
-        (self.base_index, self.base_term, self.last) = (index, term, index);
+        self.base_index = index;
+        self.base_term = term;
+        self.last = index;
     }
 
     /// The last entry up to `index` whose term is at most `term`: the last at which two logs that
@@ -153,7 +161,7 @@ impl TermSpans {
     }
 
     /// The first of the entries `first ..= last`, whose terms are in `spans`, that this log lacks
-    /// or has with another term. `None` if it has them all.
+    /// or has with another term. `None` if the log has all the entries.
     pub(crate) fn first_difference(
         &self,
         first: u64,
@@ -176,7 +184,7 @@ impl TermSpans {
     }
 
     /// The terms of the entries from `first` on, as many spans as fit into a message, and the last
-    /// entry that they cover, at most `last`.
+    /// entry that the spans cover, at most `last`.
     pub(crate) fn spans_from(&self, first: u64, last: u64) -> (Spans, u64) {
         let mut out = Spans::default();
         let mut index = first;

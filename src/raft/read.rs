@@ -1,54 +1,56 @@
 //! Read index: which index a linearizable read must see, without a log entry for it (thesis §6.4).
 //!
-//! The leader notes its commit index, confirms with a round of heartbeats that a quorum still
-//! follows it, and the read may be answered once that index is applied. All waiting reads share a
-//! round. Rounds are numbered, and a follower echoes the number of the message that it answers, so
-//! a reply to an earlier round confirms nothing newer. Until an entry of its own term is committed
-//! a leader does not know how far its predecessors had committed, so reads wait for that, in a
-//! group of one too. A follower or learner asks its leader, with one request for all reads that
-//! arrived together.
+//! A *confirmation* is an exchange of heartbeats which shows that a quorum still follows the
+//! leader. The leader notes its commit index and begins a confirmation. A read may be answered once
+//! a quorum has replied and that index is applied. All waiting reads share a confirmation.
+//! Confirmations are numbered, and a follower echoes the number in the message that it answers, so
+//! a late reply confirms nothing newer. Until an entry of its own term is committed a leader does
+//! not know how far its predecessors had committed, so reads wait for that commit, also in a group
+//! of one node. A follower or learner asks its leader, with one request for all reads that arrived
+//! together.
 //!
-//! Rounds overlap, and so do the requests of a follower: a read does not wait for the round trip of
-//! an earlier one. They keep a distance ([`next_due_us`]), so their number does not grow with the
-//! load. For each node and round the leader keeps one request, since the reply to a later request
-//! answers the earlier ones too.
+//! Confirmations overlap, and so do the requests of a follower: a read does not wait for the round
+//! trip of an earlier read. Both keep a distance ([`next_due_us`]), so the number of messages does
+//! not grow with the load. For each node and confirmation the leader keeps one request, since the
+//! reply to a later request answers the earlier requests too.
 //!
 //! A follower's request shows that the follower was still in the leader's term after its reads had
-//! arrived. If the two are a quorum, no later leader was elected before those reads, and the leader
-//! replies without a round.
+//! arrived. If follower and leader are a quorum, no later leader was elected before the reads, and
+//! the leader replies without a confirmation.
 //!
-//! A reply also is a fact that stays true: when the read was requested, nothing beyond its index
-//! was committed anywhere. Reads with bounded staleness use the newest such fact if it is recent
-//! enough ([`Core::bounded_staleness_index`]).
+//! A reply also is a fact that stays true: when the read was requested, nothing beyond the reply's
+//! index was committed anywhere. Reads with bounded staleness use the newest such fact if the fact
+//! is recent enough ([`Core::bounded_staleness_index`]).
 //!
-//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed when it
-//! was requested.
+//! Tests: `testdata/read_*.txt`; every simulated read is checked against what was committed at the
+//! time of the request.
 
 use crate::lazy_deque::LazyDeque;
-use crate::raft::progress::Mode;
-use crate::raft::{Core, Message, Output, Role};
+use crate::raft::progress::Progress;
+use crate::raft::{Core, Id, Message, Output};
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
-/// Limit on the rounds, or the requests to the leader, in flight; reads that arrive meanwhile share
-/// the next one.
+/// Limit on the confirmations, or the requests to the leader, in flight; reads that arrive
+/// meanwhile share the next exchange.
 const MAX_IN_FLIGHT: usize = 64;
-/// Limit on reads that wait for a round. With 32 members it is reached only if a peer's request ids
-/// do not rise.
+/// Limit on reads that wait for a confirmation. With 32 members the limit is reached only if a
+/// peer's request ids do not rise.
 const MAX_PENDING: usize = 32 * (MAX_IN_FLIGHT + 1);
-/// The least distance between overlapping rounds. On a faster network, further rounds would cost
-/// more time than they save.
+/// The least distance between overlapping confirmations. On a faster network, further confirmations
+/// would cost more time than they save.
 const MIN_DISTANCE_US: u64 = 500;
-/// The rounds in a round trip, under load. A read waits for this part of a round trip at most.
-const ROUNDS_PER_TRIP: u64 = 8;
+/// The confirmations in a round trip, under load. A read waits for this part of a round trip at
+/// most.
+const CONFIRMATIONS_PER_TRIP: u64 = 8;
 
-/// When the next round or request may follow the `count` in flight, which began from `oldest_us` to
-/// `newest_us`.
+/// When the next confirmation or request may follow the `count` in flight, which began from
+/// `oldest_us` to `newest_us`.
 fn next_due_us(count: usize, oldest_us: u64, newest_us: u64) -> u64 {
     if MAX_IN_FLIGHT <= count {
         return u64::MAX;
     }
-    newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / ROUNDS_PER_TRIP)
+    newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / CONFIRMATIONS_PER_TRIP)
 }
 
 /// Where the index of a read goes.
@@ -57,38 +59,80 @@ pub(super) enum Reader {
     /// This node.
     Own,
     /// A follower or learner that asked for its own reads.
-    Peer(u64),
+    Peer(Id),
     /// A peer that asks how far it must heal.
-    HealingPeer(u64),
+    HealingPeer(Id),
 }
 
-/// A read that waits for its leader's round.
+/// A read that waits for its leader's confirmation.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
     reader: Reader,
     request_id: u64,
-    /// The commit index when the round began, and the round; zeros until it has one.
+    /// The commit index when the read's confirmation began, and the number of that confirmation;
+    /// zeros until the read has a confirmation.
     index: u64,
-    round: u64,
+    confirmation: u64,
 }
 
-/// A round that no quorum has answered yet.
+/// A confirmation that no quorum has answered yet.
 #[derive(Clone, Copy, Debug)]
-struct OpenRound {
+struct Confirmation {
     number: u64,
     begin_us: u64,
     /// The commit index at that time.
     commit: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct Reads {
-    /// The latest round.
-    round: u64,
-    /// As a leader: the rounds in flight, the oldest first.
-    open: LazyDeque<OpenRound>,
-    /// As a leader: in the order they arrived.
+/// A leader's confirmations, and the reads that wait for them.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    /// The confirmations in flight, the oldest first.
+    open: LazyDeque<Confirmation>,
+    /// The reads, in the order they arrived.
     pending: LazyDeque<PendingRead>,
+}
+
+impl Confirmations {
+    pub(super) fn release_memory(&mut self) {
+        self.open.release_memory();
+        self.pending.release_memory();
+    }
+
+    /// Whether no read waits for a confirmation.
+    pub(super) fn are_answered(&self) -> bool {
+        self.pending.is_empty() && self.open.is_empty()
+    }
+
+    /// When the reads without a confirmation get a confirmation; `u64::MAX` without such reads.
+    fn due_us(&self) -> u64 {
+        if self
+            .pending
+            .back()
+            .is_none_or(|read| read.confirmation != 0)
+        {
+            return u64::MAX;
+        }
+        let ends = self.open.front().zip(self.open.back());
+        ends.map_or(0, |(oldest, newest)| {
+            next_due_us(self.open.len(), oldest.begin_us, newest.begin_us)
+        })
+    }
+
+    /// The reads that have no confirmation yet.
+    fn without_confirmation(&mut self) -> impl Iterator<Item = &mut PendingRead> {
+        self.pending
+            .iter_mut()
+            .rev()
+            .take_while(|read| read.confirmation == 0)
+    }
+}
+
+/// The state of reads that a node has in every role.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    /// The number of the latest confirmation. Numbers rise over the whole life of the process.
+    last_confirmation: u64,
     /// As a follower: `(request id, when it was sent)` of the requests to the leader.
     forwarded: LazyDeque<(u64, u64)>,
     /// When the latest of these requests was sent or repeated.
@@ -100,34 +144,15 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(super) fn new() -> Self {
-        Self {
-            round: 0,
-            open: LazyDeque::default(),
-            pending: LazyDeque::default(),
-            forwarded: LazyDeque::default(),
-            asked_us: 0,
-            next_forward: None,
-            commit_bound: None,
-        }
-    }
-
     /// Frees the room for requests that do not wait.
     pub(super) fn release_memory(&mut self) {
-        self.open.release_memory();
-        self.pending.release_memory();
         self.forwarded.release_memory();
     }
 
-    /// The number of requests that wait.
+    /// The number of requests that wait for the leader.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.pending.len() + self.forwarded.len() + usize::from(self.next_forward.is_some())
-    }
-
-    /// Whether no read waits for a round.
-    pub(super) fn are_answered(&self) -> bool {
-        self.pending.is_empty() && self.open.is_empty()
+        self.forwarded.len() + usize::from(self.next_forward.is_some())
     }
 
     /// Whether a request to the leader is unanswered.
@@ -135,36 +160,17 @@ impl Reads {
         !self.forwarded.is_empty()
     }
 
-    pub(super) fn round(&self) -> u64 {
-        self.round
+    pub(super) fn last_confirmation(&self) -> u64 {
+        self.last_confirmation
     }
 
-    /// When the reads without a round get one; `u64::MAX` if there are none.
-    fn round_due_us(&self) -> u64 {
-        if self.pending.back().is_none_or(|read| read.round != 0) {
-            return u64::MAX;
-        }
-        let ends = self.open.front().zip(self.open.back());
-        ends.map_or(0, |(oldest, newest)| {
-            next_due_us(self.open.len(), oldest.begin_us, newest.begin_us)
-        })
-    }
-
-    /// When the next request goes to the leader; `u64::MAX` if no read waits for one.
+    /// When the next request goes to the leader; `u64::MAX` if no read waits for a request.
     fn forward_due_us(&self) -> u64 {
         match (self.forwarded.len(), self.forwarded.front()) {
             _ if self.next_forward.is_none() => u64::MAX,
             (count @ FORWARD_BURST.., Some(oldest)) => next_due_us(count, oldest.1, self.asked_us),
             _ => 0,
         }
-    }
-
-    /// The reads that have no round yet.
-    fn without_round(&mut self) -> impl Iterator<Item = &mut PendingRead> {
-        self.pending
-            .iter_mut()
-            .rev()
-            .take_while(|read| read.round == 0)
     }
 
     /// Notes that nothing beyond `index` was committed at `when_us`.
@@ -182,10 +188,10 @@ impl Reads {
 /// Reads of this node.
 impl Core {
     /// Requests the index that reads up to `request_id` must see. [`Output::ReadReady`] or
-    /// [`Output::ReadFailed`] will name this id or a later one. Ids must rise.
+    /// [`Output::ReadFailed`] will name this id or a later id. Ids must rise.
     pub(crate) fn read(&mut self, now_us: u64, request_id: u64) {
         self.wake(now_us);
-        if self.role == Role::Leader {
+        if self.is_leader() {
             self.lead_read(Reader::Own, request_id);
         } else {
             self.reads.next_forward = Some(request_id);
@@ -193,7 +199,7 @@ impl Core {
         }
     }
 
-    /// The index that a read must see if it may miss what was committed within the last
+    /// The index that a read must see if the read may miss what was committed within the last
     /// `max_age_us`; `None` if no index that recent is known. `now_us` must have been read from the
     /// clock after the read arrived.
     pub(crate) fn bounded_staleness_index(&self, now_us: u64, max_age_us: u64) -> Option<u64> {
@@ -206,9 +212,9 @@ impl Core {
         self.reads.commit_bound
     }
 
-    /// Sends the request for the reads that have none, if it is due.
+    /// Sends the request for the waiting reads, if that is due.
     fn forward_reads(&mut self) {
-        let Some(leader) = self.leader else {
+        let Some(leader) = self.leader() else {
             return self.fail_forwarded_reads();
         };
         if self.reads.forward_due_us() <= self.now_us
@@ -219,15 +225,15 @@ impl Core {
         }
     }
 
-    fn ask_for_read_index(&mut self, leader: u64, request_id: u64) {
+    fn ask_for_read_index(&mut self, leader: Id, request_id: u64) {
         self.reads.asked_us = self.now_us;
-        let term = self.term;
+        let term = self.term();
         self.send(leader, Message::ReadIndex { term, request_id });
     }
 
     pub(super) fn on_read_index_reply(
         &mut self,
-        from: u64,
+        from: Id,
         term: u64,
         request_id: u64,
         index: Option<u64>,
@@ -236,7 +242,7 @@ impl Core {
         let Some(&(_, sent_us)) = forwarded.iter().find(|sent| sent.0 == request_id) else {
             return;
         };
-        if index.is_some() && (term != self.term || self.leader != Some(from)) {
+        if index.is_some() && (term != self.term() || self.leader() != Some(from)) {
             return;
         }
         let is_answered = |sent: &(u64, u64)| sent.0 <= request_id;
@@ -245,7 +251,7 @@ impl Core {
         }
         self.outputs.push_back(match index {
             Some(index) => {
-                // True when it was asked for, not when the reply arrived.
+                // The index was valid at the time of the request, not when the reply arrived.
                 self.reads.bound_commit(sent_us, index);
                 self.fitness.on_read_index(from, index);
                 Output::ReadReady { request_id, index }
@@ -264,13 +270,13 @@ impl Core {
         }
     }
 
-    /// Sends the request that is due. After an election timeout without one, it repeats the latest:
-    /// a full queue may have dropped that or its reply. The reads go on waiting, since the reply
-    /// may only be late.
+    /// Sends the request that is due. After an election timeout without a request, repeats the
+    /// latest request: a full queue may have dropped the request or its reply. The reads go on
+    /// waiting, since the reply may only be late.
     pub(super) fn tick_forwarded_reads(&mut self) {
         self.forward_reads();
         if self.forwarded_reads_deadline() <= self.now_us
-            && let Some((leader, latest)) = self.leader.zip(self.reads.forwarded.back())
+            && let Some((leader, latest)) = self.leader().zip(self.reads.forwarded.back())
         {
             self.ask_for_read_index(leader, latest.0);
         }
@@ -287,22 +293,28 @@ impl Core {
 
 /// The leader's side of reads.
 impl Core {
-    pub(super) fn on_read_index(&mut self, from: u64, term: u64, request_id: u64) {
-        let knows_commit = self.is_leader() && term == self.term && self.has_committed_in_term();
-        let peer = self.peers.iter().position(|peer| peer.id == from);
+    pub(super) fn on_read_index(&mut self, from: Id, term: u64, request_id: u64) {
+        let knows_commit = self.is_leader() && term == self.term() && self.has_committed_in_term();
+        let peer = self.peer_index(from);
         match peer.filter(|at| knows_commit && self.is_quorum_with(*at)) {
             Some(at) => {
                 self.stay_awake(self.now_us);
                 self.send_commit(at);
-                self.reply_to_read(Reader::Peer(from), request_id, Some(self.commit));
+                self.reply_to_read(Reader::Peer(from), request_id, Some(self.commit()));
             }
             None => self.lead_peer_read(Reader::Peer(from), term, request_id),
         }
     }
 
-    /// Takes the request of a peer whose promises do not count, even if they did earlier on its
-    /// connection.
-    pub(crate) fn read_by_round(&mut self, now_us: u64, from: u64, term: u64, request_id: u64) {
+    /// Takes the request of a peer whose promises do not count, even if they counted earlier on the
+    /// same connection.
+    pub(crate) fn read_with_confirmation(
+        &mut self,
+        now_us: u64,
+        from: Id,
+        term: u64,
+        request_id: u64,
+    ) {
         self.wake(now_us);
         self.lead_peer_read(Reader::Peer(from), term, request_id);
     }
@@ -312,15 +324,14 @@ impl Core {
     /// acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];
-        let is_one = |id| u64::from(id == self.id() || id == peer.id);
-        let counts = peer.connected && peer.mode == Mode::Replicate;
-        counts && self.memberships.current().quorum_index(is_one) > 0
+        let counts = peer.is_connected() && peer.is_replicating();
+        counts && self.has_quorum_with(|other| other.id == peer.id)
     }
 
-    /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not
-    /// so.
+    /// Takes the read of a peer that believes this node to lead `term`; refuses the read if the
+    /// peer is wrong.
     pub(super) fn lead_peer_read(&mut self, reader: Reader, term: u64, request_id: u64) {
-        if self.role == Role::Leader && term == self.term {
+        if self.is_leader() && term == self.term() {
             self.lead_read(reader, request_id);
         } else {
             self.reply_to_read(reader, request_id, None);
@@ -328,8 +339,8 @@ impl Core {
     }
 
     fn lead_read(&mut self, reader: Reader, request_id: u64) {
-        // The reply to a later request answers the earlier ones, but a healing peer waits for the
-        // reply to that very one.
+        // The reply to a later request answers the earlier requests, but a healing peer waits for
+        // the reply with its own request id.
         let is_covered = |read: &&mut PendingRead| {
             let is_earlier = match reader {
                 Reader::HealingPeer(_) => read.request_id == request_id,
@@ -337,89 +348,86 @@ impl Core {
             };
             read.reader == reader && is_earlier
         };
-        let is_full = self.reads.pending.len() >= MAX_PENDING;
-        let covered = self.reads.without_round().find(is_covered);
+        let reads = &mut self.role.leading_mut().reads;
+        let is_full = reads.pending.len() >= MAX_PENDING;
+        let covered = reads.without_confirmation().find(is_covered);
         match covered {
             Some(read) => read.request_id = request_id,
             None if is_full => return self.reply_to_read(reader, request_id, None),
-            None => self.reads.pending.push_back(PendingRead {
+            None => reads.pending.push_back(PendingRead {
                 reader,
                 request_id,
                 index: 0,
-                round: 0,
+                confirmation: 0,
             }),
         }
-        self.begin_read_round();
+        self.begin_confirmation();
     }
 
-    /// When the next round begins, unless replies make it due earlier.
-    pub(super) fn read_round_deadline(&self) -> u64 {
-        if !self.has_committed_in_term() {
-            return u64::MAX;
+    /// When the next confirmation begins, unless replies bring that time forward.
+    pub(super) fn confirmation_deadline(&self) -> u64 {
+        match self.role.as_leader() {
+            Some(leader) if self.has_committed_in_term() => leader.reads.due_us(),
+            _ => u64::MAX,
         }
-        self.reads.round_due_us()
     }
 
-    /// Begins a round for the reads that have none, if it is due.
-    pub(super) fn begin_read_round(&mut self) {
-        if self.now_us < self.read_round_deadline() {
+    /// Begins a confirmation for the waiting reads, if that is due.
+    pub(super) fn begin_confirmation(&mut self) {
+        if self.now_us < self.confirmation_deadline() {
             return;
         }
-        self.reads.round += 1;
-        let round = OpenRound {
-            number: self.reads.round,
+        self.reads.last_confirmation += 1;
+        let confirmation = Confirmation {
+            number: self.reads.last_confirmation,
             begin_us: self.now_us,
-            commit: self.commit,
+            commit: self.commit(),
         };
-        for read in self.reads.without_round() {
-            read.index = round.commit;
-            read.round = round.number;
+        let reads = &mut self.role.leading_mut().reads;
+        for read in reads.without_confirmation() {
+            read.index = confirmation.commit;
+            read.confirmation = confirmation.number;
         }
-        self.reads.open.push_back(round);
+        reads.open.push_back(confirmation);
         self.broadcast_heartbeat();
         self.confirm_reads();
     }
 
-    /// Answers the reads of the rounds to which a quorum has replied, and begins the next round.
+    /// Answers the reads of the confirmations to which a quorum has replied, and begins the next
+    /// confirmation.
     pub(super) fn confirm_reads(&mut self) {
-        if self.reads.open.is_empty() {
+        let leader = self.role.as_leader();
+        if leader.is_none_or(|leader| leader.reads.open.is_empty()) {
             return;
         }
-        let (own, round) = (self.id(), self.reads.round);
-        let confirmed = self.memberships.current().quorum_index(|id| {
-            if id == own {
-                round
-            } else {
-                let peer = self.peers.iter().find(|peer| peer.id == id);
-                peer.map_or(0, |peer| peer.round)
-            }
-        });
-        while let Some(&round) = self.reads.open.front()
-            && round.number <= confirmed
+        let confirmed = self.quorum_reached(self.reads.last_confirmation, Progress::confirmed);
+        let open = &mut self.role.leading_mut().reads.open;
+        while let Some(&confirmation) = open.front()
+            && confirmation.number <= confirmed
         {
-            self.reads.open.pop_front();
-            self.reads.bound_commit(round.begin_us, round.commit);
+            open.pop_front();
+            self.reads
+                .bound_commit(confirmation.begin_us, confirmation.commit);
         }
-        while let Some(&read) = self.reads.pending.front()
-            && (1..=confirmed).contains(&read.round)
+        while let Some(&read) = self.role.leading().reads.pending.front()
+            && (1..=confirmed).contains(&read.confirmation)
         {
-            self.reads.pending.pop_front();
+            self.role.leading_mut().reads.pending.pop_front();
             self.reply_to_read(read.reader, read.request_id, Some(read.index));
         }
-        self.begin_read_round();
+        self.begin_confirmation();
     }
 
-    /// Refuses all pending reads: this node no longer leads.
-    pub(super) fn fail_pending_reads(&mut self) {
-        while let Some(read) = self.reads.pending.pop_front() {
+    /// Refuses the reads of a leadership that has ended.
+    pub(super) fn fail_pending_reads(&mut self, mut reads: Confirmations) {
+        while let Some(read) = reads.pending.pop_front() {
             self.reply_to_read(read.reader, read.request_id, None);
         }
-        self.reads.open.clear();
     }
 
     /// Hands `index` to the reader; `None` refuses the read.
     fn reply_to_read(&mut self, reader: Reader, request_id: u64, index: Option<u64>) {
-        let term = self.term;
+        let term = self.term();
         match (reader, index) {
             (Reader::Own, Some(index)) => {
                 let ready = Output::ReadReady { request_id, index };

@@ -1,18 +1,19 @@
-//! Log compaction and snapshots (thesis §5). Their bytes are transferred by the caller.
+//! Log compaction and snapshots (thesis §5). The caller transfers the bytes of snapshots.
 //!
-//! A node may discard the front of its log once a snapshot covers it. When a leader no longer has a
-//! follower's next entry, it asks the caller to send a snapshot, and sends no entries meanwhile. A
-//! follower that has received one either learns from it that its own entries are committed, if its
-//! log holds the snapshot's last entry, or replaces its whole log with it.
+//! A node may discard the front of its log once a snapshot covers that part. When a leader no
+//! longer has a follower's next entry, the leader asks the caller to send a snapshot, and sends no
+//! entries meanwhile. A follower whose log has the last entry of a received snapshot learns that
+//! its own entries are committed. Any other follower replaces its whole log with the snapshot.
 //!
 //! Invariant: replaced entries are either committed, and covered by the snapshot, or conflict with
-//! committed ones. A snapshot of entries that are already committed here changes nothing.
+//! committed entries. A snapshot of entries that are already committed here changes nothing.
+//! `Commit::install` asserts the second rule. `sim/invariants/logs.rs` and `tests/divergence.rs`
+//! check the first.
 
-use crate::raft::membership::Memberships;
 use crate::raft::message::Outcome;
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
 
 /// On any node.
 impl Core {
@@ -20,30 +21,31 @@ impl Core {
     pub(crate) fn compact(&mut self, now_us: u64, to: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         assert!(
-            to <= self.commit,
+            to <= self.commit(),
             "the log is compacted to {to}, but committed only to {}",
-            self.commit
+            self.commit()
         );
         if to > self.log.base_index() {
             self.log.compact(to);
-            if self.role == Role::Leader {
+            if self.is_leader() {
                 self.replicate_to_all(sizes);
             }
         }
     }
 
     /// Whether a snapshot up to entry `index` of `term` may replace the log. The caller asks before
-    /// it stores one, because a start installs every snapshot that is stored.
+    /// storing a snapshot, because a start installs every snapshot that is stored.
     pub(crate) fn admits_snapshot(&mut self, now_us: u64, index: u64, term: u64) -> bool {
         self.now_us = now_us;
-        let takes_no_part = self.excluded || self.lost_vote.is_some();
+        let takes_no_part = self.is_excluded() || self.has_lost_vote();
         let is_invalid = index >= MAX_INDEX || term >= MAX_INDEX;
-        let is_refused = self.role == Role::Leader || is_invalid || takes_no_part;
+        let is_refused = self.is_leader() || is_invalid || takes_no_part;
         !is_refused && !self.rejects_snapshot_as_diverged(index, term)
     }
 
-    /// Installs a snapshot that was received and is durable here. It covers everything up to entry
-    /// `index` of `term`. `membership`: the one at that entry, with the index of its own.
+    /// Installs a snapshot that was received and is durable here. The snapshot covers everything up
+    /// to entry `index` of `term`. `membership`: the membership at that entry, with the
+    /// membership's own index.
     pub(crate) fn snapshot_received(
         &mut self,
         now_us: u64,
@@ -55,9 +57,9 @@ impl Core {
             return;
         }
         self.record(Step::ReceiveSnapshot { index });
-        if index > self.commit {
+        if index > self.commit() {
             self.fitness.on_snapshot();
-            if term > self.term {
+            if term > self.term() {
                 self.become_follower(term, None);
             }
             if self.log.term(index) == Some(term) {
@@ -65,17 +67,17 @@ impl Core {
             } else {
                 let write = self.writes.issue(now_us);
                 self.log.reset(index, term);
-                self.commit = index;
-                self.memberships = Memberships::new(vec![membership], index);
+                self.commit.install(index);
+                self.memberships.install(membership);
                 self.outputs
                     .push_back(Output::Install { write, index, term });
                 self.on_membership();
                 self.check_healed();
             }
         }
-        if let Some(leader) = self.leader {
+        if let Some(leader) = self.leader() {
             let reply = Message::AppendReply {
-                term: self.term,
+                term: self.term(),
                 round: 0,
                 outcome: Outcome::Matched { index },
             };
@@ -95,12 +97,12 @@ impl Core {
         self.outputs.push_back(Output::SendSnapshot { to });
     }
 
-    /// A peer has a snapshot of everything up to `index`. A probe finds out whether it can continue
-    /// from there.
+    /// A peer has a snapshot of everything up to `index`. A probe finds out whether the peer can
+    /// continue from there.
     pub(crate) fn snapshot_sent(
         &mut self,
         now_us: u64,
-        to: u64,
+        to: Id,
         index: u64,
         sizes: &impl EntrySizes,
     ) {
@@ -115,18 +117,16 @@ impl Core {
 
     /// A snapshot could not be sent. The next attempt follows a heartbeat reply of the peer after
     /// an election timeout.
-    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: u64) {
+    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: Id) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {
-            let peer = &mut self.peers[at];
-            peer.mode = Mode::Probe { sent: true };
-            peer.progress_us = now_us + self.config.election_timeout_us;
+            self.peers[at].on_snapshot_failed(now_us + self.config.election_timeout_us);
         }
     }
 
-    fn peer_awaiting_snapshot(&self, id: u64) -> Option<usize> {
-        let at = self.peers.iter().position(|peer| peer.id == id)?;
-        let is_awaiting = matches!(self.peers[at].mode, Mode::Snapshot { .. });
-        (self.role == Role::Leader && is_awaiting).then_some(at)
+    fn peer_awaiting_snapshot(&self, id: Id) -> Option<usize> {
+        let at = self.peer_index(id)?;
+        let is_awaiting = matches!(self.peers[at].mode(), Mode::Snapshot { .. });
+        (self.is_leader() && is_awaiting).then_some(at)
     }
 }

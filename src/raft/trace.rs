@@ -1,12 +1,12 @@
 //! A trace of the core's steps for the simulator, which compares runs with a specification
 //! (`docs/testing.md`).
 //!
-//! Recording changes nothing, and without the feature `sim` there is none. A step is recorded where
-//! it happens, with the state at that moment. A message that the core ignores counts as lost.
+//! Recording changes nothing, and without the feature `sim` nothing is recorded. A step is recorded
+//! where it happens, with the state at that moment. A message that the core ignores counts as lost.
 
 #[cfg(feature = "sim")]
 use crate::raft::Role;
-use crate::raft::{Core, Membership, Message};
+use crate::raft::{Core, Id, Membership, Message};
 
 /// A step of a node.
 #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "nobody reads it"))]
@@ -25,11 +25,11 @@ pub(crate) enum Step {
     /// A leader commits.
     Commit,
     Send {
-        to: u64,
+        to: Id,
         message: Message,
     },
     Receive {
-        from: u64,
+        from: Id,
         message: Message,
     },
     /// A candidate saves its vote for itself.
@@ -44,9 +44,9 @@ pub(crate) enum Step {
     CountOwnEntries {
         last: u64,
     },
-    /// A peer needs a snapshot, which ends with entry `index` or a later one.
+    /// A peer needs a snapshot, which ends with entry `index` or a later entry.
     SendSnapshot {
-        to: u64,
+        to: Id,
         index: u64,
     },
     ReceiveSnapshot {
@@ -61,17 +61,17 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Transition {
     pub(crate) step: Step,
-    pub(crate) id: u64,
+    pub(crate) id: Id,
     pub(crate) role: Role,
-    pub(crate) leader: Option<u64>,
+    pub(crate) leader: Option<Id>,
     pub(crate) term: u64,
-    pub(crate) vote: Option<u64>,
+    pub(crate) vote: Option<Id>,
     pub(crate) commit: u64,
     pub(crate) last: u64,
     pub(crate) members: Membership,
 }
 
-/// The steps since they were last taken. `None`: they are not recorded.
+/// The steps since they were last taken. `None`: steps are not recorded.
 #[cfg(feature = "sim")]
 pub(super) type Recorded = Option<Vec<Transition>>;
 
@@ -103,11 +103,11 @@ impl Core {
         let transition = Transition {
             step,
             id: self.id(),
-            role: self.role,
-            leader: self.leader,
-            term: self.term,
-            vote: self.vote,
-            commit: self.commit,
+            role: self.role(),
+            leader: self.leader(),
+            term: self.term(),
+            vote: self.vote(),
+            commit: self.commit(),
             last: self.log.last(),
             members: self.memberships.current().clone(),
         };
@@ -119,7 +119,7 @@ impl Core {
         self.unrecord(|step| matches!(step, Step::Receive { .. }));
     }
 
-    /// Another message has replaced the last one before it left.
+    /// Another message has replaced the last message before that message left.
     pub(super) fn unrecord_sent(&mut self) {
         self.unrecord(|step| matches!(step, Step::Send { .. }));
     }

@@ -8,9 +8,12 @@
 //! A further action takes a row in [`ACTIONS`], an arm where it begins, and an [`Asked`] whose
 //! outcome is checked.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use storage::lock::Mutex;
 
 use crate::error::{ChangeError, ResetError, TransferError};
+use crate::raft::Id;
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::sim::plan::OperatorPlan;
@@ -122,7 +125,7 @@ pub(crate) struct Mailbox<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Mailbox<T> {
     pub(crate) fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -131,7 +134,7 @@ impl<T: Send + 'static, E: Send + 'static> Mailbox<Result<T, E>> {
         let slot = Arc::new(Mutex::new(None));
         let mailbox = Self(slot.clone());
         pending.on_complete(move |outcome| {
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+            *slot.lock() = Some(outcome);
         });
         mailbox
     }
@@ -183,7 +186,7 @@ pub(crate) struct Operator {
     /// Voters of lists that were sent, each with the index of the members that it was to replace.
     /// The list may come into force as long as these are the members, also if the operator has no
     /// answer any more.
-    pub(crate) sent: Vec<(Index, Vec<u64>)>,
+    pub(crate) sent: Vec<(Index, Vec<Id>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,
     /// A survivor has lacked the seats, and so all data of its group.

@@ -8,12 +8,13 @@ use storage::Memory;
 use storage::medium::memory::Fault;
 
 use super::*;
+use crate::flow::append::Wait;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::shared::Shared;
 use crate::life_cycle::Directory;
-use crate::raft::{Membership, Message};
+use crate::raft::{Id, Membership, Message};
 use crate::sim::driver::Embedder;
 use crate::sim::invariants::bounds;
 use crate::sim::invariants::leadership::{Leadership, LogCopy};
@@ -209,7 +210,7 @@ fn a_commit_needs_a_quorum_of_durable_logs_and_the_leaders_own_term() {
             log(model, follower_durable),
             log(&empty, 0),
         ];
-        let members = Membership::of_voters(vec![1, 2, 3]);
+        let members = Membership::of_voters([1, 2, 3].map(Id).into());
         check_of(Leadership::default().on_commit((0, term), last, &logs, &[&members]))
     };
     assert_eq!(commit(last, last, term), "nothing");
@@ -458,7 +459,10 @@ fn a_quiescent_follower_sends_new_metadata_although_its_network_stage_runs_first
 fn a_leader_shows_new_metadata_although_its_status_was_being_read() {
     let (mut world, leader, follower) = quiescent_cluster();
     let leader = shared(&world, leader);
-    let reading = leader.report.try_peers().expect("nobody else has it");
+    let reading = leader
+        .report
+        .try_peers(&Default::default())
+        .expect("nobody else has it");
     shared(&world, follower).set_ack_metadata(b"zone");
     world.schedule_all(follower.host);
     run_for_timeouts(&mut world, 10);
@@ -536,7 +540,10 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         background.transfer.poll(now_us);
         stages.network.finish().expect("the files are written");
         stages.consensus.poll(now_us);
-        stages.append.write(now_us).expect("the disk is sound");
+        stages
+            .append
+            .write(now_us, Wait::Flushes)
+            .expect("the disk is sound");
         stages.append.flush(now_us).expect("the disk is sound");
         journal.submit();
         journal.end_direct_write(0);
@@ -606,8 +613,8 @@ fn a_node_that_commits_again_does_not_wait_for_the_rest_of_a_snapshot() {
         .max_by_key(|it| it.watermarks.applied.get());
     let shared = current.expect("all run");
     let committed = shared.watermarks.committed.get();
-    shared.set_receiving(Some(committed));
+    shared.set_receiving(&Default::default(), Some(committed));
     assert!(shared.awaits_snapshot());
-    shared.set_receiving(Some(committed - 1));
+    shared.set_receiving(&Default::default(), Some(committed - 1));
     assert!(!shared.awaits_snapshot());
 }

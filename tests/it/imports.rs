@@ -23,7 +23,8 @@ struct Layers {
 const FLOW: Layers = Layers {
     sources: "src/flow",
     order: &[
-        "gap handoff members wakers",
+        "gap handoff wakers writers",
+        "members",
         "peer_levels",
         "life_cycle",
         "context",
@@ -64,7 +65,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum flush_time lock run_payload sync",
+            "buffer checksum flush_time lock log_limiter run_payload sync",
             "combiner mailbox warnings",
             "damage decision medium record",
             "entries membership",
@@ -89,7 +90,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
-            "body",
+            "body log_limiter",
             "frame gather keepalive listener secrets tls_check unacknowledged",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",

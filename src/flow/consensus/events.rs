@@ -3,11 +3,13 @@
 //!
 //! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every
 //! `Follows` by `StoppedFollowing`, also when the stage has panicked: dropping the recorder ends
-//! the pair.
+//! the pair. The simulator's check "each leadership ends before the next begins" covers the pairs,
+//! and `tests/it/api/events.rs` the drop.
 
 use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
 use crate::flow::life_cycle::controller::Event;
+use crate::raft::Id;
 use crate::types::NodeId;
 
 /// The leader that the node follows, or its own leadership.
@@ -21,8 +23,9 @@ pub(super) struct EventRecorder {
     writer: EventWriter,
     leadership: Option<Leadership>,
     /// The target of the transfer in progress, as of `Core::transfer_target`.
-    transfer: Option<Option<u64>>,
-    /// Committed members are reported up to this index. Whether the last ones include this node.
+    transfer: Option<Option<Id>>,
+    /// Committed members are reported up to this index. `is_member`: those members include this
+    /// node.
     members: u64,
     is_member: bool,
     peers: Vec<Peer>,
@@ -45,7 +48,7 @@ impl EventRecorder {
         self.members
     }
 
-    /// `commit`: members up to there are known already. `is_member`: whether the last of them
+    /// `commit`: members up to there are known already. `is_member`: whether the latest members
     /// include this node.
     pub(super) fn new(writer: EventWriter, commit: u64, is_member: bool) -> Self {
         Self {
@@ -124,7 +127,7 @@ impl Engine {
         let leadership = match (self.core.is_leader(), self.core.leader()) {
             (true, _) => Some(Leadership::Own { term }),
             (false, Some(leader)) => Some(Leadership::Of {
-                leader: NodeId(leader as u32),
+                leader: leader.node_id(),
                 term,
             }),
             (false, None) => None,
@@ -138,7 +141,7 @@ impl Engine {
         if transfer != self.events.transfer {
             self.events.transfer = transfer;
             if let Some(to) = transfer {
-                let (term, to) = (self.core.term(), to.map(|to| NodeId(to as u32)));
+                let (term, to) = (self.core.term(), to.map(Id::node_id));
                 let (is_named, to) = (to.is_some(), to.unwrap_or(self.shared.id));
                 let record = Record::TransfersLeadership { term, to, is_named };
                 self.events.record(record);
@@ -146,9 +149,9 @@ impl Engine {
         }
     }
 
-    /// Records the members if others were committed since the last call, unless these are joint:
-    /// then the change goes on. Of many that were committed in one turn, on a node that lagged,
-    /// only the last: otherwise they would push out the other events.
+    /// Records the latest membership that was committed since the last call, unless the membership
+    /// is joint. A node that lagged commits many in one turn, which would push out the other
+    /// events.
     pub(super) fn record_members(&mut self) {
         let (commit, reported) = (self.core.commit(), self.events.members);
         if self.core.membership().0 <= reported || commit <= reported {
@@ -191,16 +194,27 @@ impl Engine {
         }
     }
 
+    /// Whether a peer has come or gone, or has yet to catch up with this leader.
+    pub(super) fn watches_peers(&self) -> bool {
+        let is_behind = |peer: &Peer| {
+            !peer.has_caught_up
+                && self.core.is_leader()
+                && self.core.membership().1.has(Id(peer.id))
+        };
+        let mut peers = self.events.peers.iter();
+        peers.any(|peer| peer.was_lost || !peer.is_reported || is_behind(peer))
+    }
+
     /// Records which peers have come and gone in this turn and, as a leader, which members have the
-    /// log now. A peer whose connection was lost many times in one turn is reported once: otherwise
-    /// it would push out the other events.
+    /// log now. A peer whose connection was lost many times in one turn is reported once, so that
+    /// the other events stay in the log of events.
     pub(super) fn record_peers(&mut self) {
         let Self {
             core, events, met, ..
         } = self;
         let (writer, members) = (&mut events.writer, core.membership().1);
         events.peers.retain_mut(|peer| {
-            let id = NodeId(peer.id as u32);
+            let id = NodeId::from_wide(peer.id);
             let is_up = met.is_up(peer.id);
             if std::mem::take(&mut peer.was_lost) && peer.is_reported {
                 (peer.is_reported, peer.has_caught_up) = (false, false);
@@ -210,8 +224,8 @@ impl Engine {
                 peer.is_reported = true;
                 writer.publish(Record::PeerUp { peer: id });
             }
-            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(peer.id);
-            if is_behind && is_up && core.has_caught_up(peer.id) {
+            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(Id(peer.id));
+            if is_behind && is_up && core.has_caught_up(Id(peer.id)) {
                 peer.has_caught_up = true;
                 writer.publish(Record::CaughtUp { peer: id });
             }

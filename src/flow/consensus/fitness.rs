@@ -43,7 +43,7 @@ pub(super) struct Sampler {
     /// Otherwise the wait for this state machine says nothing about the host.
     shares_apply_thread: bool,
     /// The last sample has asked for a read index, and the request is not made yet.
-    pub(super) needs_read_index: bool,
+    needs_read_index: bool,
 }
 
 impl Sampler {
@@ -53,6 +53,22 @@ impl Sampler {
             shares_apply_thread: !config.own_apply_thread,
             ..Self::default()
         }
+    }
+
+    pub(super) fn needs_read_index(&self) -> bool {
+        self.needs_read_index
+    }
+
+    pub(super) fn note_read_index_request(&mut self) {
+        self.needs_read_index = false;
+    }
+
+    pub(super) fn due_us(&self) -> u64 {
+        self.due_us
+    }
+
+    pub(super) fn was_quiescent(&self) -> bool {
+        self.was_quiescent
     }
 
     /// Asks for a sample at the end of this turn.
@@ -109,7 +125,7 @@ impl Engine {
         }
         if let Some((leader, delays)) = self.core.due_report() {
             // Without room it is lost, and the next report replaces it.
-            self.try_send_bulk(leader, BulkMessage::Delays(delays));
+            self.try_send_bulk(leader.0, BulkMessage::Delays(delays));
         }
         // Without heartbeats, the next turn may be far away.
         let expires_us = if is_quiescent || self.core.leader().is_none() {
@@ -117,7 +133,8 @@ impl Engine {
         } else {
             now_us + self.core.fitness_limit_us()
         };
-        self.shared.published_fitness.set(verdict, expires_us);
+        let published = &self.shared.published_fitness;
+        published.set(&self.writer, verdict, expires_us);
         if is_quiescent && !self.sampler.was_quiescent {
             self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
         }

@@ -1,32 +1,37 @@
 //! Compacts the log as far as the snapshots allow, except for what a follower or a subscriber still
 //! needs.
 //!
-//! A follower that gets a snapshot needs the entries after it. Without them it would need the next
-//! snapshot, and might never catch up. So the leader keeps the log from the offer of a snapshot
-//! until the follower has reached the part that is kept anyway, and all committed entries are on
-//! their way to it. Otherwise the next compaction could overtake it again.
+//! A follower that gets a snapshot needs the entries after the snapshot. Otherwise the follower
+//! would need the next snapshot, and might never catch up. So the leader keeps the log from the
+//! offer of a snapshot until the follower has reached the part that is kept anyway, and all
+//! committed entries are in flight. After a shorter hold, the next compaction could overtake the
+//! follower again.
 //!
 //! That *hold* ends earlier if the host needs the space (`flow/space`), or the follower is silent
 //! or stuck. On a thin link one message may take minutes. So a follower counts as stuck only when
 //! entries could go that were committed after its last progress.
 //!
 //! Invariant: beyond that part, the log has at most `catch_up_bytes`, or the limit of a subscriber,
-//! and one segment.
+//! and one segment. `compact` asserts the limit for followers, and `needed_by_subscribers` applies
+//! the other limit.
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::LogOperation;
+use crate::raft::Id;
 use crate::types::Index;
 
 /// How often a log that is held back is compacted further.
 const REVIEW_US: u64 = 100_000;
 /// A quiescent group reviews its holds after so many election timeouts. A shortage of space still
-/// ends them at once.
+/// ends the holds at once.
 const QUIESCENT_TIMEOUTS: u64 = 3;
 /// The log is not kept for a follower that has been silent for so many election timeouts.
 const SILENT_TIMEOUTS: u64 = 30;
-/// Nor for one that is stuck, after so many. They allow for the flush of a large snapshot.
+/// The election timeouts without progress after which a follower is stuck. The time allows for the
+/// flush of a large snapshot.
 const STUCK_TIMEOUTS: u64 = 10;
-/// Or after so many without an answer to the offer: a stuck follower gets one offer after another.
+/// The election timeouts without an answer to the offer after which a follower is stuck. Such a
+/// follower gets one offer after another.
 const OFFER_TIMEOUTS: u64 = 2;
 /// After a restart, a follower verifies its part before it goes on. A slow disk reads 50 MB/s.
 const VERIFIED_BYTES_PER_US: u64 = 50;
@@ -52,7 +57,8 @@ struct CatchingUp {
     /// The follower needs the entries after this one.
     after: Index,
     heard_us: u64,
-    /// The time from which it may count as stuck, and the commit index at its last progress.
+    /// The time from which the follower may count as stuck, and the commit index at its last
+    /// progress.
     stuck_us: u64,
     commit_then: Index,
 }
@@ -99,7 +105,8 @@ impl Engine {
                 .any(|it| it.after < watermarks.compact_past_followers.get())
     }
 
-    /// The log of a quiescent group does not grow, so it can wait unless it has space to release.
+    /// The log of a quiescent group does not grow, so a review can wait unless there is space to
+    /// release.
     pub(super) fn retention_due_us(&self) -> u64 {
         let retention = &self.retention;
         if !self.core.is_quiescent() || retention.purge_after_write.is_some() {
@@ -113,10 +120,7 @@ impl Engine {
     }
 
     pub(super) fn compact(&mut self, now_us: u64) -> usize {
-        if !self.can_compact() && now_us < self.retention_due_us() {
-            return 0;
-        }
-        if !self.has_room_to_compact() {
+        if !self.senders.has_room_to_compact() {
             self.retention.due_us = now_us + REVIEW_US;
             return 0;
         }
@@ -125,6 +129,11 @@ impl Engine {
         let needed = self.needed_by_followers(now_us, allowed);
         let without_followers = self.needed_by_subscribers(allowed);
         let upto = needed.min(without_followers).max(forced);
+        let catch_up_from = |bytes| self.sizes.extent().back_from(allowed, bytes);
+        debug_assert!(
+            without_followers <= upto || catch_up_from(self.retention.catch_up_bytes) <= upto + 1,
+            "the log after entry {upto} exceeds catch_up_bytes"
+        );
         let freed = |upto: Index| self.sizes.extent().file_bytes_before(upto + 1);
         let held_bytes = if upto < without_followers {
             freed(without_followers).saturating_sub(freed(upto))
@@ -162,7 +171,8 @@ impl Engine {
             || 0 < segments && retention.purge_after_write.is_some();
         retention.purge_after_write = is_long.then(|| self.core.last_write());
         let before = retention.compacted + 1;
-        self.send_write(0, LogOperation::Purge { before }, |_| {});
+        self.senders
+            .send_write(0, LogOperation::Purge { before }, |_| {});
     }
 
     /// The index after which the followers that catch up need the log; `allowed` at most.
@@ -177,8 +187,8 @@ impl Engine {
         let stuck_us = STUCK_TIMEOUTS * self.limits.election_timeout_us;
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
-            let peer = core.peers().find(|peer| peer.0 == follower.id);
-            let Some((peer, matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
+            let peer = core.peers().find(|peer| peer.0 == Id(follower.id));
+            let Some((Id(peer), matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
                 return false;
             };
             if follower.after < matched {

@@ -1,9 +1,9 @@
 //! Long frames cross a slow link in pieces, so that acknowledgements and commit indexes can pass
 //! between them.
 //!
-//! Pieces cost a copy on each side. So a host asks for them, in its heartbeats, only after it has
-//! seen one frame arrive for a whole interval between two of those. No other bulk frame is sent
-//! between the pieces of a frame, so the receiver assembles one frame for each peer.
+//! Pieces cost a copy on each side. So a host's heartbeats ask for pieces only after one frame has
+//! taken a whole interval between two heartbeats to arrive. No other bulk frame is sent between the
+//! pieces of a frame, so the receiver assembles one frame for each peer.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::flow::network::link::{Lanes, Outgoing};
 use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::{Head, HeadError};
 
-/// A longer body is split. The kernel holds as much ahead of a small frame in any case.
+/// A longer body is split. The kernel buffers as much ahead of a small frame in any case.
 const MAX_WHOLE_BYTES: usize = 128 << 10;
 const PIECE_BYTES: usize = 32 << 10;
 /// A host asks for pieces for this many heartbeats after the last slow frame: a minute by default.

@@ -112,8 +112,8 @@ impl Shared {
             host_lag: Duration::from_micros(self.lags.get().map_or(0, |it| it.host_lag_us())),
             is_host_slow: self.is_host_slow(),
             apply_times: watermarks.apply_times(),
-            verified: self.digests.verified.load(Ordering::Relaxed),
-            state_mismatches: self.digests.mismatches.load(Ordering::Relaxed),
+            verified: self.digests.verified(),
+            state_mismatches: self.digests.mismatches(),
             slow_calls: self.report.slow_calls.get(),
             pending: self.table.taken(),
             failed: self.table.failures().get(),
@@ -127,7 +127,7 @@ impl Shared {
             version_held_back_by: self.versions.held_back_by(),
             founding: self.report.members.get().founding,
             open_seats: open_seats(&self.report.members.get())
-                .map(|id| NodeId(id as u32))
+                .map(NodeId::from_wide)
                 .collect(),
             members,
             change,

@@ -5,11 +5,13 @@
 //! last thread on the path of an entry answers every request that is left; then the thread leaves
 //! the list, which wakes those that wait for the end. No request waits for the background threads
 //! (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
+//!
+//! The test `a_shutdown_returns_when_the_state_machine_is_dropped` checks this order.
 
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use storage::lock::Mutex;
+use storage::lock::{Condvar, Mutex};
 
 use crate::error::ShutdownError;
 use crate::flow::shared::Shared;
@@ -47,7 +49,7 @@ impl Ending {
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for
@@ -99,11 +101,7 @@ impl Ending {
                 }
                 return Err(names);
             }
-            running = self
-                .changed
-                .wait_timeout(running, left.min(LONGEST_WAIT))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            running = self.changed.wait_timeout(running, left.min(LONGEST_WAIT)).0;
         }
         Ok(())
     }

@@ -6,15 +6,17 @@ pub(crate) mod job;
 pub(crate) mod task;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use storage::lock::Mutex;
 use storage::medium::OnComplete;
 use storage::{Log, Memory, Reader, Recovered, StorageError};
 
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::error::{Fault, RequestError, StartError};
+use crate::flow::append::Wait;
 use crate::flow::context::{Context, MemberStart};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
@@ -53,14 +55,11 @@ pub(crate) struct Answers(Arc<Mutex<Vec<Answer>>>);
 
 impl Answers {
     pub(crate) fn push(&self, answer: Answer) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(answer);
+        self.0.lock().push(answer);
     }
 
     pub(crate) fn take(&self) -> Vec<Answer> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
@@ -231,8 +230,12 @@ impl Process {
         let work = match task {
             Task::Receive => unreachable!("the host receives for all of its nodes"),
             Task::FinishFlush => append.finish(now_us)?,
-            Task::Consensus => consensus.poll(now_us),
-            Task::Write => append.write(now_us)?,
+            Task::Consensus => {
+                let work = consensus.poll(now_us);
+                assert_eq!(consensus.skipped_duty(), None, "a skipped duty has work");
+                work
+            }
+            Task::Write => append.write(now_us, Wait::Flushes)?.0,
             Task::Apply => apply.poll(now_us)?,
             Task::Reply => reply.poll(),
             Task::Send => network.send(connections) + network.finish()?,

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal::{self, Epoch};
-use crate::journal::{Core, locked};
+use crate::journal::Inner;
 use crate::lock::Mutex;
 use crate::medium::{Dir, File, parallel};
 
@@ -27,12 +27,18 @@ use crate::medium::{Dir, File, parallel};
 #[derive(Default)]
 pub(super) struct Flags {
     /// Known once the journal is in use.
-    pub(super) epoch: OnceLock<Epoch>,
+    epoch: OnceLock<Epoch>,
     /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares the value
     /// of a [`Flag`].
     logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
-    /// The most logs that had flags at the same time. Threads of low priority read it.
+    /// The most logs that had flags at the same time. Threads of low priority read this.
     most_logs: AtomicUsize,
+}
+
+impl Flags {
+    pub(super) fn set_epoch(&self, epoch: Epoch) {
+        self.epoch.get_or_init(|| epoch);
+    }
 }
 
 /// The flag as the flusher of a log knows it.
@@ -44,7 +50,7 @@ impl Flag {
         Self(Arc::new(AtomicBool::new(is_set)))
     }
 
-    /// Call it with the journal's state held: a flag is cleared only by the holder.
+    /// Call this with the journal's state locked: a flag is cleared only under that lock.
     pub(super) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -57,12 +63,12 @@ impl Default for Flag {
     }
 }
 
-impl<D: Dir> Core<D> {
-    /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that
-    /// succeeds.
+impl<D: Dir> Inner<D> {
+    /// Writes the flag, for a flush that includes `meta`. The log starts no further flush unless
+    /// this flush succeeds.
     pub(super) fn set_flag(&self, flag: &Flag, meta: &D::File) -> io::Result<()> {
         let epoch = *self.flags.epoch.get().expect("the journal is in use");
-        let mut logs = locked(&self.flags.logs);
+        let mut logs = self.flags.logs.lock();
         logs.insert(self.folder_of(meta.path()), flag.0.clone());
         self.flags
             .most_logs
@@ -86,14 +92,14 @@ impl<D: Dir> Core<D> {
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        locked(&self.log_space).remove(dir);
+        self.room.forget(dir);
         let folder = self.folder_of(&dir.join(META_NAME));
-        let Some(is_set) = locked(&self.flags.logs).get(&folder).cloned() else {
+        let Some(is_set) = self.flags.logs.lock().get(&folder).cloned() else {
             return Ok(()); // The journal takes no flush without the flag.
         };
         self.release_all(dir)?;
         let gathered = self.gathered();
-        if !gathered.files_in(dir).is_empty() {
+        if !gathered.live.files_in(dir).is_empty() {
             return Ok(()); // The log has flushed again meanwhile.
         }
         is_set.store(false, Ordering::Relaxed);
@@ -103,7 +109,7 @@ impl<D: Dir> Core<D> {
 
     /// Clears the flags of all logs. Everything is written back.
     pub(super) fn clear_flags(&self) -> io::Result<()> {
-        let folders: Vec<_> = locked(&self.flags.logs).keys().cloned().collect();
+        let folders: Vec<_> = self.flags.logs.lock().keys().cloned().collect();
         parallel::try_for_each_on(&self.root, self.flush_threads(), folders.iter(), |it| {
             self.clear_flag(it)
         })
@@ -113,7 +119,7 @@ impl<D: Dir> Core<D> {
         // Another directory may be in its place by now.
         let is_own = |epoch| self.flags.epoch.get() == Some(&epoch);
         needs_journal::clear_if(&self.root, folder, is_own).map_err(StorageError::into_io)?;
-        locked(&self.flags.logs).remove(folder);
+        self.flags.logs.lock().remove(folder);
         Ok(())
     }
 

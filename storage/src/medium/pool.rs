@@ -1,24 +1,28 @@
-//! A bounded pool of threads for jobs that wait for the disk. It grows with its load, and shrinks
-//! when idle.
+//! A bounded pool of threads for jobs that wait for the disk. All pools of a host are of this kind,
+//! and docs/tuning.md has the sum of their threads. A pool grows with its load, and shrinks when
+//! idle.
 //!
-//! The thread that takes a job starts a spare one if no other is idle. So a caller starts at most
-//! the first thread, and all inherit the priority and the cores of that one.
+//! The thread that takes a job starts a spare thread if no other is idle. So a caller starts at
+//! most the first thread, and all threads inherit the caller's priority and cores.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
-use crate::lock::Mutex;
+use crate::lock::{Condvar, Mutex};
 use crate::medium::job;
-use crate::medium::parallel::MAX_THREADS;
 
-/// A thread ends after this time without a job. By then its requests have left io_uring, which
-/// would cancel them.
+/// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
+/// disk.
+pub const MAX_THREADS: usize = 32;
+
+/// A thread ends after this time without a job. By then the thread's requests have left io_uring,
+/// which would cancel them.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Begins jobs in order. Dropping it waits for all of them.
+/// Begins jobs in order. Dropping the pool waits for all jobs.
 pub struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
@@ -32,7 +36,7 @@ struct Shared<T> {
 struct State<T> {
     jobs: VecDeque<T>,
     handles: Vec<JoinHandle<()>>,
-    /// The threads that run or are being started, and those of them that have a job.
+    /// The threads that run or are being started, and the threads that have a job.
     thread_count: usize,
     busy_count: usize,
     min_threads: usize,
@@ -62,6 +66,12 @@ impl<T: Send + 'static> Pool<T> {
         }))
     }
 
+    /// Keeps the pool to a single thread.
+    pub(crate) fn serial(self) -> Self {
+        self.0.state().max_threads = 1;
+        self
+    }
+
     /// Starts so many permanent threads. The pool gets no others before [`Pool::allow_growth`].
     pub(crate) fn with_threads(self, count: usize) -> io::Result<Self> {
         self.0.state().min_threads = count;
@@ -89,7 +99,7 @@ impl<T: Send + 'static> Pool<T> {
 
 impl<T> Shared<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -122,15 +132,14 @@ impl<T: Send + 'static> Shared<T> {
             } else if state.is_ending {
                 return;
             } else if state.thread_count <= state.min_threads {
-                state = (self.added.wait(state)).unwrap_or_else(PoisonError::into_inner);
+                state = self.added.wait(state);
             } else if has_timed_out && !state.has_one_spare() {
                 state.thread_count -= 1;
                 let own = thread::current().id();
                 state.handles.retain(|handle| handle.thread().id() != own);
                 return;
             } else {
-                let waited = self.added.wait_timeout(state, IDLE_TIMEOUT);
-                let (locked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+                let (locked, timeout) = self.added.wait_timeout(state, IDLE_TIMEOUT);
                 state = locked;
                 has_timed_out = timeout.timed_out();
             }

@@ -5,6 +5,7 @@ use ringbuf::Waker;
 use super::*;
 use crate::flow::life_cycle::desired::tests::members;
 use crate::flow::members::open_seats;
+use crate::flow::writers::NetworkWriter;
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
@@ -75,8 +76,13 @@ impl Node {
     }
 
     fn announce(&mut self, id: u64) {
-        self.levels
-            .set(id, Level::OWN, address_number(&format!("n{id}")), 0);
+        self.levels.set(
+            &NetworkWriter::default(),
+            id,
+            Level::OWN,
+            address_number(&format!("n{id}")),
+            0,
+        );
         self.life_cycle.on(Event::PeerChanged);
     }
 
@@ -96,12 +102,14 @@ impl Node {
             list: Some(list),
             ..MemberStatus::default()
         };
-        self.published.set_member_status(2, Some(Arc::new(status)));
+        self.published
+            .set_member_status(&NetworkWriter::default(), 2, Some(Arc::new(status)));
     }
 
     fn with_facts<T>(&mut self, call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T) -> T {
         let facts = Facts {
             ids: (1, 0),
+            writer: &ConsensusWriter::default(),
             timeouts: Timeouts {
                 heartbeat_us: 1,
                 election_us: 10,
@@ -144,7 +152,7 @@ impl Node {
             members: &self.members,
             is_committed: false,
         });
-        self.with_facts(LifeCycle::update_holds);
+        self.with_facts(LifeCycle::update_deferrals);
         self.with_facts(|it, facts| it.on_outcome(0, facts, Outcome::SeatsPending));
         open_seats(&self.members).collect()
     }
@@ -157,20 +165,20 @@ impl Node {
 
 #[test]
 fn proposals_and_commits_wait_for_the_first_seats() {
-    let holds = |it: &LifeCycle| {
+    let deferrals = |it: &LifeCycle| {
         [
-            it.holds_proposals(),
-            it.holds_commit(),
+            it.defers_proposals(),
+            it.defers_commit(),
             it.flags().is_tentative,
         ]
     };
     let mut node = Node::elected();
     assert_eq!(node.write_seats(), [3]);
     assert_ne!(node.members.founding, 0, "a number was drawn");
-    assert_eq!(holds(&node.life_cycle), [true; 3]);
+    assert_eq!(deferrals(&node.life_cycle), [true; 3]);
     node.commit();
     assert_eq!(node.review(), None);
-    assert_eq!(holds(&node.life_cycle), [false; 3]);
+    assert_eq!(deferrals(&node.life_cycle), [false; 3]);
 }
 
 #[test]

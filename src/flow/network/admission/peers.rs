@@ -1,6 +1,6 @@
 //! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log
-//! names the directories of the voters. Until it does, and for other nodes, the directory counts
-//! with which the peer has connected first.
+//! names the directories of the voters. Until the log has these names, and for other nodes, the
+//! directory counts with which the peer has connected first.
 //!
 //! ```text
 //!            ┌─ admitted, and met before ───────▶ up
@@ -12,7 +12,8 @@
 //!
 //! Invariant: nothing that a peer says counts before a restart of this node would remember who said
 //! it. Otherwise a peer that loses its directory could promise the opposite, and this node would
-//! not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
+//! not notice. The simulator's check "peers are stored before they count" covers that. The transfer
+//! stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
@@ -242,7 +243,7 @@ impl Peers {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
-    /// Whether a connected peer is up that these members exclude, or the other way round.
+    /// Whether a connected peer is up that these members exclude, or vice versa.
     pub(crate) fn contradict(&self, members: &Membership) -> bool {
         self.peers.iter().any(|peer| match peer.admission {
             None => false,
@@ -447,7 +448,7 @@ mod tests {
         assert!(!peers.is_up(2) && up(&mut peers).is_empty());
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [2]);
-        // The second update holds what came during the first.
+        // The second update contains what came during the first.
         assert!(peers.is_up(2) && !peers.is_up(3));
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [3]);

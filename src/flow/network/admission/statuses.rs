@@ -1,8 +1,9 @@
 //! Tells the peers this node's member status: its history, members and list.
 //!
-//! A member status goes to every peer that is refused, in either direction. Peers that are up get
-//! it only if it asks for something, if they have joined the group, or if they are at another
-//! address. So a host with many groups sends the other founders none when it connects.
+//! A member status goes to every peer that is refused, in either direction. A peer that is up gets
+//! the status only if the status asks for something, if the peer has joined the group, or if the
+//! peer is at another address. So a host with many groups sends the other founders none when it
+//! connects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::flow::shared::refusals::Lifetime;
+use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::Place;
 use crate::wire::member_status::{MemberStatus, address_number};
 
@@ -75,6 +77,7 @@ impl StatusExchange {
         ancestors: &[u64],
         connection_timeout: Duration,
         shared: Arc<Shared>,
+        writer: &NetworkWriter,
     ) -> Self {
         let timeout_ms = connection_timeout.as_millis();
         let mut exchange = Self {
@@ -93,22 +96,22 @@ impl StatusExchange {
             told: None,
             has_untold: false,
         };
-        exchange.follow_members();
+        exchange.follow_members(writer);
         exchange
     }
 
-    pub(super) fn follow_members(&mut self) {
+    pub(super) fn follow_members(&mut self, writer: &NetworkWriter) {
         let (members, id) = (self.shared.report.members.get(), self.shared.id.0.into());
         let address = self.own.own_address;
-        let held = members.member(id).filter(|it| it.has_confirmed_address());
-        let held = held.filter(|it| it.incarnation == self.own.incarnation);
-        let seat = held.map_or(address, |it| address_number(&it.address));
+        let seated = members.member(id).filter(|it| it.has_confirmed_address());
+        let seated = seated.filter(|it| it.incarnation == self.own.incarnation);
+        let seat = seated.map_or(address, |it| address_number(&it.address));
         let is_there = [address, self.alias].contains(&seat);
         let seat = if is_there { seat } else { 0 };
         self.place = Place { address, seat };
         let before = self.dialed.nodes();
         self.dialed.follow(members.clone(), id);
-        if let Some(list) = self.shared.life_cycle.new_list.lock().take() {
+        if let Some(list) = self.shared.life_cycle.take_new_list(writer) {
             self.dialed = Dialed::new(members, &list);
             self.own.list = Some(list);
         }
@@ -117,7 +120,8 @@ impl StatusExchange {
         let has_left = |id| before.member(id).is_some() && dialed.member(id).is_none();
         self.contacts
             .retain(|(id, it)| it.state >= ContactState::Refused || !has_left(*id));
-        self.shared.life_cycle.set_listed(self.dialed.listed());
+        let listed = self.dialed.listed();
+        self.shared.life_cycle.set_listed(writer, listed);
         self.told = None;
     }
 

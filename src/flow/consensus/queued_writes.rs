@@ -1,14 +1,13 @@
-//! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all
-//! later ones, in their order.
+//! A queue for the log writes that timeouts have caused while ring 3 was full. Queued writes leave
+//! in order, and before all later writes.
 
 use crate::flow::rings::LogOperation;
 use crate::lazy_deque::LazyDeque;
 
 #[derive(Debug, Default)]
-pub(super) struct HeldWrites(LazyDeque<(u64, LogOperation)>);
+pub(super) struct QueuedWrites(LazyDeque<(u64, LogOperation)>);
 
-impl HeldWrites {
-    #[cfg(any(test, feature = "sim"))]
+impl QueuedWrites {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -21,7 +20,7 @@ impl HeldWrites {
         self.0.push_back((seq, operation));
     }
 
-    /// Sends them until one finds no room. `try_send`: whether it did.
+    /// Sends the writes until `try_send` returns false for lack of room.
     pub(super) fn send(&mut self, mut try_send: impl FnMut(u64, LogOperation) -> bool) {
         while let Some(&(seq, operation)) = self.0.front() {
             if !try_send(seq, operation) {
@@ -42,14 +41,14 @@ mod tests {
 
     #[test]
     fn they_leave_in_their_order_as_room_appears() {
-        let mut held = HeldWrites::default();
+        let mut queued = QueuedWrites::default();
         for seq in 1..=4 {
-            held.push(seq, LogOperation::Truncate { after: seq });
+            queued.push(seq, LogOperation::Truncate { after: seq });
         }
         let mut sent = Vec::new();
         for room in [0, 1, 2, 5] {
             let mut left = room;
-            held.send(|seq, _| {
+            queued.send(|seq, _| {
                 let has_room = left > 0;
                 if has_room {
                     left -= 1;
@@ -57,9 +56,9 @@ mod tests {
                 }
                 has_room
             });
-            assert_eq!(held.len(), 4 - sent.len());
+            assert_eq!(queued.len(), 4 - sent.len());
         }
         assert_eq!(sent, [1, 2, 3, 4]);
-        assert!(held.is_empty());
+        assert!(queued.is_empty());
     }
 }
