@@ -108,6 +108,23 @@ impl<D: Dir> Lender<D> {
     }
 }
 
+/// Outside its runs with many groups, the simulator lends no stage, and checks the log directly.
+#[cfg(feature = "sim")]
+impl<D: Dir> std::ops::Deref for Lender<D> {
+    type Target = Append<D>;
+
+    fn deref(&self) -> &Append<D> {
+        self.stage.as_ref().expect("the stage is not lent")
+    }
+}
+
+#[cfg(feature = "sim")]
+impl<D: Dir> std::ops::DerefMut for Lender<D> {
+    fn deref_mut(&mut self) -> &mut Append<D> {
+        self.stage.as_mut().expect("the stage is not lent")
+    }
+}
+
 impl<D: Dir> Drop for Lender<D> {
     fn drop(&mut self) {
         if let Some(stage) = self.stage.take().or_else(|| self.loan.lent.take()) {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A job owns the group's part. So the part runs on one thread at a time, and the end of the group
-//! waits for the job. `tests/flushes` checks that the steps overlap.
+//! waits for the job. `tests/flushes` and the simulator's scenario `Segments` check that the steps
+//! overlap.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -126,6 +127,13 @@ impl<A: Agent> Offload<A> {
         let new = || new_pool(part, self.home.clone());
         self.executor.get_or_insert_with(new)(Box::new(job));
         self.running += 1;
+    }
+
+    /// Replaces the pool by simulated threads.
+    #[cfg(feature = "sim")]
+    pub(super) fn simulate_pool(&mut self, executor: Executor<A>) -> Home<A> {
+        self.executor = Some(executor);
+        self.home.clone()
     }
 }
 

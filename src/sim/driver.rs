@@ -16,12 +16,11 @@ use ringbuf::{Backoff, Idle, Sleeper, Waker};
 use crate::error::Fault;
 use crate::flow::shared::Shared;
 use crate::runtime::group::shutdown::Ending;
-use crate::runtime::group::stages::Stages;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
 use crate::runtime::worker::{Inbox, Worker};
+use crate::sim::node::SimStages;
 use crate::sim::node::clock::NodeClock;
-use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
 use crate::util::clock::Clock;
 
@@ -40,14 +39,7 @@ pub(crate) trait DrivenHost {
     /// Polls these tasks of a group, and returns how much they did.
     fn poll(&mut self, group: usize, tasks: &[Task]) -> usize;
     /// `None` if the group has ended.
-    fn stages(&mut self, group: usize) -> Option<&mut Stages<SimDisk>>;
-    fn has_work(&mut self, group: usize) -> bool {
-        self.stages(group).is_some_and(Stages::has_work)
-    }
-    /// When a group has work without any input.
-    fn group_deadline_us(&mut self, group: usize) -> u64 {
-        self.stages(group).map_or(u64::MAX, |it| it.deadline_us())
-    }
+    fn stages(&mut self, group: usize) -> Option<&mut SimStages>;
     /// Returns how much has arrived, and names the groups that have received something.
     fn receive(&mut self, poll_next: &mut dyn FnMut(usize)) -> usize;
     /// Takes the scheduler's lag at a time, if a heartbeat is due. Only turns that cost CPU time
@@ -107,11 +99,11 @@ impl Agent for DrivenGroup {
     }
 
     fn has_work(&mut self) -> bool {
-        with_host(|host| host.has_work(self.0))
+        with_host(|host| host.stages(self.0).is_some_and(SimStages::has_work))
     }
 
     fn deadline_us(&self) -> u64 {
-        with_host(|host| host.group_deadline_us(self.0))
+        with_host(|host| host.stages(self.0).map_or(u64::MAX, |it| it.deadline_us()))
     }
 
     fn drained(&mut self) -> bool {
@@ -119,7 +111,7 @@ impl Agent for DrivenGroup {
     }
 
     fn release_memory(&mut self) {
-        with_host(|host| host.stages(self.0).map(Stages::release_memory));
+        with_host(|host| host.stages(self.0).map(SimStages::release_memory));
     }
 
     fn close(&mut self) {}
@@ -133,6 +125,44 @@ impl Agent for DrivenGroup {
 /// the next wait.
 #[derive(Clone, Default)]
 pub(crate) struct Descriptor(Arc<AtomicBool>);
+
+impl Descriptor {
+    /// A worker whose notifications make the descriptor readable.
+    pub(crate) fn worker<A: Agent>(
+        &self,
+        common: A::Common,
+        clock: NodeClock,
+    ) -> (Worker<A>, Inbox<A>) {
+        let is_readable = self.0.clone();
+        Worker::new(
+            common,
+            Sleeper::new(move || is_readable.store(true, Ordering::Relaxed)),
+            Backoff::new(Idle::Spin),
+            Clock::Simulated(clock),
+            Arc::new(Lifetime::without_directory(None)),
+        )
+    }
+
+    pub(crate) fn is_readable(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the descriptor was readable, and resets it.
+    pub(crate) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// A part for which the end of its group does not wait: the simulator ends the groups.
+pub(crate) fn new_part<A>(agent: A, shared: Arc<Shared>) -> Part<A> {
+    Part {
+        agent,
+        ending: Arc::new(Ending::new(shared.clone(), Duration::MAX)),
+        label: &("driver", true),
+        host: shared.table.host(),
+        shared,
+    }
+}
 
 impl Common<DrivenGroup> for Descriptor {
     fn reap(&mut self) {
@@ -149,7 +179,7 @@ impl Common<DrivenGroup> for Descriptor {
 
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         assert!(timeout.is_zero(), "a poll blocks for {timeout:?}");
-        Ok(self.0.swap(false, Ordering::Relaxed))
+        Ok(self.take())
     }
 
     fn receive(&mut self, groups: &mut Groups<DrivenGroup>) -> usize {
@@ -189,14 +219,7 @@ pub(crate) struct SimDriver {
 impl SimDriver {
     pub(crate) fn new(clock: NodeClock) -> Self {
         let descriptor = Descriptor::default();
-        let is_readable = descriptor.0.clone();
-        let (worker, inbox) = Worker::new(
-            descriptor.clone(),
-            Sleeper::new(move || is_readable.store(true, Ordering::Relaxed)),
-            Backoff::new(Idle::Spin),
-            Clock::Simulated(clock),
-            Arc::new(Lifetime::without_directory(None)),
-        );
+        let (worker, inbox) = descriptor.worker(descriptor.clone(), clock);
         Self {
             worker: Some(Box::new(worker)),
             inbox,
@@ -214,14 +237,7 @@ impl SimDriver {
 
     /// A group begins to run.
     pub(crate) fn add(&self, group: usize, shared: &Arc<Shared>) {
-        let part = Part {
-            agent: DrivenGroup(group),
-            shared: shared.clone(),
-            // The end of the group does not wait for this part, which holds nothing.
-            ending: Arc::new(Ending::new(shared.clone(), Duration::MAX)),
-            label: &("driver", true),
-            host: shared.table.host(),
-        };
+        let part = new_part(DrivenGroup(group), shared.clone());
         self.inbox.add(group + 1, part);
     }
 
@@ -234,7 +250,7 @@ impl SimDriver {
     }
 
     pub(crate) fn is_notified(&self) -> bool {
-        self.descriptor.0.load(Ordering::Relaxed)
+        self.descriptor.is_readable()
     }
 
     /// When the embedder polls again at the latest, on the host's clock.

@@ -47,7 +47,7 @@ use crate::state_machine::{Kind, StateMachine};
 /// The stages of a group, and the handles on it.
 pub(crate) struct Group<D: Dir = SharedDisk> {
     pub(crate) handles: Handles,
-    pub(crate) stages: Stages<D>,
+    pub(crate) stages: Stages<Append<D>>,
     pub(crate) background: BackgroundStages<D>,
 }
 

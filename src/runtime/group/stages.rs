@@ -12,11 +12,13 @@ use crate::flow::network::Network;
 use crate::flow::reply::ReplyStage;
 use crate::flow::transfer::Transfer;
 use crate::request::time_limits::Limits;
+#[cfg(feature = "sim")]
+use crate::runtime::loan::{self, Borrower, Lender};
 
 /// The stages on the path of an entry.
-pub(crate) struct Stages<D: Dir = SharedDisk> {
+pub(crate) struct Stages<A = Append<SharedDisk>> {
     pub(crate) consensus: Consensus,
-    pub(crate) append: Append<D>,
+    pub(crate) append: A,
     pub(crate) network: Network,
     pub(crate) apply: Apply,
     pub(crate) reply: ReplyStage,
@@ -32,7 +34,23 @@ pub(crate) struct BackgroundStages<D: Dir = SharedDisk> {
 
 /// The simulator runs the stages as `SharedAgent` does.
 #[cfg(feature = "sim")]
-impl<D: Dir> Stages<D> {
+impl<D: Dir> Stages<Lender<D>> {
+    /// `disk` wakes the thread that runs the borrower.
+    pub(crate) fn with_loan(
+        stages: Stages<Append<D>>,
+        disk: ringbuf::Waker,
+    ) -> (Self, Borrower<D>) {
+        let (append, borrower) = loan::split(stages.append, disk);
+        let stages = Self {
+            consensus: stages.consensus,
+            append,
+            network: stages.network,
+            apply: stages.apply,
+            reply: stages.reply,
+        };
+        (stages, borrower)
+    }
+
     /// Whether any stage has work. Checked before the thread sleeps.
     pub(crate) fn has_work(&mut self) -> bool {
         self.consensus.has_work()

@@ -386,6 +386,7 @@ impl Testbed<'_> {
                 host: self.number,
                 budgets: budgets.clone(),
                 wakers: threads.wakers(at.number()),
+                disk: ringbuf::Waker::none(),
                 is_driven: false,
             });
             let (process, _) = started.map_err(|error| failed(at, error))?;

@@ -16,9 +16,10 @@ use crate::error::Fault;
 use crate::flow::shared::Shared;
 use crate::flow::wakers::Wakers;
 use crate::runtime::group::shutdown::Ending;
-use crate::runtime::group::stages::{BackgroundStages, Stages};
+use crate::runtime::group::stages::BackgroundStages;
 use crate::runtime::scheduler::{Agent, Groups, Part};
 use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::node::SimStages;
 use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
 
@@ -49,7 +50,7 @@ fn stage_of(task: Task) -> usize {
 }
 
 /// All stages of a node.
-pub(crate) type AllStages<'a> = (&'a mut Stages<SimDisk>, &'a mut BackgroundStages<SimDisk>);
+pub(crate) type AllStages<'a> = (&'a mut SimStages, &'a mut BackgroundStages<SimDisk>);
 
 /// Whether the stage has work, and when it has some without any input.
 fn state_of(stage: usize, (stages, background): &mut AllStages<'_>) -> (bool, u64) {

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use ringbuf::Waker;
 use storage::lock::Mutex;
 use storage::medium::OnComplete;
 use storage::{Log, Memory, Reader, Recovered, StorageError};
@@ -32,6 +33,7 @@ use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
+use crate::runtime::loan::{Borrower, Lender};
 use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
@@ -63,10 +65,14 @@ impl Answers {
     }
 }
 
+pub(crate) type SimStages = Stages<Lender<SimDisk>>;
+
 /// The running part of a node, between a start and its end.
 pub(crate) struct Process {
-    pub(crate) stages: Stages<SimDisk>,
+    pub(crate) stages: SimStages,
     pub(crate) background: BackgroundStages<SimDisk>,
+    /// `None`: a thread `disk` has taken the borrower. Otherwise the append stage is never lent.
+    pub(crate) borrower: Option<Borrower<SimDisk>>,
     pub(crate) node: Node,
     pub(crate) queue: CompletionQueue,
     pub(crate) shared: Arc<Shared>,
@@ -138,6 +144,8 @@ pub(crate) struct ProcessConfig<'a> {
     pub(crate) host: HostNumber,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) wakers: Wakers,
+    /// Wakes the thread `disk`, if there is one.
+    pub(crate) disk: Waker,
     pub(crate) is_driven: bool,
 }
 
@@ -160,6 +168,7 @@ impl Process {
             host,
             budgets,
             wakers,
+            disk,
             is_driven,
         } = start;
         let mut of_log = disk::options(config, created_us);
@@ -189,6 +198,7 @@ impl Process {
             stages,
             background,
         } = Group::new(context, rings, machine, state);
+        let (stages, borrower) = Stages::with_loan(stages, disk);
         let (shared, ending) = (handles.shared.clone(), handles.ending.clone());
         let node = Node::new(handles, config, None);
         let queue = node
@@ -201,6 +211,7 @@ impl Process {
             is_driven,
             stages,
             background,
+            borrower: Some(borrower),
             node,
             queue,
             shared,
@@ -235,10 +246,12 @@ impl Process {
                 assert_eq!(consensus.skipped_duty(), None, "a skipped duty has work");
                 work
             }
+            Task::Write if self.borrower.is_none() => append.write_or_lend(now_us)?,
             Task::Write => append.write(now_us, Wait::Flushes)?.0,
             Task::Apply => apply.poll(now_us)?,
             Task::Reply => reply.poll(),
             Task::Send => network.send(connections) + network.finish()?,
+            Task::Flush if self.borrower.is_none() => append.flush_if_quick(now_us)?,
             Task::Flush => append.flush(now_us)?,
             Task::Background => self.background.worker.poll(now_us),
             Task::Transfer => self.background.transfer.poll(now_us),

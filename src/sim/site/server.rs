@@ -331,6 +331,7 @@ impl Site<'_> {
             rings: RingSizes::of(&config.group),
             dir: disk::with_own_journal(&dir.disk, config.host.id.0)?,
             on_complete: None,
+            disk: ringbuf::Waker::none(),
             is_driven: false,
             machine,
             clock,

@@ -6,11 +6,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::runtime::group::stages::Stages;
 use crate::runtime::worker::Worker;
 use crate::sim::driver::{DrivenGroup, DrivenHost, Embedder, SimDriver, lend};
 use crate::sim::invariants::{CheckResult, Violation, violation};
-use crate::sim::node::disk::SimDisk;
+use crate::sim::node::SimStages;
 use crate::sim::node::task::Task;
 use crate::sim::nodes::Replica;
 use crate::sim::world::{MAX_SPINS, World, trace};
@@ -196,7 +195,7 @@ impl DrivenHost for Lent<'_, '_> {
         })
     }
 
-    fn stages(&mut self, group: usize) -> Option<&mut Stages<SimDisk>> {
+    fn stages(&mut self, group: usize) -> Option<&mut SimStages> {
         let host = self.host;
         let process = self.world.nodes[Replica { group, host }].process.as_mut();
         process.map(|process| &mut process.stages)

@@ -154,6 +154,7 @@ impl World<'_> {
             host: self.number,
             budgets: node.config.host.budgets(),
             wakers,
+            disk: ringbuf::Waker::none(),
             is_driven: self.hosts[at.host].is_driven,
         })
     }

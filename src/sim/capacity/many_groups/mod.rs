@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `plan.rs` | the scenarios, and the parameters that a seed draws |
 //! | `queue.rs` | the disk's queue |
-//! | `threads.rs`, `pool.rs` | the threads of a host |
+//! | `threads.rs`, `pool.rs` | the threads of a host, and its pools |
 //! | `node_thread.rs` | the turns of the product's worker, and their CPU time |
 //! | `server.rs` | the start of a server, and the order in which its threads run |
 //! | `database.rs` | a state on disk |

@@ -1,14 +1,10 @@
-//! The thread `node` of a host, as the product's worker sees it. It lends append stages as
-//! `runtime/loan.rs` does.
+//! The thread `node` of a host, as the product's worker sees it.
 //!
 //! Each turn of a group and each received frame moves the host's clock on by its CPU time. The host
 //! has one core, so none of its threads runs again until the simulation has reached that time.
 
-use crate::error::Fault;
-use crate::flow::append::Wait;
 use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
-use crate::runtime::group::stages::Stages;
 use crate::sim::capacity::bulk_time::Waits;
 use crate::sim::capacity::clients::Clients;
 use crate::sim::capacity::many_groups::stall::Observation;
@@ -16,8 +12,8 @@ use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::server::Nodes;
 use crate::sim::connections::SimConnections;
 use crate::sim::driver::DrivenHost;
+use crate::sim::node::SimStages;
 use crate::sim::node::clock::NodeClock;
-use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
 use crate::status::Role;
 
@@ -51,34 +47,17 @@ impl NodeThread<'_> {
         };
         self.threads.stalls[group].observe(self.clock.true_us(), node);
     }
-
-    fn poll_task(&mut self, group: usize, task: Task) -> Result<usize, Fault> {
-        let (process, now_us) = (&mut self.nodes.all[group].process, self.clock.now_us());
-        let append = &mut process.stages.append;
-        match task {
-            Task::FinishFlush | Task::Write | Task::Flush if self.threads.is_lent[group] => Ok(0),
-            Task::Write => {
-                let (work, needed) = append.write(now_us, Wait::Never)?;
-                if needed > Wait::Never && work == 0 {
-                    self.threads.is_lent[group] = true;
-                    self.threads.lent.push(group);
-                }
-                Ok(work)
-            }
-            Task::Flush if !append.is_disk_quick(now_us) => Ok(0),
-            _ => process.poll(task, self.connections),
-        }
-    }
 }
 
 impl DrivenHost for NodeThread<'_> {
     fn poll(&mut self, group: usize, tasks: &[Task]) -> usize {
         let mut work = 0;
+        let process = &mut self.nodes.all[group].process;
         for &task in tasks {
-            match self.poll_task(group, task) {
+            match process.poll(task, self.connections) {
                 Ok(done) => work += done,
                 Err(fault) => {
-                    self.nodes.all[group].process.shared.fail(fault);
+                    process.shared.fail(fault);
                     break;
                 }
             }
@@ -96,29 +75,8 @@ impl DrivenHost for NodeThread<'_> {
         work
     }
 
-    fn stages(&mut self, group: usize) -> Option<&mut Stages<SimDisk>> {
+    fn stages(&mut self, group: usize) -> Option<&mut SimStages> {
         Some(&mut self.nodes.all[group].process.stages)
-    }
-
-    fn has_work(&mut self, group: usize) -> bool {
-        let stages = &mut self.nodes.all[group].process.stages;
-        stages.consensus.has_work()
-            || !self.threads.is_lent[group] && stages.append.has_work()
-            || stages.network.has_work()
-            || stages.apply.has_work()
-            || stages.reply.has_work()
-    }
-
-    fn group_deadline_us(&mut self, group: usize) -> u64 {
-        let stages = &self.nodes.all[group].process.stages;
-        if self.threads.is_lent[group] {
-            stages
-                .consensus
-                .deadline_us()
-                .min(stages.apply.deadline_us())
-        } else {
-            stages.deadline_us()
-        }
     }
 
     fn receive(&mut self, poll_next: &mut dyn FnMut(usize)) -> usize {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use storage::journal::Journaled;
 
 use crate::config::start::StartOptions;
-use crate::flow::append::Wait;
 use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
 use crate::sim::capacity::bulk_time::Waits;
@@ -67,11 +66,13 @@ impl Testbed<'_> {
                 host: self.number,
                 budgets: budgets.clone(),
                 wakers,
+                disk: threads.disk.waker(at.group),
                 is_driven: true,
             });
-            let (process, _) = started.map_err(|error| failed(at, error))?;
+            let (mut process, _) = started.map_err(|error| failed(at, error))?;
             running.connections.open(&process.stages.network);
             threads.driver.add(at.group, &process.shared);
+            threads.disk.add(at.group, &mut process);
             running
                 .nodes
                 .add(process, directory, Some(threads.queue.clone()));
@@ -114,7 +115,6 @@ impl Testbed<'_> {
         while self.running(host).deadline_us() <= now_us {
             self.steps += 1;
             self.run_background_stages(host)?;
-            self.run_disk_threads(host);
             self.threads(host).run_storage(now_us);
             let Some(work) = self.run_node_thread(host) else {
                 return violation("no panic", format!("the worker of n{} panics", host + 1));
@@ -147,38 +147,6 @@ impl Testbed<'_> {
         }
         self.threads(host).transfer_free_us = free_us;
         Ok(())
-    }
-
-    /// Takes the turns of `runtime/loan.rs`. A fault ends the run, so its stage may return too.
-    fn run_disk_threads(&mut self, host: usize) {
-        let (now_us, running) = (self.now_us, self.running(host));
-        let (own_us, nodes) = (running.clock.now_us(), &mut running.nodes.all);
-        let threads = running.threads.as_mut().expect("they are shared");
-        for group in std::mem::take(&mut threads.lent) {
-            let Process { stages, shared, .. } = &mut nodes[group].process;
-            let written = stages.append.write(own_us, Wait::Disk);
-            if matches!(written, Ok((_, Wait::Flushes))) {
-                threads.disk.waiting.push_back(group);
-            } else if let Err(fault) = written.and_then(|_| stages.append.flush(own_us)) {
-                shared.fail(fault);
-            } else {
-                threads.return_stage(group);
-            }
-        }
-        let waited_us = threads.queue.take_waited_us();
-        assert_eq!(waited_us, 0, "the thread `disk` waits outside its pool");
-        for group in Vec::from_iter(threads.disk.take_ended(now_us)) {
-            threads.return_stage(group);
-        }
-        threads.disk.start(|&group| {
-            let Process { stages, shared, .. } = &mut nodes[group].process;
-            threads.queue.step(|| {
-                let written = stages.append.write(own_us, Wait::Flushes);
-                if let Err(fault) = written.and_then(|_| stages.append.flush(own_us)) {
-                    shared.fail(fault);
-                }
-            })
-        });
     }
 
     /// Polls the worker once if it is awake. Returns how much it did; `None` after a panic.

@@ -1,7 +1,8 @@
 //! The threads that the groups of a host share, in the layout `Threads::Shared`.
 //!
-//! The thread `node` is the product's worker, and the journal takes the product's steps. The
-//! threads `disk` and those that prepare segments are simulated pools of the product's size.
+//! The threads `node` and `disk` are the product's workers, with the loan and the offload between
+//! them. The journal takes the product's steps. The pools are simulated, and have the product's
+//! size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,11 @@ use std::sync::mpsc::{self, Receiver};
 use ringbuf::{ReadySet, Sleeper};
 use storage::journal::{SteppedJournal, ThreadWaits, replay};
 use storage::medium::OnComplete;
-use storage::medium::parallel::MAX_THREADS;
 use storage::{Memory, StorageError};
 
 use crate::flow::wakers::Wakers;
 use crate::sim::capacity::many_groups::plan::SharedPlan;
-use crate::sim::capacity::many_groups::pool::SimPool;
+use crate::sim::capacity::many_groups::pool::{DiskThread, SimPool};
 use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, Work};
 use crate::sim::capacity::many_groups::stall::StallWatch;
 use crate::sim::driver::SimDriver;
@@ -39,13 +39,8 @@ pub(in crate::sim::capacity) struct HostThreads {
     pub(super) turns: Vec<u64>,
     /// By group.
     pub(super) stalls: Vec<StallWatch>,
-    /// The groups whose append stage waits for the thread `disk`.
-    pub(super) lent: Vec<usize>,
-    /// The pool of that thread. A job is a group whose write waits for flushes.
-    pub(super) disk: SimPool<usize>,
-    /// By group.
-    pub(super) is_lent: Vec<bool>,
-    preallocation: SimPool<Work>,
+    pub(super) disk: DiskThread,
+    preallocation: SimPool<Work, ()>,
     pub(super) journal: SteppedJournal<Memory>,
     /// The ends of the last steps of the journal's thread, of the write-back and of `transfer`.
     journal_free_us: u64,
@@ -81,10 +76,8 @@ impl HostThreads {
             turn_us: 0,
             turns: vec![0; plan.groups],
             stalls: vec![StallWatch::default(); plan.groups],
-            disk: SimPool::new(MAX_THREADS),
-            lent: Vec::new(),
-            is_lent: vec![false; plan.groups],
-            preallocation: SimPool::new(MAX_THREADS),
+            disk: DiskThread::new(clock.clone()),
+            preallocation: SimPool::new(),
             journal: journal.expect("it needs no thread"),
             journal_free_us: 0,
             write_back_free_us: 0,
@@ -109,15 +102,9 @@ impl HostThreads {
         }
     }
 
-    /// Gives a lent append stage back to the thread `node`.
-    pub(super) fn return_stage(&mut self, group: usize) {
-        self.is_lent[group] = false;
-        self.driver.waker(group).wake();
-    }
-
     /// When one of the threads has work.
     pub(in crate::sim::capacity) fn deadline_us(&self) -> u64 {
-        if self.driver.is_notified() || !self.woken.is_empty() || !self.lent.is_empty() {
+        if self.driver.is_notified() || !self.woken.is_empty() {
             return 0;
         }
         let times = [
@@ -133,8 +120,9 @@ impl HostThreads {
             .fold(self.node_due_us, u64::min)
     }
 
-    /// Ends the flushes that are over, and takes the steps of the storage's threads that are due.
+    /// Ends the flushes that are over, and takes the due steps of `disk` and the storage's threads.
     pub(super) fn run_storage(&mut self, now_us: u64) {
+        self.disk.run(now_us, &self.queue);
         while let Some(first) = self.completions.first_entry()
             && *first.key() <= now_us
         {
@@ -147,8 +135,8 @@ impl HostThreads {
         if self.write_back_due_us() <= now_us {
             self.write_back_free_us = self.queue.step(|| self.journal.step_write_back());
         }
-        self.preallocation.take_ended(now_us).for_each(drop);
-        self.preallocation.start(|work| self.queue.step(|| work()));
+        self.preallocation
+            .step((now_us, &self.queue), |work| work(), drop);
     }
 
     pub(super) fn take_notices(&mut self) {
