@@ -90,6 +90,11 @@ impl<D: Dir> Lender<D> {
         stage.map_or(Ok(0), |it| it.flush(now_us))
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_lent(&self) -> bool {
+        self.stage.is_none()
+    }
+
     pub(crate) fn has_work(&mut self) -> bool {
         match &mut self.stage {
             Some(stage) => stage.has_work(),

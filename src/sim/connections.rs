@@ -60,7 +60,6 @@ impl Link for SimConnections {
                 | Message::VoteReply { .. }
                 | Message::AppendReply { .. }
                 | Message::HeartbeatReply { .. } => state.sent_promises.push(SentPromise {
-                    by: self.me,
                     to: to as usize - 1,
                     message,
                 }),

@@ -305,7 +305,6 @@ fn a_message_is_checked_although_its_stage_fails_in_the_same_poll() {
     let (mut cluster, leader, follower) = cluster(|_| ());
     let world = &mut cluster.world;
     world.network.state().sent_promises.push(SentPromise {
-        by: host(follower),
         to: host(leader),
         message: Message::HeartbeatReply { term: 99, round: 0 },
     });

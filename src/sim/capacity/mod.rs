@@ -44,6 +44,7 @@ use crate::sim::capacity::clients::Clients;
 use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, SPACE_SCENARIOS, Scenario, scenario_of};
 use crate::sim::capacity::server::{Running, Server};
 use crate::sim::counts::Counts;
+use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::invariants::standstill::Standstill;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
@@ -72,6 +73,8 @@ struct Testbed<'a> {
     steps: u64,
     most_steps: u64,
     standstill: Standstill,
+    /// By group.
+    raft: Vec<RaftChecks>,
     number: HostNumber,
     servers: Vec<Server>,
     network: SimNetwork,
@@ -158,6 +161,7 @@ impl<'a> Testbed<'a> {
             missed_commits: Vec::new(),
             steps: 0,
             standstill: Standstill::default(),
+            raft: (0..plan.groups).map(|_| RaftChecks::default()).collect(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
             servers: (0..plan.hosts).map(server).collect(),
@@ -232,9 +236,7 @@ impl<'a> Testbed<'a> {
         self.now_us = now_us;
         let mut network = self.network.state();
         network.tick(now_us);
-        // Only the checks of `world` read these.
-        network.sent_promises.clear();
-        network.link_events.clear();
+        network.link_events.clear(); // Only `world` traces these.
         drop(network);
         for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
             // A host that is short of CPU time is ahead until its turn has ended.

@@ -390,6 +390,7 @@ impl Testbed<'_> {
                 is_driven: false,
             });
             let (process, _) = started.map_err(|error| failed(at, error))?;
+            self.raft[group].on_start(host, &process)?;
             running.connections.open(&process.stages.network);
             let waits = bulk_time.map(|time| time as Arc<dyn Waits>);
             running.nodes.add(process, directory.clone(), waits);
@@ -445,6 +446,7 @@ impl Testbed<'_> {
                 let work = polled.map_err(|fault| failed(at, fault))?;
                 let poller = || format!("{task:?} of {at}");
                 self.standstill.check(now_us, work, poller)?;
+                self.raft[at.group].after_poll((at.host, task), &node.process, &self.network)?;
                 if work > 0 {
                     total += work as u64;
                     runnable |= task.wakes() & tasks;

@@ -8,18 +8,42 @@ use storage::Vote;
 
 use crate::raft::{Message, Outcome};
 use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::network::SimNetwork;
+use crate::sim::node::Process;
 
 /// The durable state of a node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OnDisk {
-    pub(crate) vote: Vote,
-    pub(crate) last: u64,
+struct OnDisk {
+    vote: Vote,
+    last: u64,
     /// Term of the last durable entry. A term that is in the log needs no record of its own.
-    pub(crate) last_term: u64,
+    last_term: u64,
+}
+
+/// Compares the messages that a node has just sent with its disk. `term_of` gives the term of an
+/// entry in its log. Exempt: the log is lent to another thread, and cannot be read.
+pub(crate) fn check_sent(
+    network: &SimNetwork,
+    process: &Process,
+    term_of: impl Fn(u64) -> Option<u64>,
+) -> CheckResult {
+    let mut network = network.state();
+    let mut sent = network.sent_promises.drain(..);
+    if sent.len() == 0 || process.stages.append.is_lent() {
+        return Ok(());
+    }
+    let durable = process.durable_state();
+    let disk = OnDisk {
+        vote: durable.vote,
+        last: durable.durable,
+        last_term: term_of(durable.durable).unwrap_or(0),
+    };
+    let by = process.shared.id.0.into();
+    sent.try_for_each(|promise| check(by, promise.to as u64 + 1, &promise.message, disk))
 }
 
 /// Checks a message from node `by` to node `to`.
-pub(crate) fn check(by: u64, to: u64, message: &Message, disk: OnDisk) -> CheckResult {
+fn check(by: u64, to: u64, message: &Message, disk: OnDisk) -> CheckResult {
     let (on_disk, term) = (disk.vote.term.max(disk.last_term), message.term());
     if let Message::Vote { pre: true, .. }
     | Message::VoteReply {

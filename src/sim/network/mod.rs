@@ -111,7 +111,6 @@ impl Delivery {
 /// A message that promises something durable, recorded for the checks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentPromise {
-    pub(crate) by: usize,
     pub(crate) to: usize,
     pub(crate) message: Message,
 }

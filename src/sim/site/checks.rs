@@ -7,6 +7,7 @@
 //!
 //! | check | exempt, and why |
 //! |---|---|
+//! | *promises are durable* (`invariants/promises.rs`) | none |
 //! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |

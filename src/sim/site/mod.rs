@@ -37,8 +37,9 @@ use storage::Membership;
 use crate::config::Config;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
+use crate::sim::invariants::logs::term_in;
 use crate::sim::invariants::standstill::Standstill;
-use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::invariants::{CheckResult, promises, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
 use crate::sim::rng::Rng;
@@ -351,7 +352,11 @@ impl<'a> Site<'a> {
             return violation("the steps are over", self.steps);
         }
         let task = TASKS.get(bit.trailing_zeros() as usize).copied();
-        let work = match task.map(|task| self.poll(at, task)) {
+        let polled = task.map(|task| self.poll(at, task));
+        if task == Some(Task::Send) {
+            self.check_promises(at)?;
+        }
+        let work = match polled {
             None => self.take_answers(at)?,
             Some(Ok(work)) => work,
             Some(Err(fault)) => return self.on_fault(at, &fault),
@@ -373,6 +378,14 @@ impl<'a> Site<'a> {
         let event = self.now_us << 24 ^ (work as u64) << 16 ^ u64::from(bit) << 4 ^ at as u64;
         self.trace.note(event);
         self.observe(at)
+    }
+
+    fn check_promises(&self, at: usize) -> CheckResult {
+        let process = &self.servers[at].running.as_ref().expect("it runs").process;
+        // The core knows the term of an entry that a snapshot has replaced.
+        let of_core = |index| Some(process.stages.consensus.core().term_upto(index));
+        let term_of = |index| term_in(&process.reader, index).or_else(|| of_core(index));
+        promises::check_sent(&self.network, process, term_of)
     }
 
     /// All tasks were polled without progress: the node sleeps, unless it reports work.
@@ -421,9 +434,7 @@ impl<'a> Site<'a> {
         self.now_us = now_us;
         let mut network = self.network.state();
         network.tick(now_us);
-        // Only the checks of `world` read these.
-        network.sent_promises.clear();
-        network.link_events.clear();
+        network.link_events.clear(); // Only `world` traces these.
         drop(network);
         for at in 0..self.servers.len() {
             let server = &mut self.servers[at];

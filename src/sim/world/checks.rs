@@ -376,32 +376,12 @@ impl World<'_> {
 
     /// Compares the messages that the node has just sent with its disk.
     pub(crate) fn check_promises(&mut self, at: Replica) -> CheckResult {
-        let mut state = self.network.state();
-        if state.sent_promises.is_empty() {
-            return Ok(());
+        for promise in &self.network.state().sent_promises {
+            trace!(self, at => "sends n{}: {}", promise.to + 1, promise.message);
         }
-        let mut sent = std::mem::take(&mut state.sent_promises);
-        drop(state);
         let node = &self.nodes[at];
         let process = node.process.as_ref().expect("it runs");
-        let durable = process.durable_state();
-        let disk = promises::OnDisk {
-            vote: durable.vote,
-            last: durable.durable,
-            last_term: node.model.term(durable.durable).unwrap_or(0),
-        };
-        for promise in &sent {
-            trace!(self, at => "sends n{}: {}", promise.to + 1, promise.message);
-            promises::check(
-                promise.by as u64 + 1,
-                promise.to as u64 + 1,
-                &promise.message,
-                disk,
-            )?;
-        }
-        sent.clear();
-        self.network.state().sent_promises = sent; // Reuses the allocation.
-        Ok(())
+        promises::check_sent(&self.network, process, |index| node.model.term(index))
     }
 
     /// Traces changes of connections.

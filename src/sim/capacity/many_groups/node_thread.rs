@@ -12,6 +12,9 @@ use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::server::Nodes;
 use crate::sim::connections::SimConnections;
 use crate::sim::driver::DrivenHost;
+use crate::sim::invariants::CheckResult;
+use crate::sim::invariants::raft::RaftChecks;
+use crate::sim::network::SimNetwork;
 use crate::sim::node::SimStages;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::task::Task;
@@ -28,6 +31,12 @@ pub(super) struct NodeThread<'a> {
     pub(super) clients: &'a mut Clients,
     /// The time of the simulation.
     pub(super) now_us: u64,
+    pub(super) host: usize,
+    pub(super) network: &'a SimNetwork,
+    /// By group.
+    pub(super) raft: &'a mut [RaftChecks],
+    /// The first failed check.
+    pub(super) outcome: CheckResult,
 }
 
 impl NodeThread<'_> {
@@ -60,6 +69,10 @@ impl DrivenHost for NodeThread<'_> {
                     process.shared.fail(fault);
                     break;
                 }
+            }
+            if self.outcome.is_ok() {
+                self.outcome =
+                    self.raft[group].after_poll((self.host, task), process, self.network);
             }
         }
         self.watch_for_stall(group);

@@ -16,7 +16,7 @@ use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::server::{Running, failed};
 use crate::sim::driver::lend;
-use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::task::Task;
 use crate::sim::node::{Process, ProcessConfig, disk};
 use crate::sim::nodes::Replica;
@@ -70,6 +70,7 @@ impl Testbed<'_> {
                 is_driven: true,
             });
             let (mut process, _) = started.map_err(|error| failed(at, error))?;
+            self.raft[at.group].on_start(host, &process)?;
             running.connections.open(&process.stages.network);
             threads.driver.add(at.group, &process.shared);
             threads.disk.add(at.group, &mut process);
@@ -116,9 +117,7 @@ impl Testbed<'_> {
             self.steps += 1;
             self.run_background_stages(host)?;
             self.threads(host).run_storage(now_us);
-            let Some(work) = self.run_node_thread(host) else {
-                return violation("no panic", format!("the worker of n{} panics", host + 1));
-            };
+            let work = self.run_node_thread(host)?;
             self.threads(host).take_notices();
             self.trace.note(now_us << 24 ^ (work << 4 ^ host) as u64);
             self.standstill
@@ -149,12 +148,12 @@ impl Testbed<'_> {
         Ok(())
     }
 
-    /// Polls the worker once if it is awake. Returns how much it did; `None` after a panic.
-    fn run_node_thread(&mut self, host: usize) -> Option<usize> {
+    /// Polls the worker once if it is awake. Returns how much it did.
+    fn run_node_thread(&mut self, host: usize) -> Result<usize, Violation> {
         let running = self.servers[host].running.as_mut().expect("it runs");
         let threads = running.threads.as_mut().expect("they are shared");
         if self.now_us < threads.node_due_us && !threads.driver.is_notified() {
-            return Some(0);
+            return Ok(0);
         }
         let mut worker = threads.driver.worker.take().expect("no call runs");
         let mut thread = NodeThread {
@@ -164,13 +163,22 @@ impl Testbed<'_> {
             clock: &running.clock,
             clients: &mut self.clients,
             now_us: self.now_us,
+            host,
+            network: &self.network,
+            raft: &mut self.raft,
+            outcome: Ok(()),
         };
-        let (work, timeout) = lend(&mut thread, || {
+        let polled = lend(&mut thread, || {
             worker.drive(|it| (it.poll(), it.prepare_sleep()))
+        });
+        thread.outcome?;
+        let (work, timeout) = polled.ok_or_else(|| Violation {
+            check: "no panic",
+            facts: format!("the worker of n{} panics", host + 1),
         })?;
         threads.driver.worker = Some(worker);
         // A stage may spin until its clock has moved on.
         threads.node_due_us = running.clock.true_us() + micros(timeout).max(u64::from(work == 0));
-        Some(work)
+        Ok(work)
     }
 }
