@@ -83,7 +83,8 @@ impl Core {
             return;
         }
         if term > self.term() && self.is_leader() {
-            self.become_follower(term, None); // The leader transfers its leadership to this candidate.
+            // The leader transfers its leadership to this candidate.
+            self.become_follower(term, None);
         }
         if pre {
             let granted = term > self.term() && self.is_up_to_date(last);

@@ -89,7 +89,8 @@ impl Notes {
         let wait = self.wait.get_or_insert_default();
         wait.retry_us = Some(now_us + RETRY_US);
         wait.failures += 1;
-        // That compaction overrides the holds, and would lose other outputs in place of these notes.
+        // That compaction overrides the holds, and would lose other outputs in place of these
+        // notes.
         if wait.failures.is_multiple_of(FAILURES_UNTIL_COMPACTION)
             && error.is_disk_full()
             && !is_log_held(shared, log)

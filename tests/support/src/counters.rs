@@ -312,7 +312,8 @@ impl Cluster {
         let launcher = Vec::from_iter(host.into_iter().flatten().chain(server.launcher.clone()));
         let mut command = (self.program).command(&launcher, server.node, &server.data, &args);
         if self.ports.is_none() {
-            command.process_group(0); // Ctrl-C reaches only the harness, which ends the run in order.
+            // Ctrl-C reaches only the harness, which ends the run in order.
+            command.process_group(0);
         }
         self.server_mut(id).earlier_log_bytes = self.log(id).len();
         let stderr = self.server_mut(id).stderr.take();
