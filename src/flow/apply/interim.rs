@@ -7,7 +7,7 @@
 //! 1. The apply stage drains, and waits until a running snapshot is abandoned.
 //! 2. The stage captures the state as it closes. So no thread that groups share waits for the file.
 //! 3. The background worker writes the file when consensus has ended, after the leadership
-//! transfer.
+//!    transfer.
 
 use storage::Dir;
 
