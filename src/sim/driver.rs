@@ -19,8 +19,8 @@ use crate::runtime::group::shutdown::Ending;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
 use crate::runtime::worker::{Inbox, Worker};
-use crate::sim::node::SimStages;
 use crate::sim::node::clock::NodeClock;
+use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
 use crate::util::clock::Clock;
 

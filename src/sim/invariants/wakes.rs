@@ -19,8 +19,7 @@ use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::BackgroundStages;
 use crate::runtime::scheduler::{Agent, Groups, Part};
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::node::SimStages;
-use crate::sim::node::disk::SimDisk;
+use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
 
 /// The stages that have a thread of their own under `Threads::PerStage`, and whether they are

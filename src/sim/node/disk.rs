@@ -8,10 +8,15 @@ use storage::{Dir, Memory, StorageError};
 
 use crate::config::Config;
 use crate::runtime::group::origin::HostCluster;
+use crate::runtime::group::stages::Stages;
+use crate::runtime::loan::Lender;
 use crate::sim::rng::Rng;
 
 /// The directory of a node.
 pub(crate) type SimDisk = Journaled<Memory>;
+
+/// The stages of a node on such a disk.
+pub(crate) type SimStages = Stages<Lender<SimDisk>>;
 
 /// The cluster of hosts with any number of groups.
 pub(crate) const CLUSTER: HostCluster = HostCluster {

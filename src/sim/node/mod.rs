@@ -33,7 +33,7 @@ use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
-use crate::runtime::loan::{Borrower, Lender};
+use crate::runtime::loan::Borrower;
 use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
@@ -41,7 +41,7 @@ use crate::sim::invariants::quiesce::SeenQuiescence;
 use crate::sim::invariants::wakes::Chosen;
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
-use crate::sim::node::disk::SimDisk;
+use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
@@ -64,8 +64,6 @@ impl Answers {
         std::mem::take(&mut *self.0.lock())
     }
 }
-
-pub(crate) type SimStages = Stages<Lender<SimDisk>>;
 
 /// The running part of a node, between a start and its end.
 pub(crate) struct Process {

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::runtime::worker::Worker;
 use crate::sim::driver::{DrivenGroup, DrivenHost, Embedder, SimDriver, lend};
 use crate::sim::invariants::{CheckResult, Violation, violation};
-use crate::sim::node::SimStages;
+use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
 use crate::sim::nodes::Replica;
 use crate::sim::world::{MAX_SPINS, World, trace};

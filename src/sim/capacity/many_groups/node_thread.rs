@@ -15,8 +15,8 @@ use crate::sim::driver::DrivenHost;
 use crate::sim::invariants::CheckResult;
 use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::network::SimNetwork;
-use crate::sim::node::SimStages;
 use crate::sim::node::clock::NodeClock;
+use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
 use crate::status::Role;
 
