@@ -43,6 +43,7 @@ pub(crate) struct Lags {
     pub(crate) peers: Vec<(u64, u64)>,
     /// The peers whose hosts are much slower than most, and so should not lead.
     pub(crate) slow: Vec<u64>,
+    pub(crate) is_own_slow: bool,
 }
 
 impl Core {
@@ -87,10 +88,15 @@ impl Core {
             .is_some_and(|it| it < excess_us / LONE_FACTOR)
     }
 
-    pub(super) fn own_host_lags_alone(&self) -> bool {
-        self.lags
-            .as_ref()
-            .is_some_and(|it| self.lags_alone(it.own_us))
+    /// Whether this node's host lags alone or is slow, and a quorum of quicker hosts is alive.
+    pub(super) fn has_quicker_quorum(&self) -> bool {
+        let Some(lags) = &self.lags else {
+            return false;
+        };
+        let is_quick = |id| self.lag_of(id).is_some() && !self.has_slow_host(id);
+        let members = self.memberships.current();
+        self.lags_alone(lags.own_us)
+            || lags.is_own_slow && members.quorum_index(|id| is_quick(id).into()) > 0
     }
 
     /// How much longer than usual a message of the peer may take.
@@ -129,6 +135,8 @@ impl Core {
         };
         let awaited = self.peers.iter().map(|peer| peer.id).filter(is_awaited);
         let allowance_us = awaited.map(|id| self.allowance_us(id)).max().unwrap_or(0);
+        // An election needs only the quickest quorum.
+        let allowance_us = allowance_us.min(self.quorum_allowance_us());
         let is_open = |due_us| self.now_us < due_us + allowance_us;
         allowance_us > 0 && self.outcome_due_us.is_some_and(is_open)
     }

@@ -10,8 +10,8 @@
 //! 2. Otherwise it lets the timer pass. The preferred node may be unable to win, for lack of
 //!    entries. So every second time the bar sinks by a fifth, and by 10 at least.
 //! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter
-//!    has the log, and then transfers the leadership at once. A node whose host lags alone
-//!    campaigns equally late.
+//!    has the log, and then transfers the leadership at once. A node whose host is slow
+//!    campaigns equally late, if a quorum of quicker hosts is alive.
 //! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead
 //!    (`successor.rs`) for ten election timeouts: once in `fail_back_us` at most, and after each
 //!    attempt that fails in twice that time.
@@ -80,7 +80,7 @@ impl Core {
         let others = others.filter(|id| !self.has_slow_host(*id));
         let highest = others.filter_map(|id| members.priority(id)).max();
         let own = self
-            .own_host_lags_alone()
+            .has_quicker_quorum()
             .then_some(0)
             .or(self.priority(self.id()));
         let defers = !campaigns(own, highest, self.preference.passes);

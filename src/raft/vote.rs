@@ -8,8 +8,8 @@
 //!   (`heal.rs`).
 //! - A node that hears from its leader ignores candidates of later terms and does not adopt their
 //!   term (stickiness, §4.2.3; `testdata/stickiness.txt`). So does a node that has granted its
-//!   leader a lease (`lease.rs`). An election for which the leader itself has asked is the
-//!   exception (`leader_transfer.rs`).
+//!   leader a lease (`lease.rs`). An election for which the leader itself has asked is an
+//!   exception (`leader_transfer.rs`). Without a lease, so is a leader on a slow host (`lag.rs`).
 
 use crate::raft::lease::LeaseRequestId;
 use crate::raft::trace::Step;
@@ -51,7 +51,11 @@ impl Core {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
             // A leader that campaigns has stepped down, although its last appends may still arrive.
-            (_, None) => self.has_live_leader() && self.leader != Some(from),
+            // A slow host is heard now and then, perhaps between a pre-vote and its vote.
+            (_, None) => {
+                let is_kept = |leader| leader != from && !self.has_slow_host(leader);
+                self.has_live_leader() && self.leader.is_some_and(is_kept)
+            }
         };
         has_live_leader || self.vote_blocked_until(ended).is_some()
     }
@@ -102,6 +106,7 @@ impl Core {
         }
         let granted = self.may_vote_for(from, term, last);
         if term > self.term {
+            self.outcome_due_us = None; // The node's own campaign is over.
             // A leader does not get here: it ignores the candidate, or has stepped down for it.
             assert!(
                 self.role != Role::Leader,

@@ -200,8 +200,8 @@ impl HostHeartbeats {
     }
 
     /// The lags of this host and of the peers that are not silent; `None` if all are zero, and no
-    /// peer is slow.
-    pub(crate) fn lags(&self) -> Option<Lags> {
+    /// host is slow.
+    pub(crate) fn lags(&self, is_own_slow: bool) -> Option<Lags> {
         let peers = self.alive().map(|(id, peer)| (id, peer.last.lag_us));
         let delayed = self.alive().filter(|(_, peer)| peer.host_lag_us() > 0);
         let slow = delayed.filter(|(_, peer)| self.is_slow(peer.host_lag_us()));
@@ -210,8 +210,9 @@ impl HostHeartbeats {
             Vec::from_iter(slow.map(|it| it.0)),
         );
         let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
-        (has_lag || !slow.is_empty()).then(|| Lags {
+        (has_lag || is_own_slow || !slow.is_empty()).then(|| Lags {
             own_us,
+            is_own_slow,
             peers: peers.collect(),
             slow,
         })
@@ -338,7 +339,7 @@ mod tests {
                 host.note_lag(0);
                 run(&mut host, &mut now_us, 1);
             }
-            host.lags().map(|lags| lags.own_us)
+            host.lags(false).map(|lags| lags.own_us)
         };
         assert_eq!(measure(99, 5), None);
         assert_eq!(measure(500, 1), Some(500));
@@ -355,13 +356,13 @@ mod tests {
         host.connected(2);
         host.received(2, heartbeat(200, u64::MAX));
         assert_eq!(run(&mut host, &mut now_us, 7), []);
-        assert_eq!(host.lags().expect("it lags").peers, [(2, u64::MAX)]);
+        assert_eq!(host.lags(false).expect("it lags").peers, [(2, u64::MAX)]);
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
-        assert_eq!(host.lags(), None);
+        assert_eq!(host.lags(false), None);
         host.received(2, heartbeat(200, 500));
-        assert!(host.lags().is_some());
+        assert!(host.lags(false).is_some());
         host.connected(2);
-        assert_eq!(host.lags(), None);
+        assert_eq!(host.lags(false), None);
     }
 
     #[test]
@@ -384,7 +385,7 @@ mod tests {
             }
             (
                 host.own(false).1,
-                host.lags().map_or(Vec::new(), |it| it.slow),
+                host.lags(false).map_or(Vec::new(), |it| it.slow),
             )
         };
         assert_eq!(judge(2, 0, 500, 500), (false, vec![]));

@@ -318,7 +318,7 @@ impl Multiplexer {
         // Without a valid one, the peer is silent in the end.
         if let Ok(heartbeat) = host_heartbeat::decode(head) {
             self.heartbeats.received(peer, heartbeat);
-            self.lags.set(self.heartbeats.lags());
+            self.lags.set(self.heartbeats.lags(self.lags.is_slow()));
             let asks_for_pieces = heartbeat.asks_for_pieces;
             if asks_for_pieces || self.outboxes.contains_key(&peer) {
                 self.outboxes.entry(peer).or_default().splitter.is_asked = asks_for_pieces;
@@ -400,7 +400,6 @@ impl Multiplexer {
                 deliver(groups, group, LinkEvent::Sending { peer, frame });
             }
         }
-        self.lags.set(self.heartbeats.lags());
         let (host_lag_us, is_slow) = self.heartbeats.own(self.lags.is_slow());
         if is_slow != self.lags.is_slow() {
             let (node, lag_ms) = (self.presence.node(), host_lag_us / 1_000);
@@ -415,6 +414,7 @@ impl Multiplexer {
             }
         }
         self.lags.set_own(host_lag_us, is_slow);
+        self.lags.set(self.heartbeats.lags(self.lags.is_slow()));
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
             let node = self.presence.node();
             tracing::debug!(node, peer, silent_us, "peer silent");

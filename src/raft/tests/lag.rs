@@ -62,6 +62,7 @@ impl Lagging {
                 own_us: lag_us(id),
                 peers,
                 slow: Vec::new(),
+                is_own_slow: false,
             });
             self.cluster
                 .call(id, |core, _, _| core.set_lags(Some(lags)));
@@ -215,6 +216,7 @@ fn a_leader_that_sends_and_does_not_receive_is_replaced() {
         own_us: 100_000,
         peers: Vec::new(),
         slow: Vec::new(),
+        is_own_slow: false,
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(alone)));
     group.is_lost = |it| it.to == 1;
@@ -362,6 +364,7 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
         own_us: 0,
         peers: vec![(2, 0), (3, 0)],
         slow: vec![2],
+        is_own_slow: false,
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
     let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(id));
@@ -383,4 +386,72 @@ fn a_host_that_lags_alone_campaigns_only_if_the_others_do_not() {
             .any(|it| it.from == 3 && matches!(it.message, Message::Vote { .. }))
     };
     assert!(group.until(has_asked) > 5 * TIMEOUT_MS);
+}
+
+/// Seed 27011045 with many groups: a slow host that did not lag alone won its groups back.
+#[test]
+fn a_slow_host_campaigns_late_only_beside_a_quorum_of_quicker_hosts() {
+    let time_until_campaign = |peers: &[u64]| {
+        let mut group = Lagging::new(config(), [0; 3]);
+        let lags = Lags {
+            own_us: 0,
+            peers: peers.iter().map(|&id| (id, 0)).collect(),
+            slow: Vec::new(),
+            is_own_slow: true,
+        };
+        group.is_lost = |it| it.from != 3;
+        group.cluster.call(3, |core, _, _| {
+            core.set_lags(Some(Arc::new(lags)));
+            core.become_follower(1, None);
+        });
+        group.until(|group| {
+            let mut delivered = group.delivered.iter();
+            delivered.any(|it| it.from == 3 && matches!(it.message, Message::Vote { .. }))
+        })
+    };
+    assert!(time_until_campaign(&[1, 2]) > 5 * TIMEOUT_MS);
+    assert!(time_until_campaign(&[2]) < 3 * TIMEOUT_MS);
+}
+
+/// A vote request of node 3 for term 2, whose log ends at `last_index` of term 1.
+fn ask_for_vote(group: &mut Lagging, last_index: u64) {
+    group.cluster.call(2, |core, _, _| {
+        core.on_vote(3, 2, false, (1, last_index), None)
+    });
+}
+
+#[test]
+fn a_leader_on_a_slow_host_does_not_keep_its_followers_from_voting() {
+    for (slow, term) in [(vec![], 1), (vec![3], 1), (vec![1], 2)] {
+        let mut group = Lagging::new(config(), [0; 3]);
+        let lags = Lags {
+            own_us: 0,
+            peers: vec![(1, 0), (3, 0)],
+            slow,
+            is_own_slow: false,
+        };
+        group.cluster.input(2).0.set_lags(Some(Arc::new(lags)));
+        ask_for_vote(&mut group, 9);
+        assert_eq!(group.core(2).term(), term);
+    }
+}
+
+#[test]
+fn an_election_waits_only_for_the_quickest_quorum_and_not_after_a_refusal() {
+    let mut group = Lagging::new(config(), [0; 3]);
+    group.announce([250, 100, 100], &IDS);
+    group.cluster.call(2, |core, _, sizes| {
+        core.become_follower(1, None);
+        core.campaign(sizes);
+    });
+    let core = group.cluster.input(2).0;
+    let (now_us, due_us) = (core.now_us, core.election_due_us);
+    for (late_ms, is_late) in [(799, true), (800, false)] {
+        core.now_us = due_us + late_ms * 1000;
+        assert_eq!(core.is_late_by_lag(), is_late, "{late_ms} ms");
+    }
+    core.now_us = now_us;
+    ask_for_vote(&mut group, 0);
+    assert_eq!((group.core(2).term(), group.core(2).vote), (2, None));
+    assert!(!group.core(2).is_late_by_lag());
 }

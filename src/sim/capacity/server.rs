@@ -169,6 +169,7 @@ impl Nodes {
             busy_until_us: [0; TASKS.len()],
             spins: 0,
             role: (Role::Follower, 0),
+            leaderships: 0,
         });
         self.wake(self.all.len() - 1);
     }
@@ -217,6 +218,8 @@ pub(super) struct ScheduledNode {
     spins: u32,
     /// Role and term after the last turn.
     pub(super) role: (Role, u64),
+    /// How often the node has begun to lead.
+    pub(super) leaderships: u64,
 }
 
 impl ScheduledNode {
@@ -455,6 +458,7 @@ impl Testbed<'_> {
         self.clients.take_answers(&mut node.process.queue, now_us);
         let role = (node.process.shared.role(), node.process.shared.term());
         if std::mem::replace(&mut node.role, role) != role {
+            node.leaderships += u64::from(role.0 == Role::Leader);
             trace!(self, at => "is {} in term {}", role.0, role.1);
         }
         let wake_us = node.deadline_us(tasks, &server.disk);

@@ -84,14 +84,22 @@ impl Testbed<'_> {
         let sound_lag_us = (lag_us / self.rng.pick(&[4, 16, 1_000])).min(ELECTION_US / 3);
         self.set_turn_time(&SOUND, sound_lag_us / groups);
         self.slow_down(cause, lag_us / groups);
-        let interval_us = SECOND_US;
+        let (interval_us, before) = (SECOND_US, self.leaderships());
         self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
         self.run_for(RELIEF_US)?;
         self.check_serves_within(COMMITS, &SOUND[..1], 10 * ELECTION_US)?;
-        // A split vote costs a second term.
+        let after = self.leaderships();
+        let again = before
+            .iter()
+            .zip(after)
+            .filter(|it| it.1 > it.0 + 1)
+            .count();
+        let facts = format!("{again} groups change their leader more than once");
+        self.require(LOSES_LEADERS, again == 0, facts)?;
+        // A split vote costs a second term, and so do entries that arrive after a pre-vote.
         let count = self.terms_on_sound_host() - self.founding_terms;
         let facts = format!("{count} new terms in {groups} groups");
-        self.require(LOSES_LEADERS, count <= groups + groups / 2, facts)
+        self.require(LOSES_LEADERS, count <= 2 * groups, facts)
     }
 
     /// Lets a turn of a group, a request to the disk or a command take so long; 0 ends that.
@@ -117,6 +125,18 @@ impl Testbed<'_> {
                     .store(time_us, Ordering::Relaxed);
             }
         }
+    }
+
+    /// How many leaders each group has had.
+    fn leaderships(&self) -> Vec<u64> {
+        let hosts = self.servers.iter().filter_map(|it| it.running.as_ref());
+        let of = |group: usize| {
+            hosts
+                .clone()
+                .map(|it| it.nodes.all[group].leaderships)
+                .sum()
+        };
+        (0..self.plan.groups).map(of).collect()
     }
 
     fn terms_on_sound_host(&self) -> u64 {
