@@ -40,6 +40,11 @@ impl ElectionTimer {
     pub(super) fn outcome_due_us(&self) -> Option<u64> {
         self.outcome_due_us
     }
+
+    /// The node's own campaign is over, so no reply is awaited.
+    pub(super) fn forget_outcome(&mut self) {
+        self.outcome_due_us = None;
+    }
 }
 
 /// The votes of a candidate, or the pre-votes of a pre-candidate.
@@ -209,7 +214,7 @@ impl Core {
     /// node's pre-vote while the rival had a leader, so no reply is awaited any more.
     pub(super) fn on_rival_refused(&mut self) {
         if self.role() == Role::PreCandidate {
-            self.timer.outcome_due_us = None;
+            self.timer.forget_outcome();
         }
     }
 
