@@ -60,7 +60,7 @@ fn a_node_that_stopped_before_its_group_was_settled_is_no_part_of_a_majority() {
 /// Two processes of two other histories have the same id, and take turns on one connection.
 #[test]
 fn a_meeting_is_shown_between_two_connections() {
-    let counts = passes(8_600_135).counts;
+    let counts = passes(8_600_184).counts;
     assert!(counts.of("path: two histories met") > 0);
     assert!(counts.of("path: second process with an id refused") > 100);
 }
