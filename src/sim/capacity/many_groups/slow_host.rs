@@ -69,8 +69,8 @@ impl Testbed<'_> {
         self.check_recovers()
     }
 
-    /// The case between a sound and a sick host. Its leaders may stay or go, but they move only
-    /// once, and all groups serve.
+    /// The case between a sound and a sick host. Its leaders may stay or go, but none returns,
+    /// and all groups serve.
     pub(super) fn barely_slow_host(&mut self) -> CheckResult {
         self.spread_leaders_by_chance()?;
         let cause = self
@@ -84,18 +84,13 @@ impl Testbed<'_> {
         let sound_lag_us = (lag_us / self.rng.pick(&[4, 16, 1_000])).min(ELECTION_US / 3);
         self.set_turn_time(&SOUND, sound_lag_us / groups);
         self.slow_down(cause, lag_us / groups);
-        let (interval_us, before) = (SECOND_US, self.leaderships());
+        let (interval_us, before) = (SECOND_US, self.leaderships_of_slow_host());
         self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
         self.run_for(RELIEF_US)?;
         self.check_serves_within(COMMITS, &SOUND[..1], 10 * ELECTION_US)?;
-        let after = self.leaderships();
-        let again = before
-            .iter()
-            .zip(after)
-            .filter(|it| it.1 > it.0 + 1)
-            .count();
-        let facts = format!("{again} groups change their leader more than once");
-        self.require(LOSES_LEADERS, again == 0, facts)?;
+        let won = self.leaderships_of_slow_host() - before;
+        let facts = format!("the slow host wins {won} groups");
+        self.require(LOSES_LEADERS, won == 0, facts)?;
         // A split vote costs a second term, and so do entries that arrive after a pre-vote.
         let count = self.terms_on_sound_host() - self.founding_terms;
         let facts = format!("{count} new terms in {groups} groups");
@@ -127,16 +122,9 @@ impl Testbed<'_> {
         }
     }
 
-    /// How many leaders each group has had.
-    fn leaderships(&self) -> Vec<u64> {
-        let hosts = self.servers.iter().filter_map(|it| it.running.as_ref());
-        let of = |group: usize| {
-            hosts
-                .clone()
-                .map(|it| it.nodes.all[group].leaderships)
-                .sum()
-        };
-        (0..self.plan.groups).map(of).collect()
+    fn leaderships_of_slow_host(&self) -> u64 {
+        let running = self.servers[SLOW].running.as_ref().expect("it runs");
+        running.nodes.all.iter().map(|it| it.leaderships).sum()
     }
 
     fn terms_on_sound_host(&self) -> u64 {
