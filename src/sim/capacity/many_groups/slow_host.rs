@@ -87,7 +87,8 @@ impl Testbed<'_> {
         let (interval_us, before) = (SECOND_US, self.leaderships_of_slow_host());
         self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
         self.run_for(RELIEF_US)?;
-        self.check_serves_within(COMMITS, &SOUND[..1], 10 * ELECTION_US)?;
+        // The host may cross the limit at any time, so a leader may move only now.
+        self.check_serves_within(COMMITS, &SOUND[..1], RELIEF_US)?;
         let won = self.leaderships_of_slow_host() - before;
         let facts = format!("the slow host wins {won} groups");
         self.require(LOSES_LEADERS, won == 0, facts)?;
