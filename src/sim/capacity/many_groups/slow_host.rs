@@ -170,6 +170,10 @@ impl Testbed<'_> {
             host: SOUND[0] + SOUND[1] - at.host,
             group: at.group,
         };
+        // So many elections at once can take longer on hosts that lag a little.
+        self.run_until(2 * ELECTION_US, |testbed| {
+            leaders.iter().all(|at| testbed.leads(other(at)))
+        })?;
         let missed = leaders.iter().filter(|at| !self.leads(other(at))).count();
         let facts = format!(
             "{missed} of {} transfers miss the sound host",
