@@ -11,7 +11,7 @@
 
 use crate::lazy_deque::LazyDeque;
 use crate::raft::membership::Memberships;
-use crate::raft::progress::Progress;
+use crate::raft::peer::Peer;
 use crate::raft::trace::Step;
 use crate::raft::{Core, InitialState, Output};
 
@@ -148,7 +148,7 @@ impl Core {
     /// As a leader: moves the commit index to the last entry that a quorum has durably, if the rule
     /// allows that. Returns whether the index moved.
     pub(super) fn advance_commit(&mut self) -> bool {
-        let index = self.quorum_reached(self.own_matched(), Progress::matched);
+        let index = self.quorum_reached(self.own_matched(), Peer::matched);
         if index <= self.commit() || self.log.term(index) != Some(self.term()) {
             return false;
         }

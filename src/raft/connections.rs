@@ -1,6 +1,6 @@
 //! The connections to the peers, as the caller reports them.
 
-use crate::raft::progress::Progress;
+use crate::raft::peer::Peer;
 use crate::raft::{Core, EntrySizes, Id};
 
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(peers: &[Progress]) -> Self {
+    pub(super) fn new(peers: &[Peer]) -> Self {
         Self {
             since_us: peers.iter().map(|peer| (peer.id, u64::MAX)).collect(),
             lost: None,
@@ -96,7 +96,7 @@ impl Core {
     }
 
     /// Whether the peer is connected, as far as this node knows.
-    pub(super) fn is_present(&self, peer: &Progress) -> bool {
+    pub(super) fn is_present(&self, peer: &Peer) -> bool {
         peer.is_connected() && self.is_connected(peer.id)
     }
 

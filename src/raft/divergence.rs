@@ -123,9 +123,8 @@ impl Core {
 
     /// As a leader: `peers[at]` lacks entries that it had acknowledged.
     pub(super) fn note_follower_loss(&mut self, at: usize) {
-        let peer = &mut self.peers[at];
-        let (id, acknowledged) = (peer.id, peer.matched());
-        peer.forget_acknowledged();
+        let (id, acknowledged) = (self.peers[at].id, self.progress(at).matched());
+        self.progress_mut(at).forget_acknowledged();
         self.outputs
             .push_back(Output::FollowerLost { id, acknowledged });
     }

@@ -16,7 +16,7 @@
 //! append, as after a snapshot that ends with its last entry. So a follower that gets no append
 //! within an election timeout asks for a read index, which leaders of all releases give.
 
-use crate::raft::progress::Progress;
+use crate::raft::peer::Peer;
 use crate::raft::{Core, Id};
 use crate::unfit::Unfit;
 
@@ -302,7 +302,7 @@ impl Core {
         if !self.is_leader() {
             return self.has_live_leader();
         }
-        self.has_quorum_with(Progress::is_connected)
+        self.has_quorum_with(Peer::is_connected)
     }
 
     /// Returns how far the state is behind the leader's commit index, in time.

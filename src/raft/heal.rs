@@ -300,7 +300,7 @@ impl Core {
         if self.is_leader()
             && let Some(at) = self.peer_index(from)
         {
-            let peer = &mut self.peers[at];
+            let peer = self.progress_mut(at);
             // While the peer is probed, its acknowledgements are from before the loss.
             if peer.matched() > 0 && matches!(peer.mode(), Mode::Probe { .. }) {
                 self.note_follower_loss(at);

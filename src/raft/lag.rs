@@ -45,9 +45,9 @@ pub(super) const MAX_ALLOWED_TIMEOUTS: u64 = 30;
 pub(crate) struct Lags {
     pub(crate) own_us: u64,
     /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
-    pub(crate) peers: Vec<(u64, u64)>,
+    pub(crate) peers: Vec<(Id, u64)>,
     /// The peers whose hosts are much slower than most, and so should not lead.
-    pub(crate) slow: Vec<u64>,
+    pub(crate) slow: Vec<Id>,
     pub(crate) is_own_slow: bool,
 }
 
@@ -60,12 +60,12 @@ impl Core {
     /// The lag of a peer's host, if any host lags and the peer's host is alive.
     pub(super) fn lag_of(&self, id: Id) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
-        let at = peers.binary_search_by_key(&id.0, |peer| peer.0).ok()?;
+        let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
     pub(super) fn has_slow_host(&self, id: Id) -> bool {
-        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id.0))
+        self.lags.as_ref().is_some_and(|it| it.slow.contains(&id))
     }
 
     /// How much longer than usual a message may take, from a peer with this lag.
@@ -160,10 +160,11 @@ impl Core {
         let lag_us = self.lag_of(self.peers[at].id).unwrap_or(0);
         // A follower samples its fitness in the turns that heartbeats cause.
         let pause_us = lag_us.min(self.config.election_timeout_us);
-        let peer = &mut self.peers[at];
-        let is_due = self.now_us.saturating_sub(peer.heartbeat_sent_us) >= pause_us;
+        let now_us = self.now_us;
+        let peer = self.progress_mut(at);
+        let is_due = now_us.saturating_sub(peer.heartbeat_sent_us) >= pause_us;
         if is_due {
-            peer.heartbeat_sent_us = self.now_us;
+            peer.heartbeat_sent_us = now_us;
         }
         is_due
     }

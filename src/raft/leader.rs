@@ -12,10 +12,12 @@ use crate::raft::commit::OwnEntries;
 use crate::raft::leader_transfer::Transfer;
 use crate::raft::lease::Lease;
 use crate::raft::message::{Append, Outcome};
+use crate::raft::peer::Peer;
 use crate::raft::priority::FailBack;
 use crate::raft::progress::Mode;
 use crate::raft::quiesce::Offers;
 use crate::raft::read::Confirmations;
+use crate::raft::successor::Standing;
 use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output};
 
@@ -37,6 +39,7 @@ pub(super) struct Leader {
     pub(super) transfer: Option<Box<Transfer>>,
     pub(super) fail_back: FailBack,
     pub(super) offers: Offers,
+    pub(super) standing: Standing,
 }
 
 impl Leader {
@@ -60,7 +63,8 @@ impl Core {
     pub(super) fn begin_leading(&mut self, is_transfer: bool, sizes: &impl EntrySizes) {
         let next = self.log.last() + 1;
         for peer in &mut self.peers {
-            peer.reset(next, self.now_us);
+            peer.begin_progress(next, self.now_us);
+            peer.set_contact(self.now_us);
         }
         self.become_leader(Leader {
             heartbeat_due_us: self.now_us + self.config.heartbeat_us,
@@ -71,10 +75,11 @@ impl Core {
             transfer: None,
             fail_back: FailBack::default(),
             offers: Offers::default(),
+            standing: Standing::new(self.now_us),
         });
         self.stay_awake(self.now_us);
         self.reset_preference(is_transfer);
-        self.reset_comparison();
+        self.comparison.forget_reports();
         self.record(Step::Replicate);
         let write = self.append_own(1, 0);
         self.outputs.push_back(Output::AppendTermStart {
@@ -89,7 +94,8 @@ impl Core {
     /// Winds up a leadership that has ended: forgets the former members, fails the reads, and wakes
     /// the followers.
     pub(super) fn step_down(&mut self, ended: Leader) {
-        self.peers.retain(|peer| peer.leaves_us == u64::MAX);
+        self.peers.retain(Peer::is_member);
+        self.peers.iter_mut().for_each(Peer::end_progress);
         self.fail_pending_reads(ended.reads);
         self.wake_quiescent_followers(&ended.offers);
         if !self.memberships.current().has(self.id()) {
@@ -175,7 +181,7 @@ impl Core {
             return;
         }
         let (to, commit) = (peer.id, self.commit().min(peer.matched()));
-        self.peers[at].on_commit_sent(commit);
+        self.progress_mut(at).on_commit_sent(commit);
         self.send(
             to,
             Message::Heartbeat {
@@ -207,7 +213,7 @@ impl Core {
     /// Sends a peer the commit index that the peer lacks, without waiting for the next append:
     /// readers, watches and feeds on the peer would wait as long.
     pub(super) fn send_commit(&mut self, at: usize) {
-        let peer = &self.peers[at];
+        let peer = self.progress(at);
         if !peer.knows_commit_of(self.commit().min(peer.matched())) {
             self.send_heartbeat(at);
         }
@@ -216,9 +222,9 @@ impl Core {
     /// Sends a peer the entries it lacks, as far as its window allows.
     pub(super) fn replicate(&mut self, at: usize, sizes: &impl EntrySizes) {
         for _ in 0..BURST {
-            let peer = &self.peers[at];
+            let peer = self.progress(at);
             let is_idle = peer.next() > self.log.last();
-            let may_send = peer.is_connected()
+            let may_send = self.peers[at].is_connected()
                 && match peer.mode() {
                     Mode::Probe { sent } => !sent,
                     Mode::Replicate => !is_idle && peer.window().room(&self.config) > 0,
@@ -234,11 +240,11 @@ impl Core {
             let Some(append) = self.next_append(at, sizes) else {
                 return;
             };
-            let peer = &mut self.peers[at];
-            peer.on_sent(append.last, append.bytes, self.now_us);
+            let now_us = self.now_us;
+            let peer = self.progress_mut(at);
+            peer.on_sent(append.last, append.bytes, now_us);
             peer.on_commit_sent(append.commit.min(append.last));
-            let to = peer.id;
-            self.send(to, Message::Append(append));
+            self.send(self.peers[at].id, Message::Append(append));
         }
     }
 
@@ -280,12 +286,12 @@ impl Core {
     /// The next append for a peer, without entries if the peer lacks none. `None` if a long entry
     /// must wait for an empty window, or the entries are not in memory.
     fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
-        let (peer, last) = (&self.peers[at], self.log.last());
+        let (peer, last) = (self.progress(at), self.log.last());
         let mut append = self.empty_append(peer.next() - 1);
         if peer.next() <= last {
             let room = peer.window().room(&self.config);
             let (_, cut) = self.log.spans_from(peer.next(), last);
-            let cut = sizes.in_memory(peer.id, peer.next(), cut)?;
+            let cut = sizes.in_memory(self.peers[at].id, peer.next(), cut)?;
             let (fits, bytes) = sizes.fit(peer.next(), cut, room.min(self.config.max_append_bytes));
             if bytes > room && !peer.window().is_empty() {
                 return None;
@@ -310,9 +316,9 @@ impl Core {
             return None;
         }
         let at = self.peer_index(from)?;
-        let peer = &mut self.peers[at];
-        peer.set_contact(self.now_us);
-        peer.on_confirmed(confirmation.min(self.reads.last_confirmation()));
+        self.peers[at].set_contact(self.now_us);
+        let confirmation = confirmation.min(self.reads.last_confirmation());
+        self.progress_mut(at).on_confirmed(confirmation);
         Some(at)
     }
 
@@ -346,8 +352,9 @@ impl Core {
             // No correct peer has more entries than the leader.
             Outcome::Matched { index } if index > self.log.last() => return,
             Outcome::Matched { index } => {
-                let was_searching = !self.peers[at].is_replicating();
-                self.peers[at].on_matched(index, self.now_us);
+                let was_searching = !self.progress(at).is_replicating();
+                let now_us = self.now_us;
+                self.progress_mut(at).on_matched(index, now_us);
                 if was_searching {
                     self.probe_behind_search(at);
                 }
@@ -364,7 +371,8 @@ impl Core {
                 hint_index,
                 hint_term,
             } => {
-                if self.peers[at].is_new_conflict(prev) && !self.asks_again(at, prev, hint_index) {
+                if self.progress(at).is_new_conflict(prev) && !self.asks_again(at, prev, hint_index)
+                {
                     self.probe_below(at, prev, (hint_index, hint_term));
                     self.replicate(at, sizes);
                 }
@@ -383,9 +391,9 @@ impl Core {
         } else {
             self.log.last_with_term_at_most(upto, hint.1)
         };
-        if agree < self.peers[at].matched() {
+        if agree < self.progress(at).matched() {
             self.note_follower_loss(at);
         }
-        self.peers[at].probe(agree + 1);
+        self.progress_mut(at).probe(agree + 1);
     }
 }

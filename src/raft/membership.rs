@@ -37,6 +37,7 @@
 //! it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters that the node knows
 //! were removed too, the node asks for ever, which disturbs nobody.
 
+use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
 use crate::raft::{Core, Id, MAX_INDEX, Membership, Message};
@@ -160,8 +161,8 @@ impl Core {
 
     /// A peer has another directory than before: the peer's acknowledgements do not count any more.
     pub(crate) fn peer_replaced(&mut self, id: Id) {
-        if let Some(peer) = self.peer_mut(id) {
-            peer.forget_acknowledged();
+        if let Some(progress) = self.peer_mut(id).and_then(Peer::progress_mut) {
+            progress.forget_acknowledged();
         }
     }
 
@@ -172,27 +173,29 @@ impl Core {
         let members = self.memberships.current();
         let is_leader = self.is_leader();
         for id in members.members().filter(|&id| id != own) {
-            match self.peers.iter_mut().find(|peer| peer.id == id) {
-                Some(peer) if peer.leaves_us == u64::MAX => {}
-                Some(peer) => {
-                    // The peer was removed and is added again, perhaps with an empty directory.
-                    peer.leaves_us = u64::MAX;
-                    peer.forget_acknowledged();
+            if self.peers.iter().all(|peer| peer.id != id) {
+                let mut peer = Peer::new(id);
+                peer.set_contact(now_us);
+                if is_leader {
+                    peer.begin_progress(next, now_us);
                 }
-                None => {
-                    let mut peer = Progress::new(id);
-                    peer.reset(next, now_us);
-                    self.peers.push(peer);
-                }
+                self.peers.push(peer);
             }
         }
         let farewell_us = now_us + FAREWELL_TIMEOUTS * self.config.election_timeout_us;
         self.peers.retain_mut(|peer| {
             let is_member = members.has(peer.id);
+            let Some(progress) = peer.progress_mut() else {
+                return is_member;
+            };
             if !is_member {
-                peer.leaves_us = peer.leaves_us.min(farewell_us);
+                progress.leaves_us = progress.leaves_us.min(farewell_us);
+            } else if progress.leaves_us != u64::MAX {
+                // The peer was removed and is added again, perhaps with an empty directory.
+                progress.leaves_us = u64::MAX;
+                progress.forget_acknowledged();
             }
-            is_member || is_leader
+            true
         });
         if is_leader {
             // The grants are of the previous voters, and the next leader may need none of those
@@ -208,10 +211,8 @@ impl Core {
     /// time to learn of it.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
-        self.peers.retain(|peer| {
-            let knows = peer.knows_commit_of(removal);
-            peer.leaves_us == u64::MAX || now_us < peer.leaves_us && !knows
-        });
+        let must_learn = |it: &Progress| now_us < it.leaves_us && !it.knows_commit_of(removal);
+        (self.peers).retain(|peer| peer.is_member() || peer.progress().is_some_and(must_learn));
     }
 
     /// A node campaigns. If the node was removed, it does not know that. A follower tells the node

@@ -25,6 +25,7 @@
 //! | `log.rs` | the terms of the log's entries | 3.5 |
 //! | `writes.rs` | what must be durable before a message is sent | 3.8 |
 //! | `role.rs` | term, vote and role, and their changes | 3.3 |
+//! | `peer.rs` | what a node in any role knows of another member | |
 //! | `connections.rs` | which peers are connected | |
 //! | `election.rs` | timer, pre-vote, candidacy | 3.4, 9.6 |
 //! | `vote.rs` | **the vote rule** | 3.4, 3.6.1, 4.2.3 |
@@ -71,6 +72,7 @@ mod lost_majority;
 mod membership;
 mod message;
 mod output;
+mod peer;
 mod priority;
 mod progress;
 mod quiesce;
@@ -117,6 +119,7 @@ use self::leader_transfer::Transfers;
 use self::lease::Leases;
 use self::log::TermSpans;
 use self::membership::Memberships;
+use self::peer::Peer;
 use self::priority::Preference;
 use self::progress::Progress;
 use self::quiesce::Quiescence;
@@ -229,6 +232,17 @@ pub(crate) struct Proposed {
     pub(crate) last: u64,
 }
 
+/// A leader's view of a peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Follower {
+    pub(crate) id: Id,
+    pub(crate) matched: u64,
+    pub(crate) next: u64,
+    pub(crate) inflight_bytes: u64,
+    /// The peer is connected, and has replied within an election timeout.
+    pub(crate) is_active: bool,
+}
+
 /// The Raft state of one node.
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -239,7 +253,7 @@ pub(crate) struct Core {
     memberships: Memberships,
     writes: Writes,
     /// All other members. On a leader, also former members that may not know of their removal.
-    peers: Vec<Progress>,
+    peers: Vec<Peer>,
     connections: Connections,
     /// `None` while no host lags.
     lags: Option<Arc<Lags>>,
@@ -272,7 +286,7 @@ impl Core {
         let memberships = Memberships::new(initial.memberships, commit.index());
         let is_sole_voter = memberships.is_sole_voter(config.id);
         let members = memberships.current().members();
-        let mut peers = Vec::from_iter(members.filter(|&id| id != config.id).map(Progress::new));
+        let mut peers = Vec::from_iter(members.filter(|&id| id != config.id).map(Peer::new));
         peers.shrink_to_fit();
         let log = TermSpans::new(
             initial.base_index,
@@ -508,7 +522,8 @@ impl Core {
             leader.entries.release_memory();
             leader.reads.release_memory();
         }
-        self.peers.iter_mut().for_each(Progress::release_memory);
+        let followers = self.peers.iter_mut().filter_map(Peer::progress_mut);
+        followers.for_each(Progress::release_memory);
         self.log.release_memory();
         self.fitness.release_memory();
         self.memberships.release_memory();
@@ -521,8 +536,10 @@ impl Core {
         self.check_role();
         self.log.check();
         self.memberships.check(self.commit());
+        for peer in &self.peers {
+            peer.check(self.is_leader(), &self.config);
+        }
         if self.is_leader() {
-            self.peers.iter().for_each(|peer| peer.check(&self.config));
             self.check_lease();
             self.check_quiescence();
         }
@@ -553,19 +570,17 @@ impl Core {
         self.log.term(index).unwrap_or(0)
     }
 
-    /// The leader's view of the peers: `(id, matched, next, bytes in flight, has replied within an
-    /// election timeout)`.
-    pub(crate) fn peers(&self) -> impl Iterator<Item = (Id, u64, u64, u64, bool)> {
-        self.peers.iter().map(|peer| {
-            let is_active = peer.is_connected() && self.is_heard(peer);
-            let inflight_bytes = peer.window().bytes();
-            (
-                peer.id,
-                peer.matched(),
-                peer.next(),
-                inflight_bytes,
-                is_active,
-            )
+    /// The leader's view of the peers; empty in another role.
+    pub(crate) fn followers(&self) -> impl Iterator<Item = Follower> {
+        self.peers.iter().filter_map(|peer| {
+            let progress = peer.progress()?;
+            Some(Follower {
+                id: peer.id,
+                matched: progress.matched(),
+                next: progress.next(),
+                inflight_bytes: progress.window().bytes(),
+                is_active: peer.is_connected() && self.is_heard(peer),
+            })
         })
     }
 }
@@ -580,20 +595,8 @@ impl Core {
         self.memberships.current().is_voter(id)
     }
 
-    fn peer(&self, id: Id) -> Option<&Progress> {
-        self.peers.iter().find(|peer| peer.id == id)
-    }
-
-    fn peer_mut(&mut self, id: Id) -> Option<&mut Progress> {
-        self.peers.iter_mut().find(|peer| peer.id == id)
-    }
-
-    fn peer_index(&self, id: Id) -> Option<usize> {
-        self.peers.iter().position(|peer| peer.id == id)
-    }
-
     /// The highest number that a quorum has reached, where this node has reached `own`.
-    fn quorum_reached(&self, own: u64, of_peer: impl Fn(&Progress) -> u64) -> u64 {
+    fn quorum_reached(&self, own: u64, of_peer: impl Fn(&Peer) -> u64) -> u64 {
         self.memberships.current().quorum_index(|id| {
             if id == self.id() {
                 own
@@ -604,7 +607,7 @@ impl Core {
     }
 
     /// Whether this node and the peers for which `counts` is true are a quorum.
-    fn has_quorum_with(&self, counts: impl Fn(&Progress) -> bool) -> bool {
+    fn has_quorum_with(&self, counts: impl Fn(&Peer) -> bool) -> bool {
         self.quorum_reached(1, |peer| counts(peer).into()) > 0
     }
 }
@@ -617,7 +620,7 @@ impl Core {
     }
 
     /// Sends a message to the peers for which `gets` is true.
-    fn broadcast(&mut self, message: Message, gets: impl Fn(&Self, &Progress) -> bool) {
+    fn broadcast(&mut self, message: Message, gets: impl Fn(&Self, &Peer) -> bool) {
         for at in 0..self.peers.len() {
             if gets(self, &self.peers[at]) {
                 self.send(self.peers[at].id, message);

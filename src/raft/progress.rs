@@ -7,8 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::slow_links::Link;
-use crate::raft::{CoreConfig, Id};
+use crate::raft::CoreConfig;
 
 /// The appends in flight: sent, and not yet acknowledged.
 #[derive(Clone, Debug, Default)]
@@ -79,11 +78,9 @@ pub(crate) enum Mode {
     Snapshot { base: u64 },
 }
 
-/// A peer. Every role keeps this record, because every role needs the peer's connection and last
-/// contact. Each public field but the id belongs to the one file that its comment names.
+/// Exists only on a leader. Each public field belongs to the one file that its comment names.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    pub(super) id: Id,
     /// Last entry that the peer has acknowledged as durable in this term. Used by the commit rule.
     /// Never falls within a term, unless the peer's disk has lost entries.
     matched: u64,
@@ -91,10 +88,6 @@ pub(crate) struct Progress {
     next: u64,
     mode: Mode,
     window: Window,
-    /// False once the connection is reported as lost, until there is a new connection.
-    connected: bool,
-    /// When the peer last replied in this term.
-    contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in
     /// flight.
     progress_us: u64,
@@ -105,12 +98,6 @@ pub(crate) struct Progress {
     /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
     backlog_end: u64,
 
-    /// `slow_links.rs`: what is known of the link to the peer.
-    pub(super) link: Link,
-    /// `election.rs`: see [`Core::set_empty_voter`](crate::raft::Core::set_empty_voter).
-    pub(super) is_empty_voter: bool,
-    /// `successor.rs`: false for a peer of a release that does not report its delays.
-    pub(super) reports_delays: bool,
     /// `lag.rs`: when the peer last got a periodic heartbeat.
     pub(super) heartbeat_sent_us: u64,
     /// `quiesce.rs`: the latest offer that the peer has accepted, if the peer has sent nothing else
@@ -138,14 +125,6 @@ impl Progress {
         &self.window
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
-        self.connected
-    }
-
-    pub(crate) fn contact_us(&self) -> u64 {
-        self.contact_us
-    }
-
     pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed
     }
@@ -171,7 +150,7 @@ impl Progress {
             Mode::Replicate if !self.window.is_empty() => config.election_timeout_us,
             _ => return false,
         };
-        self.connected && self.progress_us + max_wait_us <= now_us
+        self.progress_us + max_wait_us <= now_us
     }
 
     pub(crate) fn check(&self, config: &CoreConfig) {
@@ -187,40 +166,20 @@ impl Progress {
 
 /// Changes.
 impl Progress {
-    pub(crate) fn new(id: Id) -> Self {
+    pub(crate) fn new(next: u64, now_us: u64) -> Self {
         Self {
-            id,
             matched: 0,
-            next: 1,
+            next,
             mode: Mode::Probe { sent: false },
             window: Window::default(),
-            connected: true,
-            is_empty_voter: false,
-            reports_delays: true,
-            heartbeat_sent_us: 0,
-            contact_us: 0,
-            progress_us: 0,
-            link: Link::default(),
+            progress_us: now_us,
             confirmed: 0,
             sent_commit: 0,
-            backlog_end: 0,
+            backlog_end: next - 1,
+            heartbeat_sent_us: 0,
             accepted_quiescence: 0,
             leaves_us: u64::MAX,
         }
-    }
-
-    /// Forgets everything: a new leadership begins.
-    pub(crate) fn reset(&mut self, next: u64, now_us: u64) {
-        self.matched = 0;
-        self.next = next;
-        self.mode = Mode::Probe { sent: false };
-        self.window.clear();
-        self.contact_us = now_us;
-        self.progress_us = now_us;
-        self.confirmed = 0;
-        self.sent_commit = 0;
-        self.backlog_end = next - 1;
-        self.accepted_quiescence = 0;
     }
 
     /// Discards the peer's acknowledgements: the peer may have lost the entries.
@@ -235,19 +194,8 @@ impl Progress {
 
     /// A connection was made when the commit index was `commit`.
     pub(crate) fn on_connected(&mut self, commit: u64) {
-        self.connected = true;
         self.backlog_end = self.backlog_end.max(commit);
         self.probe(self.next);
-    }
-
-    pub(crate) fn on_disconnected(&mut self) {
-        self.connected = false;
-        self.assume_lost();
-    }
-
-    /// The peer was last heard at this time.
-    pub(crate) fn set_contact(&mut self, at_us: u64) {
-        self.contact_us = at_us;
     }
 
     /// The peer has answered a message of this confirmation.

@@ -33,6 +33,7 @@
 //!
 //! `testdata/rest*.txt`
 
+use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
 use crate::raft::{Core, Id, Message};
 
@@ -96,8 +97,8 @@ impl Core {
             return;
         }
         if self.is_leader() {
-            if let Some(peer) = self.peer_mut(from) {
-                peer.accepted_quiescence = 0;
+            if let Some(at) = self.peer_index(from) {
+                self.progress_mut(at).accepted_quiescence = 0;
             }
             if self.is_quiescent() {
                 self.resume_heartbeats();
@@ -196,16 +197,16 @@ impl Core {
         let Some(at) = self.accept_reply(from, term, 0) else {
             return;
         };
-        self.peers[at].accepted_quiescence = number;
+        self.progress_mut(at).accepted_quiescence = number;
         if self.role.leading().offers.open_since_us.is_some() && !self.is_quiescent() {
             self.quiesce_if_accepted();
         }
     }
 
     fn quiesce_if_accepted(&mut self) {
-        let has_accepted = |peer: &Progress| peer.accepted_quiescence == self.quiescence.last_offer;
-        let mut peers = self.peers.iter();
-        if !peers.all(|peer| has_accepted(peer) || !self.is_present(peer)) || !self.may_quiesce() {
+        let has_accepted = |it: &Progress| it.accepted_quiescence == self.quiescence.last_offer;
+        let mut present = self.peers.iter().filter(|peer| self.is_present(peer));
+        if !present.all(|peer| peer.progress().is_some_and(has_accepted)) || !self.may_quiesce() {
             return;
         }
         self.quiescence.is_quiescent = true;
@@ -237,7 +238,7 @@ impl Core {
     }
 
     /// Whether the peer has replied within the last election timeout, or is quiescent.
-    pub(super) fn is_heard(&self, peer: &Progress) -> bool {
+    pub(super) fn is_heard(&self, peer: &Peer) -> bool {
         let silent_from_us = peer.contact_us() + self.timeout_of(peer.id);
         self.now_us < silent_from_us || self.is_quiescent() && self.is_present(peer)
     }
@@ -256,9 +257,9 @@ impl Core {
             && !self.needs_samples()
             && !self.has_delayed_peer()
             && !self.prefers_another();
-        let has_all = |peer: &Progress| peer.matched() == last && peer.is_replicating();
-        let is_settled = |peer: &Progress| {
-            peer.leaves_us == u64::MAX && (has_all(peer) || !self.is_present(peer))
+        let has_all = |it: &Progress| it.matched() == last && it.is_replicating();
+        let is_settled = |peer: &Peer| {
+            peer.is_member() && (peer.progress().is_some_and(has_all) || !self.is_present(peer))
         };
         let busy_us = leader.offers.busy_us;
         is_idle

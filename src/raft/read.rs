@@ -26,6 +26,7 @@
 //! time of the request.
 
 use crate::lazy_deque::LazyDeque;
+use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
 use crate::raft::{Core, Id, Message, Output};
 
@@ -324,7 +325,7 @@ impl Core {
     /// acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];
-        let counts = peer.is_connected() && peer.is_replicating();
+        let counts = peer.is_connected() && peer.progress().is_some_and(Progress::is_replicating);
         counts && self.has_quorum_with(|other| other.id == peer.id)
     }
 
@@ -400,7 +401,8 @@ impl Core {
         if leader.is_none_or(|leader| leader.reads.open.is_empty()) {
             return;
         }
-        let confirmed = self.quorum_reached(self.reads.last_confirmation, Progress::confirmed);
+        let of_peer = |peer: &Peer| peer.progress().map_or(0, Progress::confirmed);
+        let confirmed = self.quorum_reached(self.reads.last_confirmation, of_peer);
         let open = &mut self.role.leading_mut().reads.open;
         while let Some(&confirmation) = open.front()
             && confirmation.number <= confirmed

@@ -48,7 +48,8 @@ struct LongFrames {
 impl Core {
     /// Probes a peer that answers heartbeats, if the peer has left appends unanswered for long.
     pub(super) fn probe_if_overdue(&mut self, at: usize) {
-        if self.peers[at].is_overdue(self.now_us, &self.config) {
+        if self.peers[at].is_connected() && self.progress(at).is_overdue(self.now_us, &self.config)
+        {
             self.send_probe(at);
         }
     }
@@ -56,29 +57,29 @@ impl Core {
     /// Asks for the entries that were sent during a search, if the reply that ended the search does
     /// not acknowledge the entries.
     pub(super) fn probe_behind_search(&mut self, at: usize) {
-        let peer = &self.peers[at];
+        let peer = self.progress(at);
         if peer.is_replicating() && !peer.window().is_empty() {
             self.send_probe(at);
         }
     }
 
     fn send_probe(&mut self, at: usize) {
-        if self.peers[at].next() <= self.log.base_index() {
+        if self.progress(at).next() <= self.log.base_index() {
             return self.begin_snapshot(at);
         }
-        let peer = &mut self.peers[at];
-        peer.await_reply(self.now_us);
-        peer.link.probed = peer.next() - 1;
-        let (to, prev) = (peer.id, peer.link.probed);
-        self.send(to, Message::Append(self.empty_append(prev)));
+        let (now_us, prev) = (self.now_us, self.progress(at).next() - 1);
+        self.progress_mut(at).await_reply(now_us);
+        self.peers[at].link.probed = prev;
+        self.send(self.peers[at].id, Message::Append(self.empty_append(prev)));
     }
 
     /// Repeats a probe that has met a conflict, unless the hint confirms the last hint. Returns
     /// whether the probe was repeated. Releases up to 0.1.1 answer a probe before the entries that
     /// arrive with the probe.
     pub(super) fn asks_again(&mut self, at: usize, prev: u64, hint_index: u64) -> bool {
+        let is_replicating = self.progress(at).is_replicating();
         let peer = &mut self.peers[at];
-        let may_be_in_flight = peer.is_replicating()
+        let may_be_in_flight = is_replicating
             && prev <= peer.link.probed
             && self.log.term(prev).is_some()
             && peer

@@ -90,9 +90,8 @@ impl Core {
 impl Core {
     /// Requests a snapshot for `peers[at]`, whose next entry is compacted.
     pub(super) fn begin_snapshot(&mut self, at: usize) {
-        let peer = &mut self.peers[at];
-        peer.await_snapshot(self.log.base_index(), self.now_us);
-        let (to, index) = (peer.id, self.log.base_index());
+        let (to, index, now_us) = (self.peers[at].id, self.log.base_index(), self.now_us);
+        self.progress_mut(at).await_snapshot(index, now_us);
         self.record(Step::SendSnapshot { to, index });
         self.outputs.push_back(Output::SendSnapshot { to });
     }
@@ -110,7 +109,7 @@ impl Core {
         if let Some(at) = self.peer_awaiting_snapshot(to)
             && index <= self.log.last()
         {
-            self.peers[at].probe(index + 1);
+            self.progress_mut(at).probe(index + 1);
             self.replicate(at, sizes);
         }
     }
@@ -120,13 +119,13 @@ impl Core {
     pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: Id) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {
-            self.peers[at].on_snapshot_failed(now_us + self.config.election_timeout_us);
+            let retry_us = now_us + self.config.election_timeout_us;
+            self.progress_mut(at).on_snapshot_failed(retry_us);
         }
     }
 
     fn peer_awaiting_snapshot(&self, id: Id) -> Option<usize> {
         let at = self.peer_index(id)?;
-        let is_awaiting = matches!(self.peers[at].mode(), Mode::Snapshot { .. });
-        (self.is_leader() && is_awaiting).then_some(at)
+        matches!(self.peers[at].progress()?.mode(), Mode::Snapshot { .. }).then_some(at)
     }
 }

@@ -15,11 +15,28 @@ const WRITE_SPREAD: u64 = 4;
 /// votes.
 const TRANSFER_FLUSHES: u64 = 8;
 
-/// A leader's knowledge for the comparison.
+/// The facts of the comparison that outlast a leadership.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// The last report of each peer that has a delay.
+    /// The last report of each peer that has a delay. A follower's pause also depends on them.
     reports: Vec<Report>,
+    /// No further transfer for a stall before this time: each attempt pauses the proposals.
+    retry_us: u64,
+    /// The reason of a hand-over, until the caller has taken the reason.
+    hand_over: Option<Unfit>,
+}
+
+impl Comparison {
+    /// A leadership begins.
+    pub(super) fn forget_reports(&mut self) {
+        self.reports = Vec::new();
+        self.hand_over = None;
+    }
+}
+
+/// The facts of the comparison that exist only on a leader.
+#[derive(Debug, Default)]
+pub(super) struct Standing {
     /// The commit index of one to two periods ago ([`Core::age_commit`]).
     aged_commit: u64,
     /// The commit index at the start of this period.
@@ -27,10 +44,15 @@ pub(super) struct Comparison {
     period_start_us: u64,
     /// A voter that could replace this leader and its stalled state machine, and since when.
     relief: Option<(Id, u64)>,
-    /// No further transfer for a stall before this time: each attempt pauses the proposals.
-    retry_us: u64,
-    /// The reason of a hand-over, until the caller has taken the reason.
-    hand_over: Option<Unfit>,
+}
+
+impl Standing {
+    pub(super) fn new(now_us: u64) -> Self {
+        Self {
+            period_start_us: now_us,
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -61,15 +83,6 @@ impl Core {
         for peer in &mut self.peers {
             peer.reports_delays = reports(peer.id);
         }
-    }
-
-    /// A leadership begins.
-    pub(super) fn reset_comparison(&mut self) {
-        self.comparison = Comparison {
-            period_start_us: self.now_us,
-            retry_us: self.comparison.retry_us,
-            ..Comparison::default()
-        };
     }
 
     /// The delays of this node or of a peer.
@@ -128,7 +141,7 @@ impl Core {
     /// Notes the commit index once in a period of half an election timeout and a write.
     pub(super) fn age_commit(&mut self) {
         let period_us = self.config.election_timeout_us / 2 + self.slowest_write_us();
-        let known = &mut self.comparison;
+        let known = &mut self.role.leading_mut().standing;
         if self.now_us >= known.period_start_us + period_us {
             known.aged_commit = std::mem::replace(&mut known.period_commit, self.commit.index());
             known.period_start_us = self.now_us;
@@ -164,10 +177,12 @@ impl Core {
 
     /// Whether a peer has the log, up to what was committed within about an election timeout.
     pub(crate) fn has_caught_up(&self, id: Id) -> bool {
-        self.peer(id).is_some_and(|peer| {
-            let goal = peer.backlog_end().max(self.comparison.aged_commit);
-            self.is_heard(peer) && peer.matched() >= goal.max(1)
-        })
+        let Some(at) = self.peer_index(id).filter(|_| self.is_leader()) else {
+            return false;
+        };
+        let (peer, aged_commit) = (self.progress(at), self.role.leading().standing.aged_commit);
+        let goal = peer.backlog_end().max(aged_commit);
+        self.is_heard(&self.peers[at]) && peer.matched() >= goal.max(1)
     }
 
     /// Whether a peer could serve as the leader right away, about as well as this node.
@@ -212,7 +227,7 @@ impl Core {
     /// Whether this leader is too new to know a connected peer's position.
     pub(super) fn awaits_position_of(&self, id: Id) -> bool {
         let is_unknown = self.peer(id).is_some_and(|peer| peer.matched() == 0);
-        is_unknown && self.is_connected(id) && self.comparison.aged_commit == 0
+        is_unknown && self.is_connected(id) && self.role.leading().standing.aged_commit == 0
     }
 
     /// The other voters that answer.
@@ -236,7 +251,7 @@ impl Core {
     /// Lets another voter lead, if this leader is stalled and that voter is not.
     pub(super) fn hand_over_if_stalled(&mut self) {
         let own = self.own_delays();
-        let relief = self.comparison.relief.take();
+        let relief = self.role.leading_mut().standing.relief.take();
         if !self.is_stall(own.waiting_us(), 0) || self.is_transferring() {
             return;
         }
@@ -288,7 +303,8 @@ impl Core {
         };
         let successors: Vec<Id> = self.active_voters().filter(is_better).collect();
         let relief = relief.filter(|(id, _)| successors.contains(id));
-        self.comparison.relief = relief.or(successors.first().map(|id| (*id, self.now_us)));
+        let first = successors.first().map(|id| (*id, self.now_us));
+        self.role.leading_mut().standing.relief = relief.or(first);
         let is_due = |(_, since_us)| self.now_us >= since_us + self.config.election_timeout_us;
         if relief.is_some_and(is_due) && self.try_hand_over(successors) {
             self.comparison.hand_over = Some(Unfit::StateMachine);

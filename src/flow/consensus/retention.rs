@@ -187,20 +187,19 @@ impl Engine {
         let stuck_us = STUCK_TIMEOUTS * self.limits.election_timeout_us;
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
-            let peer = core.peers().find(|peer| peer.0 == Id(follower.id));
-            let Some((Id(peer), matched, next, .., is_active)) = peer.filter(|_| core.is_leader()) else {
+            let Some(peer) = core.followers().find(|peer| peer.id == Id(follower.id)) else {
                 return false;
             };
-            if follower.after < matched {
-                follower.after = matched;
+            if follower.after < peer.matched {
+                follower.after = peer.matched;
                 follower.stuck_us = now_us + stuck_us;
                 follower.commit_then = core.commit();
             }
-            if is_active && !core.is_quiescent() {
+            if peer.is_active && !core.is_quiescent() {
                 follower.heard_us = now_us;
             }
             let is_stuck = follower.stuck_us < now_us && follower.commit_then < allowed;
-            let has_caught_up = allowed <= matched && core.commit() < next;
+            let has_caught_up = allowed <= peer.matched && core.commit() < peer.next;
             if has_caught_up || now_us > follower.heard_us + silent_us {
                 return false;
             }
@@ -210,7 +209,7 @@ impl Engine {
                 tracing::warn!(
                     node,
                     group,
-                    peer,
+                    peer = follower.id,
                     catch_up_bytes,
                     "log not kept for a follower that catches up, so it needs another snapshot: it is stuck, the log has outgrown \
                      Builder::catch_up_bytes, or the disk is short of space or damaged"

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::Lags;
+use crate::raft::{Id, Lags};
 use crate::util::counts::Counts;
 use crate::wire::host_heartbeat::HostHeartbeat;
 
@@ -202,12 +202,12 @@ impl HostHeartbeats {
     /// The lags of this host and of the peers that are not silent; `None` if all are zero, and no
     /// host is slow.
     pub(crate) fn lags(&self, is_own_slow: bool) -> Option<Lags> {
-        let peers = self.alive().map(|(id, peer)| (id, peer.last.lag_us));
+        let peers = self.alive().map(|(id, peer)| (Id(id), peer.last.lag_us));
         let delayed = self.alive().filter(|(_, peer)| peer.host_lag_us() > 0);
         let slow = delayed.filter(|(_, peer)| self.is_slow(peer.host_lag_us()));
         let (own_us, slow) = (
             self.notable(self.lag_us),
-            Vec::from_iter(slow.map(|it| it.0)),
+            Vec::from_iter(slow.map(|it| Id(it.0))),
         );
         let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
         (has_lag || is_own_slow || !slow.is_empty()).then(|| Lags {
@@ -385,7 +385,12 @@ mod tests {
             }
             (
                 host.own(false).1,
-                host.lags(false).map_or(Vec::new(), |it| it.slow),
+                Vec::from_iter(
+                    host.lags(false)
+                        .iter()
+                        .flat_map(|it| &it.slow)
+                        .map(|id| id.0),
+                ),
             )
         };
         assert_eq!(judge(2, 0, 500, 500), (false, vec![]));

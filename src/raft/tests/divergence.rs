@@ -215,7 +215,7 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
             acknowledged
         })
     );
-    let matched = core.peers().next().map(|peer| peer.1);
+    let matched = core.followers().next().map(|peer| peer.matched);
     assert_eq!(matched, Some(0), "nothing that it had acknowledged counts");
 }
 

@@ -383,12 +383,13 @@ fn status(cluster: &mut Cluster, id: u64) {
         core.last_index()
     );
     if core.is_leader() {
-        for peer in &core.peers {
+        for (at, id) in core.peers.iter().map(|peer| peer.id).enumerate() {
+            let peer = core.progress(at);
             let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let _ = write!(
                 line,
                 " | {} matched={} next={}",
-                peer.id,
+                id,
                 peer.matched(),
                 peer.next()
             );

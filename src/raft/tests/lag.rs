@@ -57,7 +57,7 @@ impl Lagging {
         let lag_us = |id: u64| lag_ms[id as usize - 1] * 1000;
         for id in IDS {
             let peers = alive.iter().filter(|peer| **peer != id);
-            let peers = peers.map(|&peer| (peer, lag_us(peer))).collect();
+            let peers = peers.map(|&peer| (Id(peer), lag_us(peer))).collect();
             let lags = Arc::new(Lags {
                 own_us: lag_us(id),
                 peers,
@@ -371,8 +371,8 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
     let mut group = Lagging::new(config(), [0; 3]);
     let lags = Lags {
         own_us: 0,
-        peers: vec![(2, 0), (3, 0)],
-        slow: vec![2],
+        peers: vec![(Id(2), 0), (Id(3), 0)],
+        slow: vec![Id(2)],
         is_own_slow: false,
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
@@ -404,7 +404,7 @@ fn a_slow_host_campaigns_late_only_beside_a_quorum_of_quicker_hosts() {
         let mut group = Lagging::new(config(), [0; 3]);
         let lags = Lags {
             own_us: 0,
-            peers: peers.iter().map(|&id| (id, 0)).collect(),
+            peers: peers.iter().map(|&id| (Id(id), 0)).collect(),
             slow: Vec::new(),
             is_own_slow: true,
         };
@@ -435,8 +435,8 @@ fn a_leader_on_a_slow_host_does_not_keep_its_followers_from_voting() {
         let mut group = Lagging::new(config(), [0; 3]);
         let lags = Lags {
             own_us: 0,
-            peers: vec![(1, 0), (3, 0)],
-            slow,
+            peers: vec![(Id(1), 0), (Id(3), 0)],
+            slow: slow.into_iter().map(Id).collect(),
             is_own_slow: false,
         };
         group.cluster.input(2).0.set_lags(Some(Arc::new(lags)));

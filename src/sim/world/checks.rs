@@ -366,7 +366,7 @@ impl World<'_> {
                 .min(config.group.max_inflight_bytes / 2)) as u64;
         let process = self.nodes[at].process.as_ref().expect("it runs");
         let core = process.stages.consensus.core();
-        if core.peers().any(|peer| peer.3 >= most) {
+        if core.followers().any(|peer| peer.inflight_bytes >= most) {
             self.counts.add("path: peer's in-flight window full");
         }
         if core.uncommitted_bytes() >= config.group.max_uncommitted_bytes as u64 {

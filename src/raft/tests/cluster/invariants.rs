@@ -249,7 +249,8 @@ impl Cluster {
         let is_close = (open..=open + history.max_batch_bytes).contains(&counted);
         assert!(is_close, "{id} counts {counted} open bytes, not {open}");
         let is_latest = history.leaders.keys().next_back() == Some(&core.term());
-        for peer in &core.peers {
+        for (at, to) in core.peers.iter().map(|peer| peer.id).enumerate() {
+            let peer = core.progress(at);
             let (sent, bytes) = (peer.window().messages(), peer.window().bytes());
             let is_one_entry = sent <= 1 && bytes <= history.max_entry_bytes;
             let fits = bytes <= config.max_inflight_bytes || is_one_entry;
@@ -257,7 +258,7 @@ impl Cluster {
             assert!(peer.matched() < peer.next(), "{peer:?}");
             assert!(peer.next() <= log.last() + 1, "{peer:?}");
             // Entries that the latest leader counts as matched are not truncated.
-            let has = peer.matched() == 0 || self.has_acknowledged(peer.id.0, log, peer.matched());
+            let has = peer.matched() == 0 || self.has_acknowledged(to.0, log, peer.matched());
             assert!(has || !is_latest, "{id} counts too much of {peer:?}");
         }
     }
