@@ -1,5 +1,6 @@
-//! The slots of the table of requests. More of them come into use when all others are taken, so
-//! that few requests touch little memory. They are made then, unless the table is preallocated.
+//! The slots of the table of requests. More slots come into use when most others are taken, so
+//! that few requests touch little memory. The slots are made then, unless the table is
+//! preallocated.
 //!
 //! A slot never moves: slots are made in chunks, each of which doubles their number. A bit for each
 //! slot says whether it is free, so one atomic operation takes up to 64 adjacent slots.
@@ -193,9 +194,11 @@ impl<T> Slots<T> {
         let mut is_last_search = false;
         loop {
             let in_use = self.in_use.load(Ordering::Acquire);
-            let taken = self.search(hint, in_use, most);
-            if taken.is_some() || is_last_search {
-                return taken;
+            if !self.is_crowded(hint, in_use) {
+                let taken = self.search(hint, in_use, most);
+                if taken.is_some() || is_last_search {
+                    return taken;
+                }
             }
             // A search misses a slot that is freed behind it, so a full table gets a second one.
             is_last_search = in_use == self.capacity();
@@ -205,6 +208,15 @@ impl<T> Slots<T> {
                 hint.store(in_use, Ordering::Relaxed);
             }
         }
+    }
+
+    /// Whether the table should grow before it is full. In a nearly full table, each caller would
+    /// search all words for the one slot that it has just freed. The slots are counted once in each
+    /// pass over the table.
+    fn is_crowded(&self, hint: &AtomicUsize, in_use: usize) -> bool {
+        (BITS..self.capacity()).contains(&in_use)
+            && hint.load(Ordering::Relaxed) >= in_use
+            && self.taken() > in_use / 4 * 3
     }
 
     /// Searches the first `in_use` slots once, word by word.
@@ -299,6 +311,8 @@ impl<T> Index<usize> for Slots<T> {
 #[cfg(not(loom))]
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     /// Slots that contain their numbers.
@@ -338,6 +352,20 @@ mod tests {
         assert!(slots.iter().copied().eq(0..64));
         assert!((0..64).all(|slot| slots[slot] == slot));
         assert!(slots.find(64).is_none());
+    }
+
+    #[test]
+    fn a_table_grows_before_it_is_full_but_not_for_a_request_that_stays() {
+        for (callers, size) in [(1, 4), (300, 512), (500, 1024), (512, 1024)] {
+            let slots = numbered(1 << 16);
+            let mut taken = VecDeque::from_iter((0..callers).flat_map(|_| take(&slots, 1)));
+            // The first request stays. Each other caller makes the next one after its answer.
+            for _ in 0..20_000 {
+                free(&slots, taken.remove(1));
+                taken.extend(take(&slots, 1));
+            }
+            assert_eq!(slots.iter().count(), size, "{callers} callers");
+        }
     }
 
     #[test]
