@@ -70,6 +70,16 @@ pub enum IdleStrategy {
     },
 }
 
+impl IdleStrategy {
+    pub(crate) fn of_ring(self) -> ringbuf::Idle {
+        match self {
+            Self::Spin => ringbuf::Idle::Spin,
+            Self::Yield => ringbuf::Idle::Yield,
+            Self::Park { grace } => ringbuf::Idle::Park { grace },
+        }
+    }
+}
+
 /// How log entries are flushed to disk (`fsync`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]

@@ -11,6 +11,7 @@ use std::{io, mem};
 
 use net::Listener;
 use net::channel::{Channel, ChannelError, Poller, Registry, Terms};
+use ringbuf::{Backoff, IdleAction};
 use ringraft_session::wire::{self, Outcome};
 use storage::log_limiter::LogLimiter;
 
@@ -26,6 +27,7 @@ use crate::serve::router::{Router, Visited};
 use crate::serve::streams::Streams;
 use crate::types::NodeId;
 use crate::util::clock::micros;
+use crate::util::pinning::pin_to_core;
 
 /// The number of the listening socket. No connection has it.
 const LISTENER: usize = 1 << 30;
@@ -58,6 +60,7 @@ pub(super) struct EventLoop {
     options: ServeOptions,
     terms: Terms,
     poller: Poller,
+    backoff: Backoff,
     registry: Registry,
     listener: Listener,
     /// The groups that were open at the start have arrived.
@@ -122,6 +125,7 @@ impl EventLoop {
             refusals: LogLimiter::default(),
             options: options.clone(),
             poller,
+            backoff: Backoff::new(options.idle.of_ring()),
             registry,
             queue,
         };
@@ -129,6 +133,9 @@ impl EventLoop {
     }
 
     pub(super) fn run(mut self) {
+        if let Some(core) = self.options.core {
+            pin_to_core(core);
+        }
         let (epoch, mut next_tick_us, mut next_settling_us) = (Instant::now(), 0, 0);
         while !self.control.is_closed() {
             let now_us = micros(epoch.elapsed());
@@ -347,6 +354,7 @@ impl EventLoop {
         for _ in 0..self.connections.due.len() {
             let number = self.connections.due.pop_front().expect("counted above");
             self.connections.all[number].is_due = false;
+            self.backoff.reset();
             if let Err(error) = self.visit(number) {
                 self.close(number, &error);
             }
@@ -513,6 +521,7 @@ impl EventLoop {
             TICK_INTERVAL
         };
         if !(is_idle
+            && self.backoff.idle() == IdleAction::Sleep
             && self
                 .queue
                 .sleep(|| poller.wait(needs_ticks.then_some(tick))))

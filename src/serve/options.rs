@@ -1,10 +1,12 @@
-//! The protection and the limits of a port for clients.
+//! The protection, the limits and the thread of a port for clients.
 
 use std::io;
 use std::time::Duration;
 
 use net::Guard;
 use ringraft_session::wire::MAX_REQUEST_BYTES;
+
+use crate::config::host::IdleStrategy;
 
 /// The options of [`Node::serve`](crate::Node::serve) and [`Host::serve`](crate::Host::serve).
 #[derive(Clone, Debug)]
@@ -17,6 +19,8 @@ pub struct ServeOptions {
     pub(super) max_unsent_bytes: usize,
     pub(super) max_hold_bytes: u64,
     pub(super) idle_timeout: Duration,
+    pub(super) idle: IdleStrategy,
+    pub(super) core: Option<usize>,
 }
 
 impl Default for ServeOptions {
@@ -29,6 +33,10 @@ impl Default for ServeOptions {
             max_unsent_bytes: 4 << 20,
             max_hold_bytes: 0,
             idle_timeout: Duration::from_secs(60),
+            idle: IdleStrategy::Park {
+                grace: Duration::ZERO,
+            },
+            core: None,
         }
     }
 }
@@ -100,6 +108,21 @@ impl ServeOptions {
             idle_timeout,
             ..self
         }
+    }
+
+    /// How the port's thread waits for requests and answers. With [`IdleStrategy::Spin`] or
+    /// [`IdleStrategy::Yield`] the thread never sleeps, which saves two wake-ups for a command and
+    /// takes a whole core. Default: it sleeps at once, whatever the node's strategy is.
+    pub fn idle(self, idle: IdleStrategy) -> Self {
+        Self { idle, ..self }
+    }
+
+    /// Pins the port's thread to a core. If the system refuses the core, the thread runs unpinned,
+    /// and the log warns. Default: not pinned.
+    #[doc(alias("affinity", "cpu_affinity", "pin"))]
+    pub fn core(self, core: usize) -> Self {
+        let core = Some(core);
+        Self { core, ..self }
     }
 
     pub(super) fn check(&self) -> io::Result<()> {

@@ -5,6 +5,7 @@ pub(crate) mod counts;
 pub(crate) mod lazy_queue;
 pub(crate) mod memory_limit;
 pub(crate) mod panic;
+pub(crate) mod pinning;
 pub(crate) mod rate_limit;
 pub(crate) mod shared_window;
 pub(crate) mod sparse;

@@ -4,6 +4,8 @@
 //! No test sleeps for a fixed time: it waits for a condition and fails if that does not hold within
 //! [`DEADLINE`].
 
+#[cfg(target_os = "linux")]
+mod affinity;
 mod api;
 mod benchmarks;
 mod corpus;

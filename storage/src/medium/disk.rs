@@ -16,7 +16,6 @@ use std::sync::{Arc, OnceLock};
 use rustix::io::Errno;
 
 use crate::medium::budget::{Budget, Throttle};
-use crate::medium::descriptor::ReservedFile;
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::disk_env::DiskEnv;
 use crate::medium::disk_file::DiskFile;
@@ -24,6 +23,7 @@ use crate::medium::disk_file::DiskFile;
 use crate::medium::disk_file::retry_interrupted;
 use crate::medium::flush::{DiskFlusher, FlushService};
 pub use crate::medium::lock::DiskLock;
+use crate::medium::reserve::{self, ReservedFile};
 use crate::medium::worker::Work;
 use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
 use crate::warnings::{Survived, warn};
@@ -96,9 +96,8 @@ impl Disk {
         path: PathBuf,
         open: impl Fn(&Path) -> io::Result<fs::File>,
     ) -> io::Result<DiskFile> {
-        let reserve = self.0.env.reserve();
-        let file = reserve.open(|| open(&path))?;
-        Ok(DiskFile::of(file, path, Some(reserve.clone())))
+        let file = reserve::open(|| open(&path))?;
+        Ok(DiskFile::new(file, path))
     }
 
     fn list_where(
@@ -107,7 +106,7 @@ impl Disk {
         is_wanted: fn(&fs::DirEntry) -> io::Result<bool>,
     ) -> io::Result<Vec<String>> {
         let path = self.path(folder);
-        let entries = match self.0.env.reserve().open(|| fs::read_dir(&path)) {
+        let entries = match reserve::open(|| fs::read_dir(&path)) {
             Ok(entries) => entries,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) => return Err(e),
@@ -119,7 +118,7 @@ impl Disk {
                 names.extend(entry.file_name().into_string());
             }
         }
-        self.0.env.reserve().fill();
+        reserve::fill();
         Ok(names)
     }
 
@@ -131,9 +130,8 @@ impl Disk {
 
     /// Opens a directory to flush it.
     fn open_dir(&self, path: &Path) -> io::Result<ReservedFile> {
-        let reserve = self.0.env.reserve();
-        let dir = reserve.open(|| fs::File::open(path))?;
-        Ok(ReservedFile::new(dir, Some(reserve.clone())))
+        let dir = reserve::open(|| fs::File::open(path))?;
+        Ok(ReservedFile::new(dir))
     }
 
     /// Makes the name of the directory durable, and those of the folders that lead to it on the
@@ -240,20 +238,20 @@ impl Dir for Disk {
     }
 
     fn lock(&self, name: &str) -> Result<DiskLock, LockError> {
-        let (path, reserve) = (self.path(name), self.0.env.reserve());
-        let file = reserve.open(|| private::open_or_create(&path, false));
+        let path = self.path(name);
+        let file = reserve::open(|| private::open_or_create(&path, false));
         let file = file.map_err(LockError::Io)?;
         let (lock, name, metadata) = if self.0.env.flusher().is_none() {
             let metadata = file.metadata();
             (DiskLock::exclusive(file)?, name, metadata)
         } else {
             let lock = DiskLock::exclusive(file)?.without_descriptor();
-            reserve.fill();
+            reserve::fill();
             (lock, "", fs::metadata(&self.0.root))
         };
         let id = FileId::of(&metadata.map_err(LockError::Io)?);
         let _ = self.0.locked.set((name.to_owned(), id));
-        self.0.env.reserve().begin();
+        self.0.env.reserve_descriptors();
         Ok(lock)
     }
 

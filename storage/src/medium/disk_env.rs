@@ -1,5 +1,5 @@
 //! The resources that the disks of a process share: the flusher, the thread that prepares segments,
-//! the budget for bulk I/O, and the reserve of descriptors.
+//! the budget for bulk I/O, and a share of the reserve of descriptors.
 //!
 //! Invariants:
 //! - A log fails alone: an error, a panic or a slow disk of one log does not fail the others.
@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use crate::medium::budget::Budget;
-use crate::medium::descriptor::Reserve;
 use crate::medium::flush::FlushService;
+use crate::medium::reserve::Share;
 use crate::medium::worker::Worker;
 
 /// Clones are the same environment.
@@ -19,7 +19,7 @@ pub(crate) struct DiskEnv(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    reserve: Arc<Reserve>,
+    reserve: OnceLock<Share>,
     budget: Arc<Budget>,
     worker: Worker,
     /// The directory of the first log that was opened.
@@ -52,8 +52,9 @@ impl DiskEnv {
         self.0.flusher.as_ref()
     }
 
-    pub(crate) fn reserve(&self) -> &Arc<Reserve> {
-        &self.0.reserve
+    /// Adds this environment's share to the reserve of descriptors, once.
+    pub(crate) fn reserve_descriptors(&self) {
+        self.0.reserve.get_or_init(Share::of_logs);
     }
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {

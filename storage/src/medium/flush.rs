@@ -43,7 +43,7 @@ impl FlushService {
         if backend != FlushBackend::Thread {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             match Uring::start(release) {
-                Ok(uring) => return Ok(FlushService::Uring(Arc::new(uring))),
+                Ok(uring) => return Ok(FlushService::Uring(uring.shared())),
                 // The kernel has no io_uring, or a seccomp filter or sysctl forbids it. Use the
                 // thread.
                 Err(_) if backend == FlushBackend::Auto => {}

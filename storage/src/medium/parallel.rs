@@ -5,7 +5,8 @@ use std::thread;
 
 use crate::lock::Mutex;
 pub use crate::medium::pool::MAX_THREADS;
-use crate::medium::{Dir, job};
+use crate::medium::reserve::{self, Share};
+use crate::medium::{Dir, affinity, job};
 
 /// Calls `run` for each item on at most `threads` threads, one of which is the caller's. Returns
 /// when all calls have ended. With one thread it keeps the order, and does not allocate.
@@ -24,7 +25,9 @@ pub fn try_for_each<T, E: Send>(
     let left = Mutex::new(Ok(items));
     let lock = || left.lock();
     let next = || lock().as_mut().ok()?.next();
-    let work = || {
+    // A further thread leaves its items to the others when the process has run out of descriptors.
+    let work = |share: Option<Share>| {
+        let next = || (share.is_none() || !reserve::is_short()).then(next)?;
         if let Err(error) = job::run(|| std::iter::from_fn(next).try_for_each(&run))
             && let left @ Ok(_) = &mut *lock()
         {
@@ -33,12 +36,13 @@ pub fn try_for_each<T, E: Send>(
     };
     let has_more = || lock().as_ref().is_ok_and(|items| items.len() > 1);
     thread::scope(|scope| {
-        for _ in (1..threads).take_while(|_| has_more()) {
-            // If the system refuses a thread, the others do its share.
+        let further = (1..threads).take_while(|_| has_more());
+        for share in further.map_while(|_| Share::of_thread()) {
+            // If the system refuses a thread, the others take its items.
             let thread = thread::Builder::new().name("ringraft-io".into());
-            let _ = thread.spawn_scoped(scope, work);
+            let _ = thread.spawn_scoped(scope, affinity::unpinned(move || work(Some(share))));
         }
-        work();
+        work(None);
     });
     let left = left.into_inner();
     left.map(drop)

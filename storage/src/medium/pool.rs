@@ -2,8 +2,12 @@
 //! and docs/tuning.md has the sum of their threads. A pool grows with its load, and shrinks when
 //! idle.
 //!
-//! The thread that takes a job starts a spare thread if no other is idle. So a caller starts at
-//! most the first thread, and all threads inherit the caller's priority and cores.
+//! The thread that takes a job starts a spare thread if no other is idle. So a caller usually
+//! starts only the first thread. All threads inherit the caller's priority, but not a core to which
+//! the caller is pinned (`affinity.rs`).
+//!
+//! Each further thread adds a descriptor to the reserve (`reserve.rs`). While the process has run
+//! out of descriptors, no further thread starts, and all idle threads but one end.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -12,7 +16,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use crate::lock::{Condvar, Mutex};
-use crate::medium::job;
+use crate::medium::reserve::{self, Share};
+use crate::medium::{affinity, job};
 
 /// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
 /// disk.
@@ -88,10 +93,11 @@ impl<T: Send + 'static> Pool<T> {
     pub fn add(&self, job: T) {
         let mut state = self.0.state();
         state.jobs.push_back(job);
-        if state.thread_count > 0 {
+        let is_first = state.thread_count == 0;
+        if !state.lacks_spare() {
             drop(state);
             self.0.added.notify_one();
-        } else if self.0.start_thread(state).is_err() {
+        } else if self.0.start_thread(state).is_err() && is_first {
             std::iter::from_fn(|| self.0.state().jobs.pop_front()).for_each(&self.0.run);
         }
     }
@@ -105,22 +111,37 @@ impl<T> Shared<T> {
 
 impl<T: Send + 'static> Shared<T> {
     fn start_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) -> io::Result<()> {
+        let is_further = state.thread_count >= state.min_threads.max(1);
         state.thread_count += 1;
         drop(state);
-        let (own, thread) = (self.clone(), thread::Builder::new().name(self.name.clone()));
-        let started = thread.spawn(move || own.work());
+        let started = self.spawn(is_further);
         let mut state = self.state();
         let handle = started.inspect_err(|_| state.thread_count -= 1)?;
         state.handles.push(handle);
         Ok(())
     }
 
+    fn spawn(self: &Arc<Self>, is_further: bool) -> io::Result<JoinHandle<()>> {
+        let share = is_further.then(|| Share::of_thread().ok_or(rustix::io::Errno::MFILE));
+        let (own, share) = (self.clone(), share.transpose()?);
+        let thread = thread::Builder::new().name(self.name.clone());
+        thread.spawn(affinity::unpinned(move || {
+            own.work();
+            drop(share);
+        }))
+    }
+
     fn work(self: &Arc<Self>) {
         let (mut state, mut has_timed_out) = (self.state(), false);
         loop {
-            if let Some(job) = state.jobs.pop_front() {
+            if reserve::is_short()
+                && state.thread_count > state.min_threads.max(state.busy_count + 1)
+            {
+                self.added.notify_one(); // This thread may have been woken for a job.
+                return state.remove_own_thread();
+            } else if let Some(job) = state.jobs.pop_front() {
                 state.busy_count += 1;
-                if state.busy_count == state.thread_count && state.busy_count < state.max_threads {
+                if state.lacks_spare() {
                     let _ = self.start_thread(state); // Without it, later jobs wait longer.
                 } else {
                     drop(state);
@@ -134,10 +155,7 @@ impl<T: Send + 'static> Shared<T> {
             } else if state.thread_count <= state.min_threads {
                 state = self.added.wait(state);
             } else if has_timed_out && !state.has_one_spare() {
-                state.thread_count -= 1;
-                let own = thread::current().id();
-                state.handles.retain(|handle| handle.thread().id() != own);
-                return;
+                return state.remove_own_thread();
             } else {
                 let (locked, timeout) = self.added.wait_timeout(state, IDLE_TIMEOUT);
                 state = locked;
@@ -148,6 +166,17 @@ impl<T: Send + 'static> Shared<T> {
 }
 
 impl<T> State<T> {
+    /// Whether the next job would find no thread, although the pool may grow.
+    fn lacks_spare(&self) -> bool {
+        self.busy_count == self.thread_count && self.thread_count < self.max_threads
+    }
+
+    fn remove_own_thread(&mut self) {
+        self.thread_count -= 1;
+        let own = thread::current().id();
+        self.handles.retain(|handle| handle.thread().id() != own);
+    }
+
     /// Whether jobs run, and only one thread is left for the next.
     fn has_one_spare(&self) -> bool {
         0 < self.busy_count && self.busy_count + 1 == self.thread_count

@@ -3,6 +3,8 @@
 
 use std::fs::{self, File as SystemFile};
 use std::path::Path;
+use std::sync::{Arc, Barrier, mpsc};
+use std::thread;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -11,6 +13,8 @@ use crate::log::MAX_OPEN;
 use crate::log::handle::Handle;
 use crate::medium::descriptor::is_exhausted;
 use crate::medium::memory::Loss;
+use crate::medium::parallel;
+use crate::medium::pool::{MAX_THREADS, Pool};
 use crate::{Disk, Env, FlushBackend, max_descriptors, min_descriptors};
 
 /// Names of the segments of the log in `dir` that this process has open.
@@ -251,4 +255,79 @@ fn many_logs_need_few_descriptors() {
     assert!(logs.iter().all(|log| log.segments.len() == 2));
     let most = (0..LOGS).map(open_files).max();
     assert!(most <= Some(3), "{most:?}");
+}
+
+#[test]
+fn the_reserve_has_a_descriptor_for_each_thread_of_a_pool() {
+    if in_a_process_with(
+        128,
+        "the_reserve_has_a_descriptor_for_each_thread_of_a_pool",
+    ) {
+        return;
+    }
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::new(temp.path());
+    let _log = open(&disk);
+    // All threads have a job before the descriptors run out, and then a file at the same time.
+    let steps = Arc::new(Barrier::new(MAX_THREADS + 1));
+    let (of_jobs, (report, reports)) = (steps.clone(), mpsc::channel());
+    let pool = Pool::new("jobs".into(), move |()| {
+        of_jobs.wait();
+        of_jobs.wait();
+        let file = disk.open("meta");
+        of_jobs.wait();
+        report.send(file.map(drop)).expect("the test waits");
+    });
+    (0..MAX_THREADS).for_each(|_| pool.add(()));
+    let mut taken = Vec::new();
+    steps.wait();
+    take_all(&mut taken);
+    steps.wait();
+    steps.wait();
+    for outcome in reports.iter().take(MAX_THREADS) {
+        outcome.expect("the thread has brought its descriptor");
+    }
+}
+
+#[test]
+fn without_a_descriptor_no_further_thread_starts() {
+    if in_a_process_with(128, "without_a_descriptor_no_further_thread_starts") {
+        return;
+    }
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let disk = Disk::new(temp.path());
+    let _log = open(&disk);
+    let mut taken = Vec::new();
+    take_all(&mut taken);
+    let flush = move |()| {
+        disk.sync_dir("").expect("the reserve has a descriptor");
+        thread::current().id()
+    };
+    let own = thread::current().id();
+    parallel::for_each(MAX_THREADS, [(); 200].into_iter(), |()| {
+        assert_eq!(flush(()), own);
+    });
+
+    // Each job waits for a message, so a pool that grows has more than one thread.
+    let (report, reports) = mpsc::channel();
+    let pool = Pool::new("jobs".into(), move |end: mpsc::Receiver<()>| {
+        report.send(flush(())).expect("the test waits");
+        let _ = end.recv();
+    });
+    let add = || {
+        let (end, ended) = mpsc::channel();
+        pool.add(ended);
+        end
+    };
+    let ends = Vec::from_iter((0..200).map(|_| add()));
+    let first = reports.recv().expect("the first job runs");
+    drop(ends);
+    assert!(reports.iter().take(199).all(|thread| thread == first));
+
+    // A job that hangs holds up no other job once there are descriptors again.
+    let _hung = add();
+    reports.recv().expect("it hangs");
+    drop(taken);
+    let _next = add();
+    assert_ne!(reports.recv().expect("it runs"), first);
 }

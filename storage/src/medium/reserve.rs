@@ -1,0 +1,194 @@
+//! The reserve: descriptors that the logs may need at any moment, for the next segment, the flush
+//! of a directory, a snapshot, or the list of peers. The process has one reserve, as it has one
+//! limit.
+//!
+//! When the process has no descriptor left (`EMFILE`), a log opens a file in place of a reserved
+//! descriptor. When the log closes the file, the descriptor returns to the reserve, and is never
+//! free for other code. A reserve does not help if the whole system has run out (`ENFILE`).
+//!
+//! The size of the reserve follows the threads that open files. Each environment has a [`Share`],
+//! and so has each further thread of a pool or of a parallel step. A thread that gets no share does
+//! not start, so no log ever waits for a descriptor.
+
+use std::ops::Deref;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
+
+use crate::lock::Mutex;
+
+/// The share of an environment: the descriptors that one log uses at times (`descriptor.rs`).
+pub(crate) const RESERVED: usize = 20;
+
+static RESERVE: Mutex<Reserve> = Mutex::new(Reserve {
+    template: None,
+    spare: Vec::new(),
+    for_logs: 0,
+    for_threads: 0,
+});
+
+/// Descriptors are missing. Otherwise closing a file takes no lock. Written under the lock.
+static IS_SHORT: AtomicBool = AtomicBool::new(false);
+
+struct Reserve {
+    /// An open file. Reserved descriptors are duplicates of it.
+    template: Option<OwnedFd>,
+    spare: Vec<OwnedFd>,
+    /// The sums of the shares.
+    for_logs: usize,
+    for_threads: usize,
+}
+
+impl Reserve {
+    fn size(&self) -> usize {
+        self.for_logs + self.for_threads
+    }
+
+    /// Gives the reserve its size, as far as there are descriptors. Returns whether there are.
+    fn resize(&mut self) -> bool {
+        self.spare.truncate(self.size());
+        if self.size() == 0 {
+            self.template = None;
+        } else if self.template.is_none() {
+            self.template = fs::File::open("/").ok().map(OwnedFd::from);
+        }
+        while self.spare.len() < self.size()
+            && let Some(template) = &self.template
+            && let Ok(copy) = rustix::io::fcntl_dupfd_cloexec(template, 0)
+        {
+            self.spare.push(copy);
+        }
+        let is_full = self.spare.len() == self.size();
+        IS_SHORT.store(!is_full, Ordering::Relaxed);
+        is_full
+    }
+}
+
+/// Enlarges the reserve until the share is dropped.
+#[derive(Debug)]
+pub(crate) struct Share {
+    is_of_thread: bool,
+}
+
+impl Share {
+    /// The share of an environment. Missing descriptors are reserved when some become free.
+    pub(crate) fn of_logs() -> Self {
+        let mut reserve = RESERVE.lock();
+        reserve.for_logs += RESERVED;
+        reserve.resize();
+        Self {
+            is_of_thread: false,
+        }
+    }
+
+    /// One descriptor, for a further thread. `None` if the process has none to spare.
+    pub(crate) fn of_thread() -> Option<Self> {
+        let share = Self { is_of_thread: true };
+        let mut reserve = RESERVE.lock();
+        reserve.for_threads += 1;
+        let is_full = reserve.resize();
+        drop(reserve);
+        is_full.then_some(share)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut reserve = RESERVE.lock();
+        if self.is_of_thread {
+            reserve.for_threads -= 1;
+        } else {
+            reserve.for_logs -= RESERVED;
+        }
+        reserve.resize();
+    }
+}
+
+pub(super) fn is_short() -> bool {
+    IS_SHORT.load(Ordering::Relaxed)
+}
+
+/// The reserved descriptors that would be free without the further threads.
+pub(super) fn kept_for_threads() -> usize {
+    let reserve = RESERVE.lock();
+    reserve.spare.len().saturating_sub(reserve.for_logs)
+}
+
+/// Refills the reserve, after a descriptor that is no [`ReservedFile`] was closed.
+pub(super) fn fill() {
+    if is_short() {
+        RESERVE.lock().resize();
+    }
+}
+
+/// Whether the process has reached its limit of open files.
+pub(super) fn is_own_limit(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error())
+}
+
+/// Opens a file with `open`. While the process has no descriptor left, frees a reserved one, and
+/// tries again.
+pub(super) fn open<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let free_one = || {
+        let mut reserve = RESERVE.lock();
+        IS_SHORT.store(true, Ordering::Relaxed);
+        reserve.spare.pop().is_some()
+    };
+    loop {
+        match open() {
+            // Another thread may take the freed descriptor. Then free the next one.
+            Err(error) if is_own_limit(&error) && free_one() => {}
+            done => return done,
+        }
+    }
+}
+
+/// An open file whose descriptor returns to the reserve when the file is dropped.
+#[derive(Debug)]
+pub(crate) struct ReservedFile(Option<fs::File>);
+
+impl ReservedFile {
+    pub(crate) fn new(file: fs::File) -> Self {
+        Self(Some(file))
+    }
+}
+
+impl Deref for ReservedFile {
+    type Target = fs::File;
+
+    fn deref(&self) -> &fs::File {
+        self.0.as_ref().expect("taken only by drop")
+    }
+}
+
+impl AsFd for ReservedFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        (**self).as_fd()
+    }
+}
+
+impl AsRawFd for ReservedFile {
+    fn as_raw_fd(&self) -> RawFd {
+        (**self).as_raw_fd()
+    }
+}
+
+impl Drop for ReservedFile {
+    fn drop(&mut self) {
+        let Some(file) = self.0.take().filter(|_| is_short()) else {
+            return;
+        };
+        let mut reserve = RESERVE.lock();
+        // `dup3` closes the file without freeing its descriptor in between.
+        #[cfg(target_os = "linux")]
+        if let Some(template) = &reserve.template {
+            let mut descriptor = OwnedFd::from(file);
+            if rustix::io::dup3(template, &mut descriptor, rustix::io::DupFlags::CLOEXEC).is_ok() {
+                reserve.spare.push(descriptor);
+            }
+        }
+        #[cfg(not(target_os = "linux"))]
+        drop(file);
+        reserve.resize();
+    }
+}
