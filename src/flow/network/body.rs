@@ -1,5 +1,5 @@
-//! The body of a frame: the part that is not copied into its head, and the buffers that it is made
-//! of.
+//! The body of a frame, which is the part that is not copied into the head, and the buffers for
+//! bodies.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::util::lazy_queue::Queue;
 /// Maximum buffers for forwarded proposals that are kept for reuse.
 const POOLED: usize = 64;
 
-/// Maximum bytes of those buffers.
+/// Maximum total bytes of the buffers that are kept for reuse.
 pub(crate) const POOLED_BYTES: usize = 16 << 20;
 
 /// The part of a frame that is not copied into its head.
@@ -22,10 +22,10 @@ pub(crate) enum Body {
     Log(MappedRecords),
     /// Records that must not change while the frame waits (`send.rs`).
     CopiedLog(Vec<u8>),
-    /// Forwarded proposals, or the tokens of refused ones.
+    /// Forwarded proposals, or the tokens of refused proposals.
     Pooled(Pooled),
-    /// A chunk of a snapshot, or records for a repair. The transfer stage reuses the buffer once it
-    /// is sent.
+    /// A chunk of a snapshot, or records for a repair. The transfer stage reuses the buffer once
+    /// the frame is sent.
     Transfer(Arc<Vec<u8>>),
 }
 

@@ -1,10 +1,10 @@
-//! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from
-//! them (`receive.rs`, rings 6, 7 and 12). `presence.rs` knows which groups the peers have open,
-//! `multiplexer.rs` shares the connections of a host among its groups, and `link.rs` is what passes
-//! between the two. `outbox.rs` lets the groups take turns on a full link, and `pieces.rs` splits
-//! long frames. `host_heartbeats.rs` notices a host that does not run its groups any more.
-//! `admission/` decides who takes part in the group, and `comparison/` compares state and log with
-//! those of the peers.
+//! The network stage: sends messages to the peers (`send.rs`, rings 4, 5 and 11) and receives their
+//! messages (`receive.rs`, rings 6, 7 and 12). `presence.rs` tracks which groups the peers have
+//! open, `multiplexer.rs` shares the connections of a host among its groups, and `link.rs` is the
+//! interface between a group and the connections. `outbox.rs` lets the groups take turns on a full
+//! link, and `pieces.rs` splits long frames. `host_heartbeats.rs` detects a host that no longer
+//! runs its groups. `admission/` decides which peers take part in the group, and `comparison/`
+//! compares this node's state and log with the peers'.
 
 pub(crate) mod admission;
 pub(crate) mod backlog;
@@ -39,7 +39,7 @@ use crate::wire::level::Level;
 use crate::wire::presence::{Announcement, GroupRefusal, service_number, with_generation};
 use crate::wire::ready::{self, READY};
 
-/// The rings that the stage reads: what it sends.
+/// The rings that the stage reads: outgoing messages.
 pub(crate) struct Inputs {
     pub(crate) rings: RingSet,
     pub(crate) small: Receiver<SendSmall>,
@@ -47,7 +47,7 @@ pub(crate) struct Inputs {
     pub(crate) transfer: Receiver<SendTransfer>,
 }
 
-/// The rings that the stage writes: what it receives.
+/// The rings that the stage writes: incoming messages.
 pub(crate) struct Outputs {
     pub(crate) small: Sender<InSmall>,
     pub(crate) bulk: Sender<InBulk>,
@@ -68,11 +68,11 @@ pub(crate) struct Network {
     shared: Arc<Shared>,
     /// `PublishedMembers::version` as last passed to the link.
     members_version: u64,
-    /// As last passed to the link.
+    /// The identity that was last passed to the link.
     announced: Identity,
 }
 
-/// The facts of an announcement after whose change the peers have to admit this node anew.
+/// The parts of an announcement whose change makes the peers admit this node again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Identity {
     cluster: u64,
@@ -158,8 +158,8 @@ impl Network {
         self.inbound.tell_member_status(link);
     }
 
-    /// Queues the messages that wait in the rings. First the link learns of new members, to which
-    /// some may go.
+    /// Queues the messages that wait in the rings. The link learns of new members first, because
+    /// some messages may be for them.
     pub(crate) fn send(&mut self, link: &mut impl Link) -> usize {
         if self.inbound.is_settling() || self.has_new_members() {
             let was_current = !self.is_announcement_outdated();
@@ -205,7 +205,8 @@ impl Network {
         for order in self.outbound.take_orders() {
             self.inbound.obey(order);
         }
-        // First, so that a node that has changed its cluster announces nothing to the former one.
+        // This comes first, so that a node that has changed its cluster announces nothing to its
+        // former cluster.
         self.tell_member_status(link);
         if self.is_announcement_outdated() {
             self.reannounce(link);
@@ -218,15 +219,15 @@ impl Network {
         self.shared.report.members.version() != self.members_version
     }
 
-    /// Disconnects the group from all peers, and connects it again.
+    /// Disconnects the group from all peers, and announces the group again.
     fn reannounce(&mut self, link: &mut impl Link) {
         self.announced = Identity::of(&self.inbound);
         self.inbound.disconnect_all();
         link.reannounce(self.announcement());
     }
 
-    /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the
-    /// peers were told.
+    /// Whether the directory has joined a group, belongs to a new group, or has been moved, since
+    /// the peers were told.
     fn is_announcement_outdated(&self) -> bool {
         Identity::of(&self.inbound) != self.announced
     }
@@ -241,8 +242,8 @@ impl Network {
         self.inbound.take_refused()
     }
 
-    /// Ends a turn: passes on what has found no room so far, reports peers whose incarnation is on
-    /// disk now, and shrinks buffers. Returns how much was done.
+    /// Ends a turn: passes on the messages that have found no room so far, reports peers whose
+    /// incarnation is on disk now, and shrinks buffers. Returns how much was done.
     pub(crate) fn finish(&mut self) -> Result<usize, Fault> {
         self.inbound.digests.check()?;
         let work = self.inbound.turn()?;
@@ -252,7 +253,7 @@ impl Network {
         Ok(work)
     }
 
-    /// Gives back the memory of rings and buffers that nothing is in.
+    /// Releases the memory of empty rings and buffers.
     pub(crate) fn release_memory(&mut self) {
         self.inbound.release_memory();
         self.outbound.trim();

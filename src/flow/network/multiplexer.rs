@@ -1,8 +1,8 @@
 //! Shares the connections of a host among its groups: passes each received frame to its group, and
 //! tells the peers which groups are open here.
 //!
-//! `presence.rs` has the rules. There is no socket here: `runtime/connections.rs` has them, and the
-//! simulator has its own network.
+//! `presence.rs` has the rules. This module has no sockets: they are in `runtime/connections.rs`,
+//! and the simulator has its own network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) trait OpenGroups {
     /// Runs something on a group's part of the network stage. `None`: the group is not open here,
     /// or has failed.
     fn with<T>(&mut self, group: u32, run: impl FnOnce(&mut Network) -> T) -> Option<T>;
-    /// Gives the group a turn: it has received something.
+    /// Schedules a turn for a group that has received input.
     fn poll_next(&mut self, group: u32);
 }
 
@@ -39,9 +39,9 @@ pub(crate) struct Multiplexer {
     lags: Arc<PublishedLags>,
     /// Member statuses that wait for room in a lane, by peer and group.
     statuses: BTreeMap<u64, BTreeMap<u32, Vec<u8>>>,
-    /// By peer, once its link has been full.
+    /// The outbox of each peer whose link has been full.
     outboxes: BTreeMap<u64, Outbox>,
-    /// By peer, while its frames are slow.
+    /// The assembler of each peer whose frames arrive slowly.
     assemblers: BTreeMap<u64, Assembler>,
     max_frame_bytes: usize,
 }
@@ -83,7 +83,7 @@ impl Multiplexer {
         self.presence.open(announcement);
     }
 
-    /// Ends the presence of a group, and drops its frames that wait.
+    /// Ends the presence of a group, and drops the group's waiting frames.
     fn withdraw(&mut self, group: u32) {
         self.presence.close(group);
         for outbox in self.outboxes.values_mut() {
@@ -123,7 +123,7 @@ impl Multiplexer {
             let is_next = !outbox.has_frames();
             outbox.push(frame)?;
             if is_next {
-                outbox.release(to, lanes); // The lane may have room for its first pieces.
+                outbox.release(to, lanes); // The lane may have room for the first pieces.
             }
             Ok(())
         }
@@ -139,7 +139,7 @@ impl Multiplexer {
         waiting.map(|(to, outbox)| outbox.release(*to, lanes)).sum()
     }
 
-    /// Queues a group's member status for [`Multiplexer::announce`], in place of an earlier one.
+    /// Queues a group's member status for [`Multiplexer::announce`], replacing any queued status.
     pub(crate) fn queue_member_status(&mut self, peer: u64, group: u32, head: &[u8]) {
         if self.passes(peer, group, MEMBER_STATUS) {
             let statuses = self.statuses.entry(peer).or_default();
@@ -147,7 +147,7 @@ impl Multiplexer {
         }
     }
 
-    /// A node was refused because it has dialed this one in place of another.
+    /// A node was refused because it dialed this node in place of another.
     pub(crate) fn misdial(peer: u64, refusal: net::Refusal, groups: &mut impl OpenGroups) {
         for group in groups.ids() {
             note(groups, group, LinkEvent::Misdial { peer, refusal });
@@ -171,8 +171,8 @@ impl Multiplexer {
         }
     }
 
-    /// Handles an event of the connections. A group that takes no input delays no other: it keeps
-    /// what has arrived (`backlog.rs`).
+    /// Handles an event of the connections. A group that takes no input delays no other group: its
+    /// frames wait in its own backlog (`backlog.rs`).
     pub(crate) fn on(&mut self, event: Event<'_>, groups: &mut impl OpenGroups) {
         match event {
             Event::Up { peer, .. } => {
@@ -315,7 +315,7 @@ impl Multiplexer {
     }
 
     fn take_heartbeat(&mut self, peer: u64, head: &[u8]) {
-        // Without a valid one, the peer is silent in the end.
+        // A peer that sends no valid heartbeat eventually counts as silent.
         if let Ok(heartbeat) = host_heartbeat::decode(head) {
             self.heartbeats.received(peer, heartbeat);
             self.lags.set(self.heartbeats.lags(self.lags.is_slow()));
@@ -391,7 +391,7 @@ impl Multiplexer {
         for peer in self.heartbeats.sending(|peer| lanes.received(peer)) {
             let assembler = self.assemblers.entry(peer).or_default();
             assembler.note_slow_frame();
-            // A heartbeat waits behind several pieces, so those count as one frame.
+            // A heartbeat waits behind several pieces, so the pieces count as one frame.
             let frame = lanes
                 .received(peer)
                 .0
@@ -425,8 +425,7 @@ impl Multiplexer {
         true
     }
 
-    /// Tells the groups that wait for a full link, and recalls their frames that have waited too
-    /// long.
+    /// Notifies the groups that wait for a full link, and recalls frames that have waited too long.
     fn review_outboxes(&mut self, now_us: u64, groups: &mut impl OpenGroups) {
         for (&peer, outbox) in &mut self.outboxes {
             for group in outbox.review(now_us) {
@@ -465,8 +464,8 @@ impl Multiplexer {
     }
 }
 
-/// Like [`deliver`], for an event that concerns few of a host's groups: the others get no turn for
-/// it.
+/// Like [`deliver`], for an event that concerns few of a host's groups: only a group that has work
+/// afterwards gets a turn.
 fn note(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
     let has_work = groups.with(group, |network| {
         network.on(event);

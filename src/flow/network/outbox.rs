@@ -23,8 +23,8 @@ use crate::flow::network::pieces::Splitter;
 use crate::raft::Message;
 use crate::wire::{self, Head};
 
-/// The bulk lane gets a frame while the lane has fewer bytes than this: enough for an efficient
-/// write.
+/// The bulk lane gets another frame while it holds fewer bytes than this limit, which is enough for
+/// an efficient write.
 pub(crate) const LANE_BYTES: usize = 256 << 10;
 /// Limit on the waiting proposals and refusals of all groups: one group's default for commands that
 /// wait. Further proposals get `Busy`.
@@ -65,8 +65,8 @@ impl Waiting {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Waiting>,
-    /// The virtual time at which the first frame begins, or the last one has ended. It counts
-    /// bytes.
+    /// The virtual time, in bytes, at which the first frame begins or, in an empty queue, the last
+    /// frame ended.
     start: u64,
     /// A frame has waited here since the last review.
     was_used: bool,
@@ -79,19 +79,19 @@ impl Queue {
     }
 }
 
-/// The groups whose queues have frames, by the virtual times of their first ones. A queue is taken
-/// out while it changes.
+/// The groups whose queues have frames, ordered by the virtual times of each queue's first frame. A
+/// queue is removed while it changes.
 #[derive(Debug, Default)]
 struct Turns {
     by_start: BTreeSet<(u64, u32)>,
     by_finish: BTreeSet<(u64, u32)>,
-    /// When all frames that have left have ended.
+    /// The latest virtual time at which a sent frame ends.
     end: u64,
 }
 
 impl Turns {
-    /// The virtual time of the group that is farthest behind. A group that was idle gets no credit
-    /// for the time before it.
+    /// The virtual time of the group that is farthest behind. A group gets no credit for having
+    /// been idle before this time.
     fn now(&self) -> u64 {
         self.by_start.first().map_or(self.end, |first| first.0)
     }
@@ -155,7 +155,7 @@ impl Outbox {
         queue.start = queue.start.max(self.turns.now());
         queue.was_used = true;
         self.turns.remove(frame.group, queue);
-        // Repetitions must not pile up: a probe replaces the one before it, and a repair gets one
+        // Repetitions must not pile up: a probe replaces the previous probe, and a repair gets one
         // answer.
         let is_same = |old: &Waiting| old.kind == new.kind && old.head.as_ref() == frame.head;
         if new.body.is_none() {
@@ -170,7 +170,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Moves frames to the lane as far as it has room. Returns how many.
+    /// Moves frames to the lane while the lane has room. Returns the number of frames moved.
     pub(super) fn release(&mut self, to: u64, lanes: &mut impl Lanes) -> usize {
         let mut count = 0;
         while lanes.bulk_bytes(to) < LANE_BYTES {
@@ -185,8 +185,8 @@ impl Outbox {
                 self.splitter.begin(group, frame.kind, frame.head, body);
                 continue;
             }
-            // The lane has room for any frame. If the connection has ended, the group hears of
-            // that.
+            // The lane has room for any frame. If the connection has ended, the group is notified
+            // of the disconnect.
             let _ = lanes.push(Outgoing {
                 to,
                 group,
@@ -200,7 +200,7 @@ impl Outbox {
         count
     }
 
-    /// Takes the frame whose turn it is, with its group.
+    /// Takes the next frame to send, with its group.
     fn pop(&mut self) -> Option<(u32, Waiting)> {
         let &(finish, group) = self.turns.by_finish.first()?;
         let queue = self.queues.get_mut(&group).expect("it has a turn");
@@ -225,8 +225,9 @@ impl Outbox {
         }
     }
 
-    /// Frees the queues that were not used since the last review, and are not ahead of the others.
-    /// If the link has been full for all that time, returns the groups that have waited for it.
+    /// Frees the queues that were not used since the last review and are not ahead of the other
+    /// queues. If the link has been full since the last review, returns the groups that have waited
+    /// for the link.
     pub(super) fn review(&mut self, now_us: u64) -> Vec<u32> {
         let (is_congested, virtual_now) = (!self.is_empty(), self.turns.now());
         let was_congested = std::mem::replace(&mut self.is_congested, is_congested);
@@ -245,9 +246,9 @@ impl Outbox {
         waited
     }
 
-    /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have
-    /// waited since before `before_us` to `refuse`, which returns the part of a frame that is to
-    /// stay.
+    /// Drops a group's appends of terms before `term`. Passes the group's forwarded proposals that
+    /// have waited since before `before_us` to `refuse`, which returns the part of the frame to
+    /// keep.
     pub(super) fn recall(
         &mut self,
         group: u32,

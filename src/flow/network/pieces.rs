@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 32 << 10;
 /// A host asks for pieces for this many heartbeats after the last slow frame: a minute by default.
 const ASKING_INTERVALS: u32 = 300;
 
-/// A frame that has left in part.
+/// A partly sent frame.
 struct Rest {
     group: u32,
     kind: u8,
@@ -39,7 +39,7 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
-    /// Whether a frame has left in part, so that the other bulk frames have to wait.
+    /// Whether a frame is partly sent, so that the other bulk frames have to wait.
     pub(super) fn is_busy(&self) -> bool {
         self.rest.is_some()
     }
@@ -59,7 +59,7 @@ impl Splitter {
         });
     }
 
-    /// Moves the next piece to a lane that has room. Returns whether there was one.
+    /// Moves the next piece to a lane that has room. Returns whether there was a piece to move.
     pub(super) fn send_piece(&mut self, to: u64, lanes: &mut impl Lanes) -> bool {
         let Some(rest) = &mut self.rest else {
             return false;
@@ -89,7 +89,7 @@ impl Splitter {
     }
 }
 
-/// Joins the pieces of one peer. It exists while the link from that peer counts as slow.
+/// Joins the pieces of one peer. An assembler exists while the link from the peer counts as slow.
 #[derive(Debug, Default)]
 pub(super) struct Assembler {
     /// The part of the present frame that has arrived.
@@ -101,7 +101,7 @@ pub(super) struct Assembler {
 }
 
 impl Assembler {
-    /// Takes a piece. Returns its head if it was the last one of its frame.
+    /// Adds a piece. Returns the piece's head if the piece completes its frame.
     pub(super) fn add<'a>(
         &mut self,
         head: &'a [u8],

@@ -1,8 +1,8 @@
 //! Presence: tracks which groups are open at both ends of each connection.
 //!
-//! A connection joins two hosts. A group takes part in it while both have the group open and
-//! neither refuses the other's member. Each side announces its groups first on every connection,
-//! and later the ones that it opens and closes.
+//! A connection joins two hosts. A group uses the connection while both hosts have the group open
+//! and neither refuses the other's member. Each side begins every connection by announcing its open
+//! groups, and later announces each group that it opens or closes.
 //!
 //! ```text
 //!  open here ──announced to the peer──┐
@@ -18,9 +18,9 @@
 //! A founder amends its announcement when its tentative history gets another number, or is settled.
 //! The group stays up with the peers that still fit.
 //!
-//! A group that is closed and opened again on the same connection may still receive frames that the
-//! peer sent before it knew, like messages that were delayed. Frames of an earlier connection never
-//! arrive.
+//! A group that is closed and reopened on the same connection may still receive frames that the
+//! peer sent before learning of the close. Such frames are like delayed messages. Frames of an
+//! earlier connection never arrive.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
@@ -36,8 +36,8 @@ use crate::wire::presence::{
     WITHDRAW,
 };
 
-/// Maximum groups of a peer that are remembered. A process cannot have more open: Linux allows it
-/// 65,530 memory maps.
+/// Maximum groups of a peer that are remembered. A process cannot have more groups open: Linux
+/// allows 65,530 memory maps per process.
 const MAX_PEER_GROUPS: usize = 1 << 16;
 
 /// An event for one group.
@@ -94,7 +94,7 @@ impl fmt::Display for PresenceError {
     }
 }
 
-/// The groups that are open here, and those of the connected peers.
+/// The groups that are open here and on each connected peer.
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
     /// This node's id, for log lines.
@@ -153,7 +153,8 @@ impl Presence {
         peer.is_some_and(|peer| !std::mem::replace(&mut peer.was_warned_about, true))
     }
 
-    /// Opens a group. If it is open already, peers that connect later get the new announcement.
+    /// Opens a group. If the group is already open, peers that connect later get the new
+    /// announcement.
     pub(crate) fn open(&mut self, announcement: Announcement) {
         let group = announcement.group;
         match self.open.entry(group) {
@@ -184,7 +185,7 @@ impl Presence {
         }
     }
 
-    /// Closes a group. It gets no further events, not even `Down`.
+    /// Closes a group. The group gets no further events, not even `Down`.
     pub(crate) fn close(&mut self, group: u32) {
         if self.open.remove(&group).is_none() {
             return;
@@ -204,7 +205,7 @@ impl Presence {
         }
     }
 
-    /// A peer is connected. Call [`Presence::send`] before anything else is sent to it.
+    /// A peer is connected. Call [`Presence::send`] before sending anything else to the peer.
     pub(crate) fn connected(&mut self, peer: u64) {
         self.disconnected(peer);
         let untold = self.open.keys().copied().collect();
@@ -226,8 +227,8 @@ impl Presence {
             .extend(up.map(|(group, _)| (group, GroupEvent::Down { peer })));
     }
 
-    /// Handles a frame of one of the kinds in `wire::presence`. Take all events first: then their
-    /// number stays within that of the groups in one frame.
+    /// Handles a frame of one of the kinds in `wire::presence`. Take all events first, so that the
+    /// queued events never outnumber the groups in one frame.
     pub(crate) fn received(
         &mut self,
         peer: u64,
@@ -318,7 +319,7 @@ impl Presence {
         Ok(())
     }
 
-    /// The group refuses the peer's member that it got with the last `Up`. No `Down` follows.
+    /// Refuses the peer's member that the group's last `Up` reported. No `Down` follows.
     pub(crate) fn refuse(&mut self, peer: u64, group: u32, refusal: GroupRefusal) {
         let Some(state) = self.peers.get_mut(&peer) else {
             return;
@@ -332,9 +333,9 @@ impl Presence {
         }
     }
 
-    /// Sends what the peers do not know yet. `send` gets the peer, the kind and the head of a frame
-    /// for the small lane, and returns whether the lane had room; if not, the frame is offered
-    /// again at the next call.
+    /// Sends the pending announcements, withdrawals and refusals. `send` gets the peer, the kind
+    /// and the head of a frame for the small lane, and returns whether the lane had room; if not,
+    /// the frame is offered again at the next call.
     pub(crate) fn send(&mut self, mut send: impl FnMut(u64, u8, &[u8]) -> bool) {
         for (&id, peer) in &mut self.peers {
             peer.send(id, &self.open, &mut self.events, &mut |kind, head| {
@@ -361,8 +362,8 @@ impl Presence {
         group.is_some_and(|group| group.is_up)
     }
 
-    /// Whether the peer's member may be of this group's generation. Only then does its history mean
-    /// anything here.
+    /// Whether the peer's member may be of this group's generation. Only then is the member's
+    /// history meaningful here.
     pub(crate) fn shares_generation(&self, peer: u64, group: u32) -> bool {
         let known = self
             .peers
@@ -401,7 +402,7 @@ impl Presence {
 type Events = VecDeque<(u32, GroupEvent)>;
 
 impl Peer {
-    /// Refuses the peer's member of a group if it does not fit the one that is open here.
+    /// Refuses the peer's member of a group if it does not match the member that is open here.
     fn check(&mut self, id: u64, group: u32, open: &BTreeMap<u32, Opening>, events: &mut Events) {
         let (Some(ours), Some(known)) = (open.get(&group), self.groups.get_mut(&group)) else {
             return;
@@ -427,7 +428,7 @@ impl Peer {
             let untold = self.untold.iter().filter_map(|group| open.get(group));
             let rows: Vec<Opening> = untold.take(MAX_ROWS).copied().collect();
             // The first announcement is sent even if no group is open. A frame that is not full
-            // ends it.
+            // ends the announcement.
             if rows.is_empty() && self.has_been_told {
                 break;
             }
@@ -486,7 +487,7 @@ impl Group {
         events.push_back((group, refused));
     }
 
-    /// Reports `Up` or `Down` if that has changed.
+    /// Reports `Up` or `Down` if the group's state has changed.
     fn update(&mut self, peer: u64, group: u32, events: &mut Events) {
         let theirs = self
             .theirs()

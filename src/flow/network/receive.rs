@@ -43,7 +43,7 @@ pub(super) struct RefusedForward {
     pub(super) to: u64,
     pub(super) term: u64,
     pub(super) tokens: Vec<u8>,
-    /// The size limit that the proposals exceed; 0: there was no room for them.
+    /// The size limit that the proposals exceed; 0 if they were refused for lack of room.
     pub(super) limit: u64,
 }
 
@@ -60,9 +60,9 @@ pub(crate) struct Inbound {
     pub(super) statuses: StatusExchange,
     /// This node is about to wait to join: it takes no further verdict.
     pub(super) outranked: Option<Box<(Reason, Joins)>>,
-    /// As the consensus stage knows `StatusExchange::undecided_until_us`.
+    /// The value of `StatusExchange::undecided_until_us` that the consensus stage was last told.
     pub(super) undecided_until_us: u64,
-    /// Peers that do not know yet that they are refused.
+    /// Refused peers that have not been told yet.
     pub(super) refused: Vec<(u64, GroupRefusal)>,
     pub(super) generation: u16,
     /// Limits the log lines about invalid frames: a broken peer can send any number.
@@ -70,13 +70,13 @@ pub(crate) struct Inbound {
     refused_forwards: Vec<RefusedForward>,
     /// Appends have been lost since the backlog was last empty.
     is_losing: bool,
-    /// The summary of the append that was verified last; swapped with that of a ring slot.
+    /// The summary of the last verified append; swapped with the summary in a ring slot.
     pub(super) records: RecordSummary,
     pub(super) digests: DigestExchange,
     pub(super) term_check: TermCheck,
 }
 
-/// Why this node has to stop as the member that it was.
+/// Why this node has to give up its place in the group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reason {
     pub(super) by: u64,
@@ -85,8 +85,7 @@ pub(super) struct Reason {
     pub(super) cause: ExclusionCause,
 }
 
-/// What an empty node waits to join: a group of this cluster, and of a later generation if one is
-/// named.
+/// The group that an empty node waits to join: its cluster and, optionally, a later generation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joins {
     pub(super) cluster: u64,
@@ -158,8 +157,8 @@ impl Inbound {
         Ok(advanced + self.take_recorded()?)
     }
 
-    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. True when
-    /// that begins.
+    /// Shrinks the buffers of the bulk ring when no large batch has arrived for a while. Returns
+    /// true when the shrinking begins.
     pub(super) fn trim(&mut self) -> bool {
         let clock = &self.shared.clock;
         !self.backlog.is_trimmed() && self.backlog.trim(clock.now_us(), &mut self.records)
@@ -225,8 +224,8 @@ impl Inbound {
                     return;
                 }
                 if self.peers.history.number == 0 {
-                    // Lost, until that is on disk. Digests and the time go to any peer, and
-                    // everything else only to a member.
+                    // The frame is dropped until the joined group is on disk. Digests and the time
+                    // go to any peer, but all other frames go only to a member.
                     if !matches!(
                         kind,
                         wire::digest::DIGEST | wire::digest::OUTPUTS | wire::time::TIME
@@ -263,10 +262,11 @@ impl Inbound {
                 ..
             }) => {
                 if self.peers.history.is_tentative && !self.shares_first_entry(peer, log) {
-                    return; // The leader's probe finds that out.
+                    return; // The leader's probe detects the dropped append.
                 }
                 self.term_check.on_append(peer, &append, log);
-                // A probe takes no room from entries that wait: its sender repeats it.
+                // A probe must not take room from waiting entries: the leader repeats a dropped
+                // probe.
                 if append.last > append.prev_index || self.backlog.has_free_slots(1) {
                     self.append(peer, append, body);
                 }
@@ -275,8 +275,8 @@ impl Inbound {
                 message: message @ Message::Paused { .. },
                 ..
             }) => {
-                // Behind the proposals that were forwarded before. When it is lost, this node asks
-                // again.
+                // The bulk ring keeps the message behind the proposals that were forwarded earlier.
+                // If the message is lost, this node asks again.
                 if self.backlog.has_room(0) {
                     let paused = InBulkMessage::Paused(message);
                     self.backlog.bulk(peer, paused, &[], &mut self.records);
@@ -291,7 +291,7 @@ impl Inbound {
                 let refused = InBulkMessage::Refused { limit };
                 self.backlog.bulk(peer, refused, body, &mut self.records);
             }
-            // Their callers get no answer before the next term, or until their time is up.
+            // The callers of these proposals get no answer until the next term or their timeout.
             Ok(wire::Frame::Refused { .. }) => {}
             Ok(wire::Frame::Transfer(message)) => {
                 // A lost message is repeated.
@@ -337,15 +337,16 @@ impl Inbound {
         if !theirs.is_tentative {
             return true;
         }
-        // A node that has joined keeps its number, so that binds it as commands do.
+        // A node that has joined keeps its history's number, so joining binds the node as commands
+        // do.
         let joined = Some(self.peers.history.number).filter(|_| self.own.has_joined);
         let is_bound = self.shared.life_cycle.flags().has_commands || joined.is_some();
         let drawn = joined.or_else(|| drawn_number(&self.shared.report.members.get()));
         History::may_follow(is_bound, drawn, theirs)
     }
 
-    /// Whether it is known that entry 1 of this log is the leader's, or is of another term and so
-    /// gets replaced.
+    /// Whether entry 1 of this log is known to match the leader's, or to have another term and so
+    /// be replaced.
     #[cold]
     fn shares_first_entry(&mut self, leader: u64, log: &Reader) -> bool {
         let is_empty = self.shared.watermarks.last.get() == 0;
@@ -392,8 +393,8 @@ impl Inbound {
         }
     }
 
-    /// Counts forwarded commands for a leader that paces, before their slot wakes it. A frame that
-    /// has to wait for a slot wakes nobody, so it leaves the intake alone.
+    /// Counts forwarded commands for a pacing leader, before their slot wakes the leader. A frame
+    /// that has to wait for a slot wakes no stage, and so does not change the intake.
     fn count_arrival(&mut self, body: &[u8]) {
         let (intake, clock) = (&self.shared.intake, &self.shared.clock);
         if intake.is_open() || !self.backlog.has_free_slots(1) {
@@ -418,7 +419,7 @@ impl Inbound {
         });
     }
 
-    /// Whether the message can be passed on; otherwise it is lost.
+    /// Whether the backlog has room for the message, which is dropped otherwise.
     fn has_room(&mut self, peer: u64, body: &[u8]) -> bool {
         let has_room = self.backlog.has_room(body.len());
         if !has_room && !std::mem::replace(&mut self.is_losing, true) {
@@ -455,8 +456,8 @@ fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
 }
 
 /// Checks that the body contains the entries that the message names, complete and undamaged. The
-/// first record may be a run that begins earlier. Fills in their terms, and their log time and
-/// members in `records`.
+/// first record may be a run that begins earlier. Fills in the entries' terms in `append`, and
+/// their log time and memberships in `records`.
 fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Result<(), String> {
     let mut index = append.prev_index;
     let mut term = append.prev_term;
@@ -502,8 +503,8 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
     }
 }
 
-// The rare cases of `verify`. They take values, so that its loop can keep its variables in
-// registers.
+// The rare cases of `verify`. These functions take values, so that the loop in `verify` can keep
+// its variables in registers.
 
 #[cold]
 fn undecodable(index: u64, error: record::RecordError) -> String {

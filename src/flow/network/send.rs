@@ -6,7 +6,7 @@
 //!
 //! A frame can wait beyond the end of its term, and a later leader can overwrite its records
 //! meanwhile. The receiver rejects torn records by their checksums, and foreign records by index
-//! and term. The few frames for which that is not enough get a copy ([`needs_copy`]).
+//! and term. The few frames for which these checks are not enough get a copy ([`needs_copy`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -73,8 +73,8 @@ impl Outbound {
                 newest.refresh(ack_metadata);
                 head.attach(ack_metadata);
             }
-            // An error loses the message, as any may be lost. Down: the core learns of it from the
-            // connection. Full: the peer does not even take small messages.
+            // An error drops the message, which Raft tolerates. `Down`: the connection reports the
+            // disconnect to the core. `Full`: the peer does not even take small messages.
             let _ = link.send(Outgoing {
                 to: slot.to,
                 group,
@@ -109,7 +109,7 @@ impl Outbound {
                     AppendState::Outdated => {}
                 },
                 BulkMessage::Time(message) if shared.levels.of(slot.to) >= message.level() => {
-                    // When it is lost, the question is repeated.
+                    // If the message is lost, the question is repeated.
                     let _ = link.send(Outgoing {
                         to: slot.to,
                         group,
@@ -122,7 +122,7 @@ impl Outbound {
                 BulkMessage::Delays(delays)
                     if shared.levels.of(slot.to) >= wire::level::Level::FITNESS =>
                 {
-                    // When it is lost, the next report replaces it.
+                    // A lost report is replaced by the next report.
                     let _ = link.send(Outgoing {
                         to: slot.to,
                         group,
@@ -151,7 +151,7 @@ impl Outbound {
                 BulkMessage::Paused(message) => {
                     let mut head = wire::Head::default();
                     let kind = wire::encode(&message, &mut head);
-                    // When it is lost, the leader asks again.
+                    // If the message is lost, the leader asks again.
                     let _ = link.send(Outgoing {
                         to: slot.to,
                         group,
@@ -172,7 +172,7 @@ impl Outbound {
         rings.visit(bit::SEND_BULK, bulk, |ring| ring.drain_while(TURN, send))
     }
 
-    /// Sends the embedder's messages. The embedder repeats one that is lost.
+    /// Sends the embedder's messages. The embedder repeats lost messages.
     #[cold]
     pub(super) fn member_messages(&self, link: &mut impl Link) -> usize {
         let messages = std::iter::from_fn(|| self.shared.messages.next_outgoing());
@@ -202,9 +202,9 @@ impl Outbound {
         send_refusal(link, (refused.to, self.group), head, tokens);
     }
 
-    /// Answers forwarded proposals with `Busy`: they have waited too long for the link. Returns the
-    /// messages among them, if there are any. These carry the liveness of clients, which overload
-    /// must not stop.
+    /// Answers `Busy` to forwarded proposals that have waited too long for the link. Returns the
+    /// messages in the frame, if any: messages carry the liveness of clients, and overload must not
+    /// stop them.
     pub(super) fn recall(&self, forwarded: &[u8]) -> Option<Body> {
         refuse(&self.shared, forwarded, SendError::Full);
         let mut kept = Vec::new();
@@ -268,7 +268,7 @@ impl Outbound {
         is_ready
     }
 
-    /// Frees the buffers that forwarded proposals had.
+    /// Frees the pooled buffers for forwarded proposals.
     pub(super) fn trim(&self) {
         self.pool.trim();
     }
@@ -276,7 +276,7 @@ impl Outbound {
 
 enum AppendState {
     Ready(Append),
-    /// The append stage has not written all of its entries yet.
+    /// The append stage has not written all of the append's entries yet.
     Unwritten,
     /// The append is of an earlier term: the log may no longer contain its entries.
     Outdated,
@@ -295,8 +295,7 @@ fn state_of(message: &Message, reader: &Reader, shared: &Shared) -> AppendState 
     }
 }
 
-/// Sends an append; as several ones if its entries lie in more than one segment, or are too many
-/// for a frame.
+/// Sends an append, split into several if the entries span more than one segment or exceed a frame.
 fn send_append(
     link: &mut impl Link,
     reader: &Reader,
@@ -332,8 +331,8 @@ fn send_append(
         if needs_copy(&append) {
             body = Body::CopiedLog(body.to_vec());
         }
-        // A later term is published before its truncation. So all that was read above is of this
-        // leader's log if the term is still the same afterwards.
+        // A later term is published before its truncation. So if the term is still the same here,
+        // everything read above came from this leader's log.
         fence(Ordering::Acquire);
         if current_term() != append.term {
             return;
@@ -344,12 +343,13 @@ fn send_append(
     }
 }
 
-/// Whether the receiver could accept the records of a later leader in place of these.
+/// Whether the receiver could accept a later leader's records in place of this append's records.
 ///
 /// 1. The leader of term 5 queues entry 10 after entry 9, both of term 3.
-/// 2. The leader of term 6 replaces both by its own, which are of term 4.
-/// 3. A follower that is still in term 5 appends the new entry 10 to the old entry 9. Its log now
-///    seems to match that of term 6, so it applies the wrong entry 9.
+/// 2. The leader of term 6 replaces both with its own entries, which are of term 4.
+/// 3. A follower that is still in term 5 appends the new entry 10 to the old entry 9. The
+///    follower's log now seems to match the log of term 6, so the follower applies the wrong entry
+///    9.
 ///
 /// Committed entries are not replaced. After an entry of the append's own term the receiver accepts
 /// only that term, in which an index has one entry. So only the first appends of a term remain.
@@ -365,8 +365,8 @@ fn send_refusal(
     tokens: Pooled,
 ) {
     let head = wire::forward(term, limit);
-    // When it is lost, the proposals are answered once the first entry of the next term is applied,
-    // or time out.
+    // If the refusal is lost, the proposals are answered once the first entry of the next term is
+    // applied, or time out.
     let _ = link.send(Outgoing {
         to,
         group,

@@ -1,6 +1,6 @@
-//! Admission: decides which peers this node hears (`peers.rs`), tells them its member status
-//! (`statuses.rs`), and finds out whether it may take part itself (`verdicts.rs`). This file passes
-//! on what the connections and the log report.
+//! Admission: decides which peers this node hears (`peers.rs`), sends this node's member status to
+//! the peers (`statuses.rs`), and judges whether this node may take part in the group
+//! (`verdicts.rs`). This file dispatches the events of the connections and the log.
 
 pub(super) mod peers;
 pub(super) mod statuses;
@@ -26,8 +26,8 @@ use crate::wire::level::Level;
 use crate::wire::member_status::MemberStatus;
 use crate::wire::presence::{GroupRefusal, later_generation};
 
-/// A refusal for the cluster is a warning when it has come so often. A new node without a cluster
-/// name is refused at first.
+/// A refusal for the wrong cluster is logged as a warning after this many repetitions. A new node
+/// without a cluster name is refused at first.
 const ROUTINE_REFUSALS: u8 = 4;
 
 /// The peers.
@@ -74,8 +74,8 @@ impl Inbound {
         if said.is_some_and(|said| said.incarnation != incarnation) {
             self.set_member_status(peer, None);
         }
-        // Otherwise this node is about to announce another group, and would remember a peer of the
-        // former one.
+        // Otherwise this node is about to announce another group, and would remember a peer of its
+        // former group.
         if !self.peers.is_giving_up() {
             self.admit(peer, directory);
         }
@@ -140,7 +140,7 @@ impl Inbound {
         }
     }
 
-    /// A peer has gone. If it was refused, no `Down` says so.
+    /// A peer has gone. No `Down` reports the departure of a refused peer.
     fn end_refusal(&mut self, peer: u64) {
         self.shared.report.refusals.clear_connection(peer);
         if !self.peers.is_up(peer) {
@@ -158,14 +158,16 @@ impl Inbound {
         self.judge_again();
     }
 
-    /// A node without entries has no history that another one could meet.
+    /// Reports a misdial, unless this node has no entries and so no history that another history
+    /// could meet.
     pub(super) fn on_misdial(&self, id: u64, refusal: Refusal) {
         if self.has_entries() {
             self.report_non_peer(id, refusal);
         }
     }
 
-    /// Shows that a process which is no peer keeps dialing. The connections have logged it.
+    /// Shows in the status that a process which is not a peer keeps dialing. The connections have
+    /// already logged the refusal.
     pub(super) fn report_non_peer(&self, id: u64, refusal: Refusal) {
         let status = refusal_status(id, false, refusal.to_string());
         let now_us = self.shared.clock.now_us();
@@ -174,8 +176,8 @@ impl Inbound {
         refusals.note(now_us, status, Lifetime::NonPeer { until_us }, None);
     }
 
-    /// One side refuses the other. That is a warning once, when it has been repeated `warn_after`
-    /// times.
+    /// Records that one side refuses the other. Logs one warning when the refusal has been repeated
+    /// `warn_after` times.
     fn report_refusal(
         &self,
         peer: u64,
@@ -199,7 +201,8 @@ impl Inbound {
         }
     }
 
-    /// Ends the refusals of nodes that have left: no connection of theirs would.
+    /// Clears the refusals of nodes that have left, since no connection of those nodes will clear
+    /// them.
     fn clear_former_refusals(&self) {
         let has_left = |peer| !self.statuses.is_known(peer);
         self.shared.report.refusals.clear_former(has_left);
@@ -226,7 +229,7 @@ impl Inbound {
             let refusal = GroupRefusal::Incarnation { ours, theirs };
             return self.refused.push((peer, refusal));
         }
-        self.shared.report.refusals.clear(peer); // Of its last connection.
+        self.shared.report.refusals.clear(peer); // From the peer's last connection.
         if self.peers.is_up(peer) {
             self.report_kept_number(peer);
             self.report_up(peer);
@@ -296,7 +299,7 @@ impl Inbound {
     pub(super) fn on_note(&mut self, from: (u64, u64, bool), note: &[u8]) {
         let (ours, theirs) = (self.shared.cluster(), from.1);
         if ours == theirs {
-            return; // It is from before this node changed its cluster.
+            return; // The note predates this node's change of cluster.
         }
         let status = MemberStatus::decode(note).ok();
         if self.has_entries() && status.as_ref().is_none_or(|it| it.has_history) {

@@ -1,6 +1,6 @@
 //! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log
-//! names the directories of the voters. Until the log has these names, and for other nodes, the
-//! directory counts with which the peer has connected first.
+//! names the directories of the voters. Until the log has these names, and for other nodes, a peer
+//! is identified by the directory with which it first connected.
 //!
 //! ```text
 //!            ┌─ admitted, and met before ───────▶ up
@@ -10,10 +10,10 @@
 //!            └─ refused
 //! ```
 //!
-//! Invariant: nothing that a peer says counts before a restart of this node would remember who said
-//! it. Otherwise a peer that loses its directory could promise the opposite, and this node would
-//! not notice. The simulator's check "peers are stored before they count" covers that. The transfer
-//! stage writes the files (`handoff/peer_files.rs`).
+//! Invariant: a peer's messages count only once this node would remember the peer's directory after
+//! a restart. Otherwise a peer that loses its directory could contradict its promises, and this
+//! node would not notice. The simulator's check "peers are stored before they count" covers this
+//! invariant. The transfer stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room
-/// for a few more than these.
+/// for a few more peers than this limit.
 const MAX_PEERS: usize = 128;
 /// Maximum peers that are remembered although they are neither members nor connected. This node's
-/// log may lack the entry that adds one of them, or lose the one that removes it.
+/// log may lack the entry that adds such a peer, or lose the entry that removes it.
 const MAX_FORMER_PEERS: usize = 32;
 
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ struct Peer {
     id: u64,
     /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
     incarnation: u64,
-    /// That incarnation is not on disk yet.
+    /// `incarnation` is not on disk yet.
     is_recording: bool,
     /// The directory with which the peer has connected last.
     directory: Directory,
@@ -74,7 +74,7 @@ pub(crate) struct Peers {
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
     pub(crate) history: History,
-    /// Another one that is not on disk yet.
+    /// A change of this directory's group that is not on disk yet.
     new_group: Option<NewGroup>,
     request: Arc<UpdateRequest>,
     /// An update has been requested and not answered.
@@ -145,8 +145,8 @@ impl Peers {
         life_cycle::admit(&known, &peer.directory)
     }
 
-    /// A peer has connected. `members`: those in force. `None`: the peer is not heard, because
-    /// there are too many others.
+    /// A peer has connected. `members`: the current membership. Returns `None` if the peer is not
+    /// heard because too many peers are remembered.
     pub(crate) fn connected(
         &mut self,
         id: u64,
@@ -168,8 +168,8 @@ impl Peers {
         let admission = self.decide(&self.peers[at], members);
         let peer = &mut self.peers[at];
         peer.admission = Some(admission);
-        // Any empty voter is admitted. Remembering it would keep out the restored directory,
-        // should that return.
+        // Any empty voter is admitted. Remembering the empty directory would keep out the restored
+        // directory, if the latter returns.
         let is_empty_voter = seat_of(members, id) == Seat::Founder && directory.has_joined;
         let is_new = peer.incarnation != directory.incarnation && !is_empty_voter;
         if admission == Admission::Admitted && is_new {
@@ -179,7 +179,7 @@ impl Peers {
         Some(admission)
     }
 
-    /// Makes room for a new peer. The file follows when that peer is recorded.
+    /// Makes room for a new peer. The file is updated when the new peer is recorded.
     fn forget_former_peers(&mut self, members: &Membership) {
         let is_former = |peer: &Peer| peer.admission.is_none() && members.member(peer.id).is_none();
         let count = self.peers.iter().filter(|peer| is_former(peer)).count();
@@ -198,7 +198,7 @@ impl Peers {
         self.find(id).is_some()
     }
 
-    /// Replaces a tentative history. Returns whether that is a change.
+    /// Replaces a tentative history. Returns whether the history has changed.
     pub(crate) fn follow(&mut self, history: History) -> bool {
         self.history.is_tentative && std::mem::replace(&mut self.history, history) != history
     }
@@ -208,7 +208,7 @@ impl Peers {
         (self.history.number, self.history.is_tentative) = (number, false);
     }
 
-    /// As the peer has announced it last.
+    /// The directory that the peer last announced.
     pub(crate) fn directory(&self, id: u64) -> Directory {
         self.find(id).map(|it| it.directory).unwrap_or_default()
     }
@@ -219,7 +219,7 @@ impl Peers {
         }
     }
 
-    /// This directory joins the group of a peer, unless it is about to join one already.
+    /// Makes this directory join a peer's group, unless a change of group is already pending.
     pub(crate) fn join(&mut self, id: u64) {
         let theirs = self.directory(id).history;
         if theirs.number != 0 && !theirs.is_tentative && self.new_group.is_none() {
@@ -238,12 +238,13 @@ impl Peers {
         self.update();
     }
 
-    /// Whether this node has given up founding, and that is not on disk yet.
+    /// Whether this node has given up founding, and the decision is not on disk yet.
     pub(crate) fn is_giving_up(&self) -> bool {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
-    /// Whether a connected peer is up that these members exclude, or vice versa.
+    /// Whether `members` contradict the admission of a connected peer: an admitted peer would be
+    /// excluded, or vice versa.
     pub(crate) fn contradict(&self, members: &Membership) -> bool {
         self.peers.iter().any(|peer| match peer.admission {
             None => false,
@@ -261,7 +262,7 @@ impl Peers {
         admitted.map(|peer| peer.id).collect()
     }
 
-    /// Takes all peers as disconnected. Returns those that were up.
+    /// Marks all peers as disconnected. Returns the peers that were up.
     pub(crate) fn disconnect_all(&mut self) -> Vec<u64> {
         let was_up = |peer: &mut Peer| peer.disconnect().then_some(peer.id);
         self.peers.iter_mut().filter_map(was_up).collect()
@@ -278,7 +279,7 @@ impl Peers {
         self.find(id).is_some_and(Peer::is_up)
     }
 
-    /// Whether the peer is heard although what it promises does not count.
+    /// Whether the peer is heard although its promises do not count.
     pub(crate) fn is_only_heard(&self, id: u64) -> bool {
         self.is_elsewhere(id) || self.admission(id) == Some(Admission::Heard)
     }
@@ -291,8 +292,8 @@ impl Peers {
         self.find(id)?.admission
     }
 
-    /// Whether the peer runs at the address that these members have for it. A new directory does
-    /// too, unless the list has another.
+    /// Whether the peer runs at its address in `members`. A new directory at that address qualifies
+    /// too, unless this node's list has another address for the peer.
     pub(crate) fn is_in_place(&self, id: u64, members: &Membership) -> bool {
         let may_be = match self.admission(id) {
             Some(Admission::Refused { .. }) => self.listed(id).is_none(),
@@ -308,7 +309,7 @@ impl Peers {
         self.update();
     }
 
-    /// Requests that everything new is recorded, unless an earlier update is still being written.
+    /// Requests a write of all unrecorded changes, unless an earlier update is still being written.
     fn update(&mut self) {
         let new = self.peers.iter().filter(|peer| peer.is_recording);
         let update = Update {

@@ -2,8 +2,8 @@
 //!
 //! A member status goes to every peer that is refused, in either direction. A peer that is up gets
 //! the status only if the status asks for something, if the peer has joined the group, or if the
-//! peer is at another address. So a host with many groups sends the other founders none when it
-//! connects.
+//! peer is at another address. So a host with many groups sends no statuses to the other founders
+//! when it connects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,11 @@ use crate::flow::writers::NetworkWriter;
 use crate::life_cycle::Place;
 use crate::wire::member_status::{MemberStatus, address_number};
 
-/// The shortest time for which a refused dial is shown. By default it is repeated every second.
+/// The shortest time for which a refused dial is shown. By default, a refused dial is repeated
+/// every second.
 const MIN_REDIAL_MS: u32 = 5000;
 
-/// A peer whose host is connected, or has refused this one.
+/// A peer whose host is connected, or has refused this host.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
     pub(super) state: ContactState,
@@ -33,7 +34,7 @@ pub(super) struct Contact {
     /// The peer has joined the group, or has been at another address than its seat.
     pub(super) listens: bool,
     is_untold: bool,
-    /// A peer that only refuses dials has gone by this time, unless it refuses another one.
+    /// When a peer that only refuses dials counts as gone, unless it refuses another dial first.
     until_us: u64,
 }
 
@@ -52,7 +53,7 @@ pub(super) enum ContactState {
 
 pub(crate) struct StatusExchange {
     shared: Arc<Shared>,
-    /// The parts that do not follow from the log.
+    /// The parts of this node's member status that do not follow from the log.
     pub(super) own: MemberStatus,
     /// The histories from which this directory's members were reset, the parent first.
     pub(super) ancestors: Box<[u64]>,
@@ -65,7 +66,7 @@ pub(crate) struct StatusExchange {
     pub(super) has_own_host: bool,
     pub(crate) dialed: Dialed,
     pub(super) contacts: Vec<(u64, Contact)>,
-    /// As of the last time that the peers were told. `None`: something else has changed since.
+    /// The flags when the peers were last told. `None`: something else has changed since.
     pub(super) told: Option<PackedFlags>,
     has_untold: bool,
     pub(super) is_excluded: bool,
@@ -162,8 +163,8 @@ impl StatusExchange {
         self.contacts.iter().find(|it| it.0 == id).map(|it| &it.1)
     }
 
-    /// Notes what is known of a peer. A host bounds the peers that are connected, and the caller
-    /// those that it only dials.
+    /// Records the state of a peer. The host limits the number of connected peers, and the caller
+    /// limits the peers that are only dialed.
     pub(super) fn meet(&mut self, id: u64, state: ContactState) -> &mut Contact {
         let at = self.contacts.iter().position(|it| it.0 == id);
         let at = at.unwrap_or_else(|| {
@@ -195,8 +196,8 @@ impl StatusExchange {
         self.dialed.nodes().member(id).is_some()
     }
 
-    /// Until when a listed node answers without showing whether it has history, or 0. It may have
-    /// the group's.
+    /// The time until which a listed node answers without showing whether it has history, or 0.
+    /// Such a node may have the group's history.
     pub(super) fn undecided_until_us(&self) -> u64 {
         // The release 531ac4f refuses another group without a member status.
         let is_silent = |id| self.shared.life_cycle.member_status(id).is_none();
@@ -217,7 +218,7 @@ impl StatusExchange {
         self.has_untold || self.told != Some(self.shared.life_cycle.packed_flags())
     }
 
-    /// Tells the peers what they do not know yet.
+    /// Sends the member status to the peers that lack the current version.
     pub(super) fn tell(&mut self, link: &mut impl Link, has_joined: bool, peers: &Peers) {
         let packed = self.shared.life_cycle.packed_flags();
         let now = shown(packed.unpack());

@@ -1,7 +1,8 @@
-//! Finds out what each meeting means for this node (`life_cycle::judge`), and carries that out.
+//! Judges what each meeting with a peer means for this node (`life_cycle::judge`), and carries out
+//! the verdict.
 //!
-//! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is
-//! empty, and stays so:
+//! A node that a peer outranks stops at once. Only the consensus stage knows whether the node's log
+//! is empty and will stay empty:
 //!
 //! ```text
 //!  network                          consensus                    transfer
@@ -32,10 +33,10 @@ impl Inbound {
     pub(super) fn judge_refusal(&mut self, by: u64, expects: u64) {
         let contact = self.statuses.meet(by, ContactState::Refused);
         contact.expects = Some(expects);
-        // Otherwise its member status follows.
+        // Otherwise the peer's member status follows.
         let is_due = contact.is_earlier_version || !self.has_entries();
         if is_due && self.shared.life_cycle.member_status(by).is_none() {
-            // Taken for a node of this group, at the address that this node has for it.
+            // Assume that the peer is a node of this group, at the address that this node dials.
             let (dialed_nodes, mut theirs) =
                 (self.statuses.dialed.dialed_nodes(), MemberStatus::default());
             let node = dialed_nodes.iter().find(|node| u64::from(node.id) == by);
@@ -44,8 +45,8 @@ impl Inbound {
         }
     }
 
-    /// A peer has a later generation of the group. A node that has lost its directory has lost the
-    /// record of that too.
+    /// A peer has a later generation of the group. A node that has lost its directory has also lost
+    /// the record of the generation.
     pub(super) fn judge_generation(&mut self, by: u64, later: u16) {
         if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
             let (known, cause) = (0, ExclusionCause::NoCommands);
@@ -58,8 +59,8 @@ impl Inbound {
         }
     }
 
-    /// This node has changed, or a peer has gone that may have kept a node without entries in its
-    /// group.
+    /// Judges all known member statuses again: this node has changed, or a peer has gone that may
+    /// have kept an empty node in its group.
     pub(super) fn judge_again(&mut self) {
         for (other, theirs) in self.shared.life_cycle.statuses() {
             self.judge((other, self.shared.cluster(), false), &theirs);
@@ -70,15 +71,15 @@ impl Inbound {
         self.shared.watermarks.last.get() > 0
     }
 
-    /// A peer has shown its member status. `from`: its id and its cluster, and whether this node is
-    /// known to have dialed it.
+    /// Judges a peer's member status. `from`: the peer's id and cluster, and whether this node is
+    /// known to have dialed the peer.
     pub(super) fn judge(&mut self, from: (u64, u64, bool), theirs: &MemberStatus) {
         let ((id, cluster, was_dialed), own) = (from, self.own);
         let members = self.shared.report.members.get();
         let ours = self.statuses.current(own.has_joined, &self.peers);
         let is_same_cluster = cluster == self.shared.cluster();
-        // The log tells all others whether a node that has joined votes, and they refuse it until
-        // it is added again.
+        // The log tells the other nodes whether a joined node votes, and they refuse such a node
+        // until it is added again.
         let expects = self.statuses.contact(id).and_then(|it| it.expects);
         let expects = expects.filter(|_| is_same_cluster && !own.has_joined);
         let ancestry = match Ancestry::of(&ours.lineage(), &theirs.lineage()) {
@@ -104,8 +105,8 @@ impl Inbound {
             replaces: ours.replaces,
         };
         meeting.own.has_entries = self.has_entries();
-        // One address may be written in two ways. Then only this node's own dial, by the log, shows
-        // that it is the same.
+        // One address may be written in two ways. Then only this node's own dial of the address in
+        // the log shows that both are the same.
         if let [node] = Vec::from_iter(ours.dialed_with_id(id))[..]
             && was_dialed
             && node.relation > Relation::Listed
@@ -125,8 +126,8 @@ impl Inbound {
                 (Cause::Replaced, Some(cluster))
             }
             Some(Verdict::Wait) => {
-                // In a cluster that has this node's id on another machine, it would displace that
-                // machine's connections.
+                // If the cluster has this node's id on another machine, this node would displace
+                // that machine's connections.
                 let is_welcome =
                     meeting.other.relation != Relation::Elsewhere || ours.replaces_anywhere;
                 let turns = is_welcome && !ours.is_named && !is_same_cluster;
@@ -156,8 +157,9 @@ impl Inbound {
         self.yield_to(Reason { by, known, cause }, joins);
     }
 
-    /// Whether a node that waits already `turns` to another cluster, or leaves the group that has
-    /// begun to add it: only while it is connected to no member of its present one.
+    /// Whether a node that is already waiting may turn to another cluster (`turns`), or leave the
+    /// group that has begun to add it. Both require that no member of the node's present group is
+    /// connected.
     fn may_leave(&self, turns: bool) -> bool {
         let may_be_member = |(id, contact): &(u64, Contact)| {
             let theirs = self.shared.life_cycle.member_status(*id);
@@ -168,7 +170,7 @@ impl Inbound {
         !is_bound && (turns || self.peers.history.number != 0)
     }
 
-    /// The entry at this index is another one than the leader's, although both have the same term.
+    /// The entry at `index` differs from the leader's entry, although both have the same term.
     pub(crate) fn diverge(&mut self, by: u64, index: u64) {
         // A tentative node has no commands, and its entries are of another founding.
         let (known, cause) = if self.peers.history.is_tentative {
@@ -179,8 +181,8 @@ impl Inbound {
         self.yield_to(Reason { by, known, cause }, None);
     }
 
-    /// The core takes part in nothing from now on, see `raft/exclusion.rs`. Unless the node `joins`
-    /// a group, it is excluded.
+    /// Stops the core from taking part in the group (`raft/exclusion.rs`). The node is excluded
+    /// unless it `joins` a group.
     fn yield_to(&mut self, reason: Reason, joins: Option<Joins>) {
         if self.outranked.is_some() || self.statuses.is_excluded {
             return;
@@ -210,7 +212,7 @@ impl Inbound {
         }
     }
 
-    /// Carries out what the consensus stage has decided.
+    /// Carries out a decision of the consensus stage.
     pub(crate) fn obey(&mut self, order: Order) {
         match order {
             Order::Reset { founding } => self.reset(founding),
@@ -241,7 +243,8 @@ impl Inbound {
             return self.exclude(reason);
         }
         if reason.cause == ExclusionCause::NoCommands && applied > 0 {
-            // The state was taken on trust for the group of the list, and this is another one.
+            // The state was taken on trust for the group of the list, but the node would join
+            // another group.
             return self.shared.fail(Fault::ForeignState { applied });
         }
         let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
@@ -257,8 +260,8 @@ impl Inbound {
     }
 }
 
-/// Whether only a connection is left of a meeting: a host keeps it after the wrong address is
-/// corrected. Histories with a common past stay rivals.
+/// Whether only the connection is left of a meeting: a host keeps the connection after a wrong
+/// address is corrected. Histories with a common past stay rivals.
 fn is_over(meeting: &Meeting) -> bool {
     let ignores_other = |side: Side| side.has_entries && side.relation == Relation::Unknown;
     meeting.ancestry == Ancestry::None && ignores_other(meeting.own) && ignores_other(meeting.other)

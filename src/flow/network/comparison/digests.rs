@@ -1,5 +1,5 @@
-//! Digests on the network stage: passes them between the apply stage, the peers, `states.rs` and
-//! `outputs.rs`, and acts on what they show.
+//! Passes digests between the apply stage, the peers, `states.rs` and `outputs.rs` on the network
+//! stage, and acts on the results of the comparisons.
 
 use storage::log_limiter::LogLimiter;
 

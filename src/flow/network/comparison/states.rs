@@ -1,5 +1,5 @@
-//! Compares the digests of this node's state with those of its peers. All apply the same entries,
-//! so all have the same state, unless memory, disk or code has failed.
+//! Compares the digests of this node's state with the peers' digests. All nodes apply the same
+//! entries, so all have the same state, unless memory, disk or code has failed.
 //!
 //! A node that has a new digest sends it to every member. A member that has reached the same index
 //! before answers with its own digest, so the later node of each pair causes the comparison on both
@@ -20,7 +20,7 @@ struct Tally {
     index: Index,
     version: u32,
     own: u64,
-    /// The digests of this version by node, also that of this node.
+    /// The digests of this version by node, including this node.
     values: BTreeMap<u64, u64>,
 }
 
@@ -30,8 +30,8 @@ pub(crate) struct Finding {
     pub(crate) index: Index,
     /// The peer has another digest than this node.
     pub(crate) differs: bool,
-    /// Whether this node has the digest of a majority of the voters; `None`: no digest has one so
-    /// far.
+    /// Whether this node has the digest of a majority of the voters; `None`: no digest has a
+    /// majority so far.
     pub(crate) is_with_majority: Option<bool>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// Node `own`, this one, has a new digest.
+    /// Starts comparing a new digest of this node, whose id is `own`.
     pub(crate) fn begin(
         &mut self,
         own: u64,
@@ -105,7 +105,7 @@ impl Tally {
         }
     }
 
-    /// Compares the digest of `node` with this node's and with those of the voters.
+    /// Compares the digest of `node` with this node's digest and with the voters' digests.
     fn finding(&self, node: u64, members: &Membership) -> Finding {
         let value = self.values[&node];
         let has_majority_of = |votes: fn(&Member) -> bool| {
