@@ -1,5 +1,5 @@
-//! The gap between a log and a state on disk that starts ahead of it. The consensus stage fills in
-//! the members, and the apply stage closes the gap (`apply/state.rs`).
+//! The gap between a log and a state on disk that starts ahead of the log. The consensus stage
+//! fills in the members, and the apply stage closes the gap (`apply/state.rs`).
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,8 +1,8 @@
-//! The members of the group with their addresses, as the log holds them. The core knows only their
-//! ids and roles.
+//! The members of the group with their addresses, as stored in the log. The core knows only the
+//! members' ids and roles.
 //!
-//! The consensus stage publishes the membership in force here. The network stage dials by it, and
-//! the status shows it.
+//! The consensus stage publishes the membership in force here. The network stage dials these
+//! members, and the status shows them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
@@ -68,8 +68,8 @@ impl Own {
         }
     }
 
-    /// The ids and roles for this node's core. A member of the same id with another directory gets
-    /// another name.
+    /// The ids and roles for this node's core. A member with this node's id but another directory
+    /// gets another name.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
         if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
@@ -80,8 +80,8 @@ impl Own {
     }
 }
 
-/// A leader names the directory of each voter that it has met ([`with_roles`]). It has met every
-/// voter that joined, so one without a name is a founder.
+/// A leader names the directory of each voter that it has met ([`with_roles`]). The leader has met
+/// every voter that joined, so a voter without a named directory is a founder.
 pub(crate) fn seat_of(members: &Membership, id: u64) -> Seat {
     match members.member(id) {
         Some(member) if member.incarnation != 0 => Seat::Held(member.incarnation),
@@ -119,7 +119,7 @@ pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
     }
 }
 
-/// The nodes that have connected: the directory of each, and whether it is up.
+/// The nodes that have connected, each with its directory and whether it is up.
 #[derive(Clone, Debug)]
 pub(crate) struct MetNodes(Vec<MetNode>);
 
@@ -132,7 +132,7 @@ struct MetNode {
 }
 
 impl MetNodes {
-    /// `nodes`: ids and incarnations. None of them is up.
+    /// `nodes`: ids and incarnations. All nodes start as down.
     pub(crate) fn new(nodes: Vec<(u64, u64)>) -> Self {
         let mut met = Self(Vec::new());
         for (id, incarnation) in nodes {
@@ -166,7 +166,7 @@ impl MetNodes {
         self.0.retain(|node| keeps(node.id));
     }
 
-    /// Returns the directory from before.
+    /// Returns the node's previous directory.
     pub(crate) fn insert(&mut self, id: u64, incarnation: u64) -> Option<u64> {
         if let Some(node) = self.0.iter_mut().find(|node| node.id == id) {
             let before = node.incarnation;
@@ -183,9 +183,9 @@ impl MetNodes {
     }
 }
 
-/// The membership of entry `index` with these ids and roles. Everything else about a member is as
-/// in `target`, or as before. A learner's directory is written down when it is to vote, or when
-/// `target` names it.
+/// The membership of entry `index` with these ids and roles. A member's other attributes come from
+/// `target`, or else from `before`. A learner's directory is recorded when the learner is to vote,
+/// or when `target` names the directory.
 pub(crate) fn with_roles(
     ids: &raft::Membership,
     index: u64,
@@ -194,7 +194,8 @@ pub(crate) fn with_roles(
     author: Option<Author>,
 ) -> Result<Membership, MembershipError> {
     let known = || target.members().iter().chain(before.members());
-    // Only the first members show that a group was restored, so its open seats record that.
+    // Only the first membership shows that a group was restored, so the open seats record the
+    // restore.
     let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
         let versions = || known().filter(move |member| member.id == id.0);

@@ -1,10 +1,10 @@
-//! The stages of a node, in the order in which an entry passes them, then those beside its path,
-//! and what they share. They carry out what the core (`src/raft`) decides, and decide nothing about
-//! terms, votes or commits themselves.
+//! The stages of a node, in the order in which an entry passes them, then the stages beside the
+//! entry's path, and the shared modules. The stages carry out the decisions of the core
+//! (`src/raft`), and decide nothing about terms, votes or commits themselves.
 //!
-//! No stage imports another: they meet in the rings (`rings`), in what they publish (`shared`), and
-//! in the handoffs for slow work (`handoff`). Each builds itself from the `context` of its group.
-//! `tests/it/imports.rs` has the order of these layers.
+//! No stage imports another: the stages meet in the rings (`rings`), in the published state
+//! (`shared`), and in the handoffs for slow work (`handoff`). Each stage builds itself from the
+//! `context` of its group. `tests/it/imports.rs` has the order of these layers.
 
 pub(crate) mod consensus;
 

@@ -1,6 +1,6 @@
 //! The format level (`wire/level.rs`) and the version of the commands that each peer has announced
-//! last. The network stage writes them, and any stage may ask before it uses a new kind of entry,
-//! message or snapshot. Readers do not wait for each other.
+//! last. The network stage writes both values, and any stage may check them before using a new kind
+//! of entry, message or snapshot. Readers do not wait for each other.
 
 use std::fmt;
 use std::sync::RwLockReadGuard;
@@ -80,7 +80,8 @@ impl PeerLevels {
         levels.retain(|known| keeps(known.peer));
     }
 
-    /// Whether the peer has connected, and is not forgotten. Other stages prune their tables by it.
+    /// Whether the peer has connected, and is not forgotten. Other stages use the answer to prune
+    /// their tables.
     pub(crate) fn remembers(&self, peer: u64) -> bool {
         self.read().iter().any(|known| known.peer == peer)
     }
@@ -90,7 +91,7 @@ impl PeerLevels {
         announced(&self.read(), peer).unwrap_or(Level::BASE)
     }
 
-    /// The checksum of the address that the peer has announced last; 0 if it has announced none.
+    /// The checksum of the address that the peer last announced, or 0.
     pub(crate) fn address_of(&self, peer: u64) -> u32 {
         let levels = self.read();
         levels
@@ -99,7 +100,7 @@ impl PeerLevels {
             .map_or(0, |known| known.address)
     }
 
-    /// The version of the commands that the peer has announced last; 0 if it has announced none.
+    /// The version of the commands that the peer last announced, or 0.
     pub(crate) fn command_version_of(&self, peer: u64) -> u16 {
         let levels = self.read();
         let found = levels.iter().find(|known| known.peer == peer);
@@ -111,8 +112,8 @@ impl PeerLevels {
         connection_of(&self.read(), peer)
     }
 
-    /// Whether the peer has an open seat, or is a learner of which neither the log nor this
-    /// directory shows that it has run.
+    /// Whether the peer has an open seat, or is a learner that has never run as far as the log and
+    /// this directory show.
     pub(crate) fn has_never_run(&self, members: &Membership, peer: &Member) -> bool {
         match seat_of(members, peer.id) {
             Seat::Open => true,
@@ -124,7 +125,7 @@ impl PeerLevels {
         }
     }
 
-    /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
+    /// A member that may be unable to read the kinds of `level`, if any. `own`: this node.
     pub(crate) fn holds_back(&self, level: Level, members: &Membership, own: u64) -> Option<u64> {
         let (levels, assumed) = (self.read(), Level::ASSUMED.max(of_seats(members)));
         let mut others = members.members().iter().filter(|member| member.id != own);
@@ -166,8 +167,8 @@ fn connection_of(levels: &[Announced], peer: u64) -> u32 {
     found.map_or(0, |known| known.connection)
 }
 
-/// The level assumed for a member that has not connected: a group has seats only if it was founded
-/// by this level, or all members have announced it.
+/// The level assumed for a member that has not connected. A group has seats only if it was founded
+/// at `Level::SEATS`, or all members have announced that level.
 fn of_seats(members: &Membership) -> Level {
     members.author().map_or(Level::BASE, |_| Level::SEATS)
 }

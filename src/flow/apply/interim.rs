@@ -16,7 +16,8 @@ use crate::flow::handoff::space_signals::Haste;
 use crate::flow::shared::Shared;
 use crate::types::Index;
 
-/// The pause after a snapshot is so many times its CPU time, which leaves it a tenth of one core.
+/// The pause after a snapshot is this many times the snapshot's CPU time, which limits snapshots to
+/// a tenth of one core.
 const PAUSE_FACTOR: u64 = 9;
 /// A shutdown takes a snapshot from this fraction of the usual replay time on, since the start is
 /// then certain to follow.

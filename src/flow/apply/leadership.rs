@@ -26,7 +26,7 @@ impl Leadership {
         })
     }
 
-    /// Notifies the state machine of the next change. Returns whether its leadership has ended.
+    /// Notifies the state machine of the next change. Returns whether the leadership has ended.
     pub(super) fn notify(&mut self, shared: &Shared, state: &mut State) -> Result<bool, Fault> {
         match self.changes.pop_front() {
             Some(ApplyEvent::LeaderStart { term, .. }) if shared.leads(term) => {
@@ -44,7 +44,7 @@ impl Leadership {
         }
     }
 
-    /// Ends the leadership that the state machine knows of, if there is one.
+    /// Ends the leadership that the state machine knows of, if any.
     pub(super) fn end(&mut self, shared: &Shared, state: &mut State) -> Result<(), Fault> {
         let Some(term) = shared.machine_term() else {
             return Ok(());

@@ -26,7 +26,8 @@ use crate::util::clock::micros;
 
 /// Entries get at least so many times the time of an interim checkpoint.
 const ENTRIES_SHARE: u64 = 9;
-/// A start reads all stored changes into memory, so a checkpoint replaces them after so many bytes.
+/// A start reads all stored changes into memory, so a checkpoint replaces the changes after this
+/// many bytes.
 const MAX_CHANGES_BYTES: usize = 64 << 20;
 
 pub(super) struct OnDisk {

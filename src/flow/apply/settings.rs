@@ -1,12 +1,12 @@
 //! Replicates the settings of a state machine: the configuration that decides the results of
 //! commands (`StateMachine::settings`). Settings get into the log in two ways:
 //!
-//! - Entry 1, with which the first term begins, carries those of the first leader. No command can
-//!   precede it.
-//! - A node that is started with other settings than before proposes them as ordinary commands. The
-//!   file `settings` tells it which they are: it has only those that need not be proposed, so a
-//!   change that a stop has interrupted is made again. A node that has run without settings has no
-//!   file, and proposes all of them.
+//! - Entry 1, with which the first term begins, carries the first leader's settings. No command can
+//!   precede entry 1.
+//! - A node that is started with changed settings proposes the changes as ordinary commands. The
+//!   file `settings` identifies the changes: the file has only the settings that need not be
+//!   proposed, so a change that a stop has interrupted is made again. A node that has run without
+//!   settings has no file, and proposes all its settings.
 //!
 //! A list of commands is encoded as `length: u32 │ command` for each.
 
@@ -67,26 +67,26 @@ fn commands(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     all.map(|(command, _)| command)
 }
 
-/// The settings that a node had although it has no file. `Sessions` has always had its limits,
-/// which come first in its list. Proposing them would undo a `SetLimits` in a log of 531ac4f.
+/// The settings that a node without the file already had. `Sessions` has always had its limits,
+/// which come first in its list. Proposing the limits would undo a `SetLimits` in a log of 531ac4f.
 fn before_the_file(shared: &Shared) -> &[u8] {
     let has_sessions = shared.machine.kind == Kind::Sessions as u16;
     let first = split_first(&shared.settings).filter(|_| has_sessions);
     &shared.settings[..first.map_or(0, |(_, rest)| shared.settings.len() - rest.len())]
 }
 
-/// This node's settings, as far as the apply stage has to act on them.
+/// The part of this node's settings on which the apply stage has to act.
 #[derive(Default)]
 pub(crate) struct OwnSettings {
-    /// The settings of the first start, if they have changed since. A log whose first entry has
-    /// none was applied with them.
+    /// The settings of the first start, if they have changed since. A log whose first entry has no
+    /// settings was applied with these settings.
     first: Vec<u8>,
     change: Option<Box<Change>>,
 }
 
 impl OwnSettings {
-    /// Compares the configured settings with those of the last start. The node starts even if the
-    /// file fails: the log decides.
+    /// Compares the configured settings with the settings of the last start. The node starts even
+    /// if the file fails: the log decides.
     pub(crate) fn open<D: Dir>(
         shared: &Shared,
         file: SettingsFile<D>,
@@ -169,7 +169,7 @@ impl OwnSettings {
             .map_or(u64::MAX, |change| change.due_us)
     }
 
-    /// Goes on with the change, if there is one.
+    /// Continues the pending change, if any.
     #[inline]
     pub(super) fn poll(&mut self, shared: &Shared, now_us: u64) {
         if now_us >= self.deadline_us() {
@@ -178,20 +178,20 @@ impl OwnSettings {
     }
 }
 
-/// Settings that are proposed one after the other, each until it is applied. One that is applied
-/// twice does no harm.
+/// Settings that are proposed in sequence, each until it is applied. Applying a setting twice does
+/// no harm.
 struct Change {
-    /// The next one is the last.
+    /// The remaining commands, in reverse order.
     commands: Vec<Vec<u8>>,
     pending: Option<Pending>,
-    /// A member holds the commands back, and the log has said so.
+    /// A member holds the commands back, and a log line has reported the delay.
     is_held_back: bool,
     /// When to look for the answer, or try again.
     due_us: u64,
     pause_us: u64,
     timeout_us: u64,
     propose: ManySender<Proposal>,
-    /// Writes into the file that all are applied.
+    /// Records in the file that all settings are applied.
     record: Box<dyn Fn() + Send>,
 }
 
@@ -254,7 +254,8 @@ pub(super) struct Founding<'a> {
     command: &'a [u8],
     rest: &'a [u8],
     reply: Vec<u8>,
-    /// Whether the state machine has ended the batch; `None` until it takes a command of it.
+    /// Whether the state machine has ended the batch; `None` until the machine takes a command of
+    /// the batch.
     has_ended: Option<bool>,
     effects: &'a mut Effects,
     shared: &'a Shared,
@@ -282,7 +283,8 @@ impl<'a> Founding<'a> {
         split_first(self.rest).is_none()
     }
 
-    /// Begins another batch if the state machine has ended the last one. Returns whether it has.
+    /// Begins another batch if the state machine has ended the last batch. Returns whether a batch
+    /// begins.
     pub(super) fn resume(&mut self) -> bool {
         self.has_ended.take() == Some(true)
     }

@@ -16,10 +16,10 @@ pub(crate) struct SnapshotTrigger {
     every_entries: u64,
     every_us: u64,
     bytes: u64,
-    /// Everything up to this index is in a snapshot, or captured for one.
+    /// Everything up to this index is in a snapshot, or captured for a snapshot.
     last: Index,
     due_us: u64,
-    /// The next snapshot by bytes or entries is due so many parts of its interval early.
+    /// How early the next snapshot by bytes or entries is due, in parts of its interval.
     lead: u16,
     random_lead: u16,
     /// The state machine does not support snapshots.
@@ -29,8 +29,8 @@ pub(crate) struct SnapshotTrigger {
 }
 
 impl SnapshotTrigger {
-    /// `last` is the index of the newest snapshot. `random` delays the first one that is due by
-    /// time, so that the nodes of a cluster do not take theirs together.
+    /// `last` is the index of the newest snapshot. `random` delays the first snapshot that is due
+    /// by time, so that the nodes of a cluster do not take snapshots together.
     pub(crate) fn new(config: &Config, last: Index, now_us: u64, random: u64) -> Self {
         let every_us = config.group.snapshot_every.map_or(0, micros);
         Self {
@@ -52,7 +52,8 @@ impl SnapshotTrigger {
     /// intervals are whole, and keep the distance.
     ///
     /// Founders go by their indexes among the members. After a snapshot the node's distance to the
-    /// others is unknown, and the same lead again would align it with one of them.
+    /// other members is unknown, and repeating the same lead would align the node with another
+    /// member.
     pub(crate) fn stagger(&mut self, membership: &Membership, id: u64) {
         let members = membership.members();
         let count = members.len() as u64;
@@ -86,8 +87,8 @@ impl SnapshotTrigger {
         self.due_us = now_us.saturating_add(self.every_us);
     }
 
-    /// The newest snapshot is a copy of a state on disk. Each start would verify all of it, so a
-    /// checkpoint follows with the next entry.
+    /// The newest snapshot is a copy of a state on disk. Each start would verify the whole copy, so
+    /// a checkpoint follows with the next entry.
     pub(crate) fn supersede_soon(&mut self) {
         self.is_urgent = true;
     }

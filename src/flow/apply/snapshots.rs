@@ -4,7 +4,7 @@
 //!
 //! A state on disk without `snapshot` has to keep its log for the peers, and only a call shows
 //! whether the method exists. So the first checkpoint of each process with peers makes a *trial*:
-//! an ordinary capture, which the background worker ends at its first byte.
+//! an ordinary capture, which the background worker aborts at the first byte.
 
 use std::io;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub(super) struct Snapshotter {
     interim: Option<Box<InterimSchedule>>,
 }
 
-/// Whether a snapshot of the applied state can be given its term, its members and its notes. A node
-/// that joins learns the members from the entry that adds the node.
+/// Whether the term, the members and the notes for a snapshot of the applied state are available. A
+/// node that joins learns the members from the entry that adds the node.
 pub(super) fn can_capture(shared: &Shared, state: &State, notes: &Notes) -> bool {
     let (flags, applied) = (shared.life_cycle.flags(), state.applied());
     let is_early = applied > 0 && flags.is_tentative;
@@ -177,7 +177,7 @@ impl Snapshotter {
         }
     }
 
-    /// Whether a shutdown has to wait with its capture: there is one snapshot at a time.
+    /// Whether a shutdown has to delay its capture: there is one snapshot at a time.
     pub(super) fn awaits_writer(&self, shared: &Shared) -> bool {
         self.interim.is_some() && shared.handoff.is_taking()
     }
@@ -229,7 +229,8 @@ impl Snapshotter {
         Ok(())
     }
 
-    /// Captures the state, or only a checkpoint if that suffices, for the background worker.
+    /// Captures the state, or only a checkpoint if a checkpoint suffices, for the background
+    /// worker.
     pub(super) fn capture(
         &mut self,
         shared: &Shared,
@@ -380,7 +381,8 @@ fn warn_of_growth(shared: &Shared) {
     );
 }
 
-/// Whether all members would read a snapshot of the applied state. Any member may need one.
+/// Whether all members would read a snapshot of the applied state. Any member may need the
+/// snapshot.
 fn check_level(shared: &Shared, state: &State) -> io::Result<()> {
     let level = match state.effects().timers.len() {
         0 => Level::BASE,
@@ -390,7 +392,7 @@ fn check_level(shared: &Shared, state: &State) -> io::Result<()> {
     checked.map_err(|why| io::Error::other(format!("snapshots with timers held back: {why}")))
 }
 
-/// Reports a failed capture to the status and to those who wait for the snapshot.
+/// Reports a failed capture to the status and to the callers that wait for the snapshot.
 fn give_up(shared: &Shared, work: Work, index: Index, caller: Option<Token>, error: io::Error) {
     if caller.is_none() && shared.report.snapshots().damage.is_some() {
         let (node, group) = shared.ids();

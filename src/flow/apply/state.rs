@@ -389,7 +389,7 @@ pub(crate) fn stamp_in(reader: &Reader, index: Index) -> Option<EntryStamp> {
     Some(EntryStamp::of(&header))
 }
 
-/// Whether the voters are those from before a change that was in progress.
+/// Whether a change in progress has ended with the voters from before the change.
 fn is_taken_back(before: &Membership, after: &Membership) -> bool {
     let voters = after.members().iter().filter(|one| one.voter);
     let outgoing = before.members().iter().filter(|one| one.outgoing);

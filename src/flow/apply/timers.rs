@@ -77,7 +77,7 @@ impl TimerProposer {
         self.wave = None;
     }
 
-    /// Stops a node whose timers are not those of the other nodes.
+    /// Stops a node whose timers differ from the other nodes' timers.
     #[cold]
     pub(super) fn check(&self, state: &State) -> Result<(), Fault> {
         if !self.has_lost_timers {

@@ -168,8 +168,8 @@ fn take<D: Dir>(space: &Space<D>, capture: &mut Capture) -> io::Result<Option<Sn
         let id = write(space, meta, capture.purpose, &mut capture.state, max_bytes)?;
         // The rate limit has counted these bytes already.
         if let Err(error) = verify(&space.snapshots, id, shared, |_| end_pauses_if_low(space)) {
-            // The file of an equal interim snapshot has stayed, and may be the only one. A lack of
-            // descriptors or memory says nothing about the file.
+            // The file of an equal interim snapshot has stayed, and may be the only snapshot. A
+            // lack of descriptors or memory says nothing about the file.
             if !(error.is_exhausted() && verified.contains(&id)) {
                 space.snapshots.reject(id).map_err(io::Error::other)?;
             }

@@ -14,8 +14,8 @@ use crate::raft::Sample;
 use crate::types::Index;
 use crate::unfit::Unfit;
 
-/// The longest pause between the samples of a busy node, and so the delay until it is known to have
-/// caught up.
+/// The longest pause between the samples of a busy node, and so the delay until the node is known
+/// to have caught up.
 const MAX_PAUSE_US: u64 = 50_000;
 /// The position of the ring `apply` in `Shared::rings`.
 const APPLY_RING: usize = 7;
@@ -36,7 +36,7 @@ pub(super) struct Sampler {
     verdict: Option<Unfit>,
     /// The warning that was logged last.
     logged: Option<Warning>,
-    /// The applied index, and the time of the first sample that had it.
+    /// The applied index, and the time of the first sample with that index.
     applied: Index,
     applied_us: u64,
     was_quiescent: bool,
@@ -124,7 +124,7 @@ impl Engine {
             lags.note_wait(disk_us.max(apply_us * u64::from(self.sampler.shares_apply_thread)));
         }
         if let Some((leader, delays)) = self.core.due_report() {
-            // Without room it is lost, and the next report replaces it.
+            // Without room the report is lost, and the next report replaces it.
             self.try_send_bulk(leader.0, BulkMessage::Delays(delays));
         }
         // Without heartbeats, the next turn may be far away.

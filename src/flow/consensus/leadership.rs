@@ -16,7 +16,7 @@ use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
 
-/// How often a node that shuts down tries to let another one lead.
+/// How often a node that shuts down tries to transfer its leadership.
 const ATTEMPTS: u32 = 2;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Engine {
         let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
         let token = Token(slot.token);
         if self.core.is_leader() && to == Some(self.shared.id) {
-            self.core.keep_leadership(); // It leads already.
+            self.core.keep_leadership(); // This node leads already.
             self.publish_role();
             self.answer_transfer(token, Ok(self.shared.id));
             return;
@@ -82,7 +82,7 @@ impl Engine {
         }
     }
 
-    /// Answers the request if there is a new leader, or if this one goes on.
+    /// Answers the request if there is a new leader, or if this node keeps leading.
     pub(super) fn finish_transfer(&mut self) {
         let Some((term, token)) = self.leadership.request else {
             return;
@@ -126,7 +126,7 @@ impl Engine {
             return 0;
         }
         if self.life_cycle.defers_proposals() {
-            return 0; // They are appended when the seats are committed.
+            return 0; // The deferred proposals are appended when the seats are committed.
         }
         match self.core.transfer(now_us, None) {
             Ok(()) => self.leadership.attempts += 1,
@@ -151,7 +151,7 @@ impl Engine {
     }
 
     /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
-    /// then. Later entries do not count: under load, a follower always has some in flight.
+    /// then. Later entries do not count: under load, a follower always has entries in flight.
     pub(super) fn has_left(&mut self) -> bool {
         if self.is_leaving() && !self.shared.is_cut_off() {
             self.leadership.final_write = None;
@@ -161,7 +161,7 @@ impl Engine {
         *self.leadership.final_write.get_or_insert(last_write) <= self.durable_write
     }
 
-    /// Whether the node is shutting down and another one is to lead first.
+    /// Whether the node is shutting down and another node is to lead first.
     fn is_leaving(&self) -> bool {
         let attempts = self.leadership.attempts;
         if self.core.is_leader() {

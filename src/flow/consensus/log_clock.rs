@@ -1,23 +1,23 @@
-//! Log time: the timestamp that a leader gives to each entry. Timers and sessions are measured by
-//! it.
+//! Log time: the timestamp that a leader gives to each entry. Timers and sessions run on log time.
 //!
-//! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and
-//! when it was the present one.
+//! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and the
+//! monotonic time at which that log time was current.
 //!
 //! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a
-//!   snapshot gives none: its timestamp may have any age, and an old timestamp cannot be told from
-//!   a wall clock that is ahead. The node asks again on each new connection: the monotonic clock of
-//!   a virtual machine may miss a pause.
+//!   snapshot gives no reference: its timestamp may have any age, and an old timestamp cannot be
+//!   told from a wall clock that is ahead. The node asks again on each new connection: the
+//!   monotonic clock of a virtual machine may miss a pause.
 //! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its
 //!   monotonic clock. The leader ignores a difference of more than [`TOLERANCE_US`] until the
 //!   difference has lasted for [`GRACE_US`].
-//! - A leader without a reference begins with the median of the voters' wall clocks. That is the
-//!   case after all nodes were down: a node without a reference answers with its wall clock. The
-//!   answers arrive during the election, which never waits for them. Of an even number the earlier
-//!   middle one counts, because log time can catch up, and never goes back.
+//! - A leader without a reference begins with the median of the voters' wall clocks. A leader lacks
+//!   a reference after all nodes were down: a node without a reference answers with its wall clock.
+//!   The answers arrive during the election, which never waits for them. With an even number of
+//!   clocks the earlier of the two middle readings counts, because log time can catch up but never
+//!   goes back.
 //!
-//! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the
-//! whole log: the simulator's reference history checks that for each entry.
+//! So log time equals the wall clock while all clocks are right. Timestamps never decrease in the
+//! whole log: the simulator's reference history checks each entry.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::types::NodeId;
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
 
-/// How long a leader's wall clock has to disagree with log time before it counts.
+/// How long a leader's wall clock has to disagree with log time before the wall clock counts.
 const GRACE_US: u64 = 60_000_000;
 /// A larger difference between log time and the wall clock is logged.
 const MAX_UNLOGGED_SKEW: Duration = Duration::from_secs(60);
@@ -53,11 +53,11 @@ pub(crate) struct LogClock {
     suspicion: Option<Suspicion>,
     /// No question is repeated before this time on the monotonic clock.
     next_question_us: u64,
-    /// A difference was logged, and not yet its end.
+    /// A difference was logged, but its end has not been logged yet.
     warned: bool,
 }
 
-/// A log time, and the monotonic time at which it was the present one.
+/// A log time, and the monotonic time at which that log time was current.
 #[derive(Clone, Copy, Debug)]
 struct Reference {
     log_us: u64,
@@ -69,7 +69,7 @@ impl Reference {
         now_us.saturating_sub(self.at_us)
     }
 
-    /// Log time, if nothing steers it.
+    /// The log time at `now_us`, without steering.
     fn at(self, now_us: u64) -> u64 {
         self.log_us.saturating_add(self.elapsed_us(now_us))
     }
@@ -166,7 +166,7 @@ impl Engine {
     }
 
     /// A monotonic time, shifted by a random number of this process, so that an answer to an
-    /// earlier one does not fit.
+    /// earlier process does not fit.
     fn time_token(&self, now_us: u64) -> u64 {
         now_us.wrapping_add(self.shared.origin << 32)
     }
@@ -195,7 +195,7 @@ impl Engine {
                     (None, _) => true,
                     (Some(_), Some(leader)) => leader == Id(peer),
                     // A clock that has missed a pause is behind, so the later of two references is
-                    // the better one.
+                    // better.
                     (Some(own), None) => own.at(now_us).saturating_add(TOLERANCE_US) < log_us,
                 };
                 if counts && round_trip_us <= now_us {
@@ -240,16 +240,16 @@ impl LogClock {
         }
     }
 
-    /// A timestamp of another leader arrived at `now_us`. Returns whether it agrees with this
-    /// node's log time. If not, one of the two is wrong, or the timestamp is old.
+    /// A timestamp of another leader arrived at `now_us`. Returns whether the timestamp agrees with
+    /// this node's log time. If not, either time may be wrong, or the timestamp is old.
     fn observe(&mut self, now_us: u64, stamp_us: u64) -> bool {
         self.last_us = self.last_us.max(stamp_us);
         let agrees = |own: Reference| own.at(now_us).abs_diff(stamp_us) <= TOLERANCE_US;
         self.reference.is_some_and(agrees)
     }
 
-    /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time stays as far as
-    /// that allows.
+    /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time changes only as
+    /// far as the answer requires.
     fn set(&mut self, now_us: u64, wall_us: u64, log_us: u64, age_us: u64) {
         let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
         self.reference = Some(Reference {
@@ -273,8 +273,8 @@ impl LogClock {
         });
     }
 
-    /// This node begins to lead. Without a reference it takes the median of the voters' wall
-    /// clocks, unless its own is near that.
+    /// This node begins to lead. Without a reference the node takes the median of the voters' wall
+    /// clocks, unless its own wall clock is near the median.
     fn lead(&mut self, now_us: u64, wall_us: u64, is_voter: impl Fn(u64) -> bool) {
         self.suspicion = None;
         self.is_confirmed = true;

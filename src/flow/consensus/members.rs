@@ -99,7 +99,7 @@ impl Engine {
             .clone()
     }
 
-    /// Publishes the membership in force, if that has changed.
+    /// Publishes the membership in force, if it has changed.
     pub(super) fn publish_members(&mut self) {
         if !std::mem::take(&mut self.members.has_changed) {
             return;
@@ -122,7 +122,7 @@ impl Engine {
         }
         self.shared.report.members.publish(&self.writer, current);
         self.follow_levels();
-        self.network.wake(); // It tells the connections whom to dial.
+        self.network.wake(); // The network stage tells the connections whom to dial.
     }
 
     /// Takes the request to change the members.
@@ -201,7 +201,7 @@ impl Engine {
         }
     }
 
-    /// Finishes a change of the voters, or takes it back, when that is due.
+    /// Finishes or takes back a change of the voters, when either is due.
     pub(super) fn continue_change(&mut self, now_us: u64) -> usize {
         if !self.senders.has_bulk_room() {
             return 0;

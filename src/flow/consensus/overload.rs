@@ -1,10 +1,10 @@
 //! Overload: a leader appends no more than it can commit well within the timeout of a proposal.
 //!
-//! A limit in bytes cannot ensure that. The default of 64 MiB takes a minute on a link of 8 Mbit/s,
-//! so every command would be committed after its caller has given up. Instead the *backlog*, the
-//! bytes that are not committed, may be as large as the bytes that were committed in the last three
-//! tenths of that timeout. Unless the links are full, the backlog may also fill the window of a
-//! follower: a slow disk or a far link needs that much to reach its rate.
+//! A limit in bytes cannot ensure this bound. The default of 64 MiB takes a minute on a link of 8
+//! Mbit/s, so every command would be committed after its caller has given up. Instead the
+//! *backlog*, the bytes that are not committed, may be as large as the bytes that were committed in
+//! the last three tenths of that timeout. Unless the links are full, the backlog may also fill the
+//! window of a follower: a slow disk or a far link needs that much to reach its rate.
 //!
 //! Beyond this limit the leader's own commands wait in their ring, which slows down a caller with a
 //! window of its own. A command gets `Busy` only when it has waited for another three tenths of the
@@ -23,7 +23,7 @@ use crate::util::clock::micros;
 
 /// The committed bytes are sampled this often in the time that they cover.
 const SAMPLES: usize = 6;
-/// A backlog is old after so many of these intervals. A younger one may be a short burst.
+/// A backlog is old after this many sampling intervals. A younger backlog may be a short burst.
 const OLD_INTERVALS: u64 = 4;
 
 /// The facts of a leader.
@@ -47,7 +47,7 @@ pub(super) struct Overload {
     reviewed_bytes: u64,
     /// When the present interval ends.
     due_us: u64,
-    /// The limit of the backlog, and whether that was old, as of the last review.
+    /// The limit of the backlog, and whether the backlog was old, as of the last review.
     max_bytes: u64,
     is_old: bool,
     /// The bytes that each refused node may forward beyond the limit; negative for a node that was
@@ -86,8 +86,8 @@ impl Overload {
         }
     }
 
-    /// Whether the next decision needs a review. Most turns need none. While proposals are
-    /// deferred, only a commit or the deadline leads to one.
+    /// Whether the next decision needs a review. Most turns need no review. While proposals are
+    /// deferred, only a commit or the deadline leads to a review.
     pub(super) fn needs_review(&self, now_us: u64, backlog_bytes: u64) -> bool {
         let is_outdated = self.due_us <= now_us || self.max_bytes < backlog_bytes || self.is_old;
         is_outdated && !self.defers(backlog_bytes)

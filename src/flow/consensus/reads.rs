@@ -2,7 +2,7 @@
 //! *confirmation* is the ReadIndex exchange with a quorum (`raft/read.rs`).
 //!
 //! Invariant: a read's index is determined, and the clock is read, after the read has left its
-//! ring. The simulator's check "linearizability" covers that.
+//! ring. The simulator's check "linearizability" covers this invariant.
 
 use ringbuf::{Receiver, Take};
 
@@ -115,7 +115,8 @@ impl Engine {
         self.act(now_us, None);
     }
 
-    /// Takes reads. The reads that need a confirmation share one, and the others go on at once.
+    /// Takes reads. The reads that need a confirmation share a single confirmation, and the other
+    /// reads go on at once.
     pub(super) fn reads(&mut self, now_us: u64, ring: &mut Receiver<ReadRequest>) -> usize {
         if !self.senders.has_room() || ring.is_empty() && !self.can_repeat_reads() {
             return 0;
@@ -145,8 +146,8 @@ impl Engine {
             Take::Taken
         });
         if !self.reads.timed.is_empty() {
-            // The turn's time is too old: this thread may have been paused since, and the reads
-            // have arrived after it. See `raft/lease.rs`.
+            // The turn's time is too old: this thread may have been paused since, and the reads may
+            // have arrived later. See `raft/lease.rs`.
             let now_us = self.shared.clock.now_us();
             let mut timed = std::mem::take(&mut self.reads.timed);
             for read in timed.drain(..) {
@@ -179,7 +180,7 @@ impl Engine {
     }
 
     /// Fails a read if this node is more than `max_wait` entries behind `index`, or waits for a
-    /// snapshot. Returns whether it has.
+    /// snapshot. Returns whether the read was failed.
     fn refuses_to_wait(&self, token: u64, index: u64, max_wait: u64) -> bool {
         if max_wait == u64::MAX {
             return false;

@@ -5,7 +5,7 @@
 //! acknowledgement or a read needs. No ring has fewer slots than twice its reserve.
 //!
 //! Invariant: a write with entries, and an order to the network stage, always find room.
-//! `send_write` and `send_bulk` assert that.
+//! `send_write` and `send_bulk` assert this invariant.
 
 use std::sync::atomic::{Ordering, fence};
 

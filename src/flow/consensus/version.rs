@@ -1,9 +1,9 @@
 //! Raises the version of the commands (`StateMachine::newest_version`): a leader appends the lowest
-//! version that the members have announced, if that is not in force yet.
+//! version that the members have announced, unless that version is already in force.
 //!
 //! An announcement counts only while its connection lasts: a member that is away may return with an
-//! earlier program. A node that announces a version also reads its entry, so no format level is
-//! checked.
+//! earlier program. A node that announces a version can also read the version's entry, so no format
+//! level is checked.
 //!
 //! These rules only keep members from being stopped. The states stay equal without the rules,
 //! because each node checks the entry itself (`apply/state.rs`). An entry that raises nothing is
@@ -34,7 +34,8 @@ impl Engine {
         }
         let members = self.membership();
         let announced = members.members().iter().filter_map(|member| {
-            // A member that has never run is in no quorum, so the group loses nothing if it stops.
+            // A member that has never run is in no quorum, so the group loses nothing if that
+            // member stops.
             let is_awaited = !self.shared.levels.has_never_run(&members, member);
             let assumed = is_awaited.then_some(0);
             Some((self.announced_version(member.id).or(assumed)?, member.id))

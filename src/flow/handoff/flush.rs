@@ -1,5 +1,5 @@
-//! The slow part of a checkpoint. The background worker runs it, unless the apply stage needs it to
-//! be over first: the flushes of two checkpoints never overlap.
+//! The slow part of a checkpoint. The background worker runs the flush, unless the apply stage
+//! needs the result first: the flushes of two checkpoints never overlap.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::util::clock::Clock;
 pub(crate) struct SharedFlush {
     index: Index,
     took_us: AtomicU64,
-    /// `Ok(None)` once it has succeeded. The lock is held while it runs.
+    /// `Ok(None)` once the flush has succeeded. The lock is held while the flush runs.
     state: Mutex<Result<Option<CheckpointFlush>, StateMachineFailure>>,
 }
 
@@ -30,7 +30,7 @@ impl SharedFlush {
         })
     }
 
-    /// 0 until it has ended.
+    /// 0 until the flush has ended.
     pub(crate) fn took_us(&self) -> u64 {
         self.took_us.load(Ordering::Relaxed)
     }

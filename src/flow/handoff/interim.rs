@@ -1,8 +1,8 @@
 //! The state of interim snapshots (`apply/interim.rs`) that the apply stage and the background
 //! worker share.
 //!
-//! The *last snapshot* is the interim snapshot of a shutdown. It does not pass the queue of jobs,
-//! which is cleared when the stages on the path of an entry have ended.
+//! The *last snapshot* is the interim snapshot of a shutdown. The last snapshot bypasses the queue
+//! of jobs, which is cleared when the stages on the path of an entry have ended.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -22,7 +22,7 @@ enum LastSnapshot {
     /// The apply stage still runs.
     Awaited,
     Captured(Box<Capture>),
-    /// It is not needed, or the worker has taken it or has ended.
+    /// The last snapshot is not needed, or the worker has taken it or has ended.
     Closed,
 }
 
@@ -84,7 +84,7 @@ impl InterimHandoff {
         matches!(*self.last.lock(), LastSnapshot::Closed)
     }
 
-    /// Returns the last snapshot if it was captured, and refuses a later one.
+    /// Returns the last snapshot if it was captured, and refuses any later capture.
     pub(crate) fn close(&self) -> Option<Box<Capture>> {
         match std::mem::replace(&mut *self.last.lock(), LastSnapshot::Closed) {
             LastSnapshot::Captured(capture) => Some(capture),

@@ -1,7 +1,7 @@
-//! The files `peers`, `identity` and `excluded`, which the transfer stage writes for the network
-//! stage, and `list`, which it writes for the consensus stage: a flush takes milliseconds, and the
-//! connections of all groups would wait for it. There is one update at a time, and no thread blocks
-//! on it.
+//! The files that the transfer stage writes for other stages: `peers`, `identity` and `excluded`
+//! for the network stage, and `list` for the consensus stage. A flush takes milliseconds, and would
+//! otherwise stall the connections of all groups. There is one update at a time, and no thread
+//! blocks on an update.
 //!
 //! ```text
 //!  network                              transfer
@@ -26,13 +26,14 @@ use crate::wire::level::Level;
 /// The group that this directory belongs to from now on (`storage::Membership::founding`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewGroup {
-    /// The node joins it.
+    /// The node joins this group.
     Joined(u64),
-    /// The node goes on alone, and forgets its peers. `parent`: the history that it continues.
+    /// The node goes on alone, and forgets its peers. `parent`: the history that the node
+    /// continues.
     Reset { number: u64, parent: u64 },
-    /// The node founds none, forgets its peers, and waits to join a group of this cluster. `list`
-    /// stands for its list of members. `generation`: that of the group, if it is a later one than
-    /// the host's.
+    /// The node founds no group, forgets its peers, and waits to join a group of this cluster.
+    /// `list` stands for the node's list of members. `generation`: the group's generation, if later
+    /// than the host's.
     GivenUp {
         cluster: u64,
         list: u32,
@@ -43,7 +44,7 @@ pub(crate) enum NewGroup {
 /// Records a generation of the group in the directory of its host.
 pub(crate) type SetGeneration = Arc<dyn Fn(u16) -> Result<(), StorageError> + Send + Sync>;
 
-/// An update of the files about the peers. It counts only once it is durable.
+/// An update of the files about the peers, which counts only once it is durable.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Update {
     pub(crate) group: Option<NewGroup>,
@@ -77,7 +78,7 @@ impl UpdateRequest {
         }
     }
 
-    /// Requests an update. The one before it has been answered.
+    /// Requests an update. The previous update must have been answered.
     pub(crate) fn send(&self, update: Update) {
         self.request.put(update);
         self.transfer.wake();
@@ -95,8 +96,8 @@ impl UpdateRequest {
 
 /// For the consensus stage.
 impl UpdateRequest {
-    /// Saves the state of the node's list, in place of one that still waits. Nothing depends on
-    /// when that is done.
+    /// Saves the state of the node's list, replacing any state that still waits to be saved.
+    /// Nothing depends on when the write happens.
     pub(crate) fn save_list(&self, list: StartList) {
         self.list.put(list);
         self.transfer.wake();
@@ -163,8 +164,8 @@ impl<D: Dir> PeerFiles<D> {
         1
     }
 
-    /// Whether the node has begun to go on alone, or given up founding, since the last call: what
-    /// has arrived from its former peers does not count.
+    /// Whether the node has begun to go on alone, or given up founding, since the last call. If so,
+    /// the messages that have arrived from its former peers do not count.
     pub(crate) fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }

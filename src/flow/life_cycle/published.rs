@@ -1,8 +1,8 @@
-//! The life-cycle state that the stages publish for each other and for the status. None of it
-//! changes with an entry.
+//! The life-cycle state that the stages publish for each other and for the status. None of this
+//! state changes with each entry.
 //!
-//! The consensus stage publishes the node's [`MemberFlags`], and the network stage the number of
-//! its history.
+//! The consensus stage publishes the node's [`MemberFlags`], and the network stage publishes the
+//! number of the node's history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -17,29 +17,30 @@ use crate::wire::member_status::MemberStatus;
 /// Maximum peers whose member status is kept: any node of the cluster can connect.
 const MAX_MEMBER_STATUSES: usize = 128;
 
-/// A node's place in its group, as its consensus stage knows it. Readers see all of it as of one
-/// moment.
+/// A node's place in its group, as known to the consensus stage. Readers see all flags as of the
+/// same moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberFlags {
     /// The log has entries of a leader of this group.
     pub(crate) has_history: bool,
-    /// The log has other entries than those that begin a term or name the members.
+    /// The log has an entry that neither begins a term nor names the members.
     pub(crate) has_commands: bool,
-    /// The log has a client's command, or a snapshot that may replace one.
+    /// The log has a client's command, or a snapshot that may replace such a command.
     pub(crate) is_written: bool,
-    /// `History::is_tentative`. When it ends, the members in force have the number.
+    /// `History::is_tentative`. By the time the flag is cleared, the members in force have the
+    /// history's number.
     pub(crate) is_tentative: bool,
     /// The node's list asks for a change of the members.
     pub(crate) is_pending: bool,
-    /// The directory replaces a lost one, and the node heals.
+    /// The directory replaces a lost directory, and the node heals.
     pub(crate) replaces: bool,
     /// The node leads, or is connected to its leader.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
-    /// The members with which the node started are not the group's. It has given up founding, or a
-    /// number was drawn.
+    /// The members with which the node started are not the group's. The node has given up founding,
+    /// or a number was drawn.
     pub(crate) has_later_members: bool,
-    /// The members in force include the node, and it is neither removed nor excluded.
+    /// The members in force include the node, which is neither removed nor excluded.
     pub(crate) is_member: bool,
 }
 
@@ -66,7 +67,7 @@ impl MemberFlags {
     }
 }
 
-/// A [`MemberFlags`] as it is published, for a quick comparison.
+/// [`MemberFlags`] in published form, for a quick comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PackedFlags(u16);
 
@@ -87,9 +88,9 @@ pub(crate) struct PublishedLifeCycle {
     flags: AtomicU16,
     /// network → all: the number of the history; 0 until the node has joined.
     number: AtomicU64,
-    /// consensus → network: a list that replaces that of the start.
+    /// consensus → network: a list that replaces the start list.
     new_list: Sparse<Option<Arc<Membership>>>,
-    /// network → consensus: what the connected peers have said last.
+    /// network → consensus: the latest member status of each connected peer.
     statuses: Sparse<Vec<(u64, Arc<MemberStatus>)>>,
     /// network → status: the lines of the list that the members do not have.
     listed: Sparse<Vec<(u64, String)>>,
@@ -118,7 +119,7 @@ impl PublishedLifeCycle {
         self.packed_flags().unpack()
     }
 
-    /// Returns whether that is a change.
+    /// Returns whether the flags have changed.
     pub(crate) fn publish(&self, _: &ConsensusWriter, flags: MemberFlags) -> bool {
         let bits = flags.bits();
         self.flags.swap(bits, Ordering::AcqRel) != bits
@@ -150,7 +151,8 @@ impl PublishedLifeCycle {
         found.map(|known| known.1.clone())
     }
 
-    /// `None` forgets it. Returns whether that is a change.
+    /// Sets a peer's member status; `None` removes the status. Returns whether the status has
+    /// changed.
     pub(crate) fn set_member_status(
         &self,
         _: &NetworkWriter,
@@ -181,7 +183,7 @@ impl PublishedLifeCycle {
         self.list_problem.lock().clone()
     }
 
-    /// Returns whether that is a change.
+    /// Returns whether the problem has changed.
     pub(crate) fn set_list_problem(&self, _: &ConsensusWriter, problem: Option<&str>) -> bool {
         let mut known = self.list_problem.lock();
         let has_changed = known.as_deref() != problem;

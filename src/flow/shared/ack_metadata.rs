@@ -1,5 +1,5 @@
-//! The bytes that the embedder attaches to this node's acknowledgements: any thread sets them, the
-//! network stage sends them.
+//! The bytes that the embedder attaches to this node's acknowledgements. Any thread sets the bytes,
+//! and the network stage sends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +29,10 @@ impl AckMetadata {
     }
 
     /// Copies the bytes into `into` if they have changed since the last call. An acknowledgement
-    /// never waits for the lock: while a thread sets new bytes, the old ones are sent once more.
+    /// never waits for the lock: while a thread sets new bytes, the old bytes are sent once more.
     ///
-    /// Call it only for an acknowledgement that is being sent: a quiescent node sends one only
-    /// while [`Self::has_changed`] holds.
+    /// Call this method only for an acknowledgement that is being sent: a quiescent node sends an
+    /// acknowledgement only while [`Self::has_changed`] holds.
     pub(crate) fn refresh(&self, into: &mut Arc<[u8]>) {
         if self.has_changed.load(Ordering::Acquire)
             && let Ok(current) = self.bytes.try_lock()

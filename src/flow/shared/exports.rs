@@ -57,7 +57,8 @@ pub(crate) fn record_use_of_timers<D: Dir>(snapshots: &Snapshots<D>, (node, grou
     }
 }
 
-/// Opens the files until the node ends. It holds the lock of the directory, and an export does not.
+/// Opens the files until the node ends. `Exports` holds the lock of the directory, and an export
+/// does not.
 pub(crate) struct Exports(Mutex<Option<Box<dyn Files>>>);
 
 impl fmt::Debug for Exports {

@@ -1,4 +1,4 @@
-//! The node's fitness, as the consensus stage has found it last (`raft/fitness.rs`).
+//! The node's fitness, as last determined by the consensus stage (`raft/fitness.rs`).
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 

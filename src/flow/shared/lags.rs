@@ -1,7 +1,9 @@
-//! The lags of a host and its peers (`raft/lag.rs`), as its connections publish them to all groups.
+//! The lags of a host and its peers (`raft/lag.rs`), which the host's connections publish to all
+//! groups.
 //!
-//! A change wakes no group: each looks for one at the start of its turn. Neither side waits for
-//! the other: if they meet, a later turn or the next heartbeat tries again.
+//! A change wakes no group: each group checks for a change at the start of its turn. Readers and
+//! the writer never wait for each other: after a collision, a later turn or the next heartbeat
+//! tries again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +15,7 @@ use crate::raft::Lags;
 
 #[derive(Debug, Default)]
 pub(crate) struct PublishedLags {
-    /// Rises with each change, so that a turn takes no lock without one.
+    /// Rises with each change, so that a turn takes no lock unless the lags have changed.
     version: AtomicU64,
     /// `None` while no host lags.
     lags: RwLock<Option<Arc<Lags>>>,
@@ -67,7 +69,7 @@ impl PublishedLags {
         self.version.load(Ordering::Acquire)
     }
 
-    /// `None` while they are being replaced.
+    /// `None` while the lags are being replaced.
     pub(crate) fn try_get(&self) -> Option<Option<Arc<Lags>>> {
         self.lags.try_read().ok().map(|lags| lags.clone())
     }

@@ -1,5 +1,5 @@
-//! The embedder's messages between members, which are neither replicated nor stored. Received ones
-//! wait here for the embedder, and outgoing ones for the network stage.
+//! The embedder's messages between members, which are neither replicated nor stored. Received
+//! messages wait here for the embedder, and outgoing messages for the network stage.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +9,7 @@ use crate::lazy_deque::LazyDeque;
 
 /// Most messages that wait.
 const MAX_MESSAGES: usize = 1024;
-/// Most bytes of those together, unless there is only one.
+/// Maximum total bytes of the waiting messages, unless only one message waits.
 const MAX_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Default)]

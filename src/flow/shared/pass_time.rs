@@ -1,6 +1,6 @@
 //! The pass time of a host: how long its busiest thread on the path of a commit currently takes to
-//! give each group with work a turn (`runtime/pass.rs`). Leaders lengthen their intervals by it
-//! (`consensus/pacing.rs`).
+//! give each group with work a turn (`runtime/pass.rs`). Leaders lengthen their intervals according
+//! to the pass time (`consensus/pacing.rs`).
 //!
 //! Each thread reports a mean about once in a window. The longest report of the latest window
 //! counts, and expires soon: a thread without passes reports nothing.
@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) const WINDOW_US: u64 = 32_000;
 /// A report is valid in its own window and the next two, so the following one comes in time.
 const VALID_WINDOWS: u64 = 3;
-/// The bits of the time. They hold 16 s, which is beyond any interval.
+/// The number of bits for the time: enough for 16 s, which is beyond any interval.
 const TIME_BITS: u32 = 24;
 const MAX_TIME_US: u64 = (1 << TIME_BITS) - 1;
 
-/// The number of the window, and below it the time. So a later report is a greater number.
+/// The number of the window in the high bits, and the time in the low bits. So a later report is a
+/// greater number.
 #[derive(Debug, Default)]
 pub(crate) struct PassTime(AtomicU64);
 

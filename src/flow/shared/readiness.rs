@@ -1,8 +1,8 @@
-//! Asks a follower whether it is ready to lead. Its acknowledgements tell only what its log has,
-//! not what its state machine has.
+//! Asks a follower whether it is ready to lead. A follower's acknowledgements show only the
+//! progress of its log, not of its state machine.
 //!
-//! The thread that spreads the leaders asks, one question at a time. The network stages carry it
-//! and answer it, so a quiescent group stays quiescent.
+//! The thread that spreads the leaders asks, one question at a time. The network stages carry and
+//! answer the question, so a quiescent group stays quiescent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -16,7 +16,7 @@ use crate::wire::ready::ReadyMessage;
 
 #[derive(Debug, Default)]
 pub(crate) struct Readiness {
-    /// Made with the first message: most groups have none.
+    /// Created with the first message: most groups exchange no such message.
     exchange: Mutex<Option<Box<Exchange>>>,
     has_outgoing: AtomicBool,
 }

@@ -1,5 +1,5 @@
-//! Tracks slow calls of the state machine. Such calls delay this node's commands and reads, and
-//! those of groups that share the thread.
+//! Tracks slow calls of the state machine. Such calls delay the commands and reads of this node,
+//! and of the groups that share the thread.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Gathers the status of a node from what its stages publish. No stage waits for that.
+//! Gathers the status of a node from the values that its stages publish, without making any stage
+//! wait.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,7 +67,7 @@ impl Shared {
         behind.map_or(Ok(()), |member| Err(HeldBack { member }))
     }
 
-    /// The parts are copied one after the other, each under its lock if it has one.
+    /// The parts are copied one after the other, each under its own lock, if any.
     pub(crate) fn status(&self) -> Status {
         let watermarks = &self.watermarks;
         let role = self.role();
@@ -85,7 +86,7 @@ impl Shared {
                     .any(|peer| peer.id == id && peer.matched >= members.index)
             }
         };
-        // Only a leader knows which entries the others have.
+        // Only a leader knows which entries the other members have.
         let is_awaited = |id| role == Role::Leader && !has_members(id);
         let change = ChangeStatus::new(&members, committed, is_awaited);
         let log_bytes = self.reader().used_bytes_from(0);

@@ -19,8 +19,8 @@ use crate::util::sparse::Sparse;
 #[derive(Debug)]
 pub(crate) struct Subscribers {
     pub(crate) notes: Arc<FeedFiles>,
-    /// The first entry that this process applies. An earlier release may have applied those before
-    /// it.
+    /// The first entry that this process applies. An earlier release may have applied the preceding
+    /// entries.
     pub(crate) first_applied: Index,
     /// `waiting` is not empty.
     is_awaited: AtomicBool,
@@ -61,7 +61,8 @@ impl PartialEq for Inner {
 pub(crate) struct Hold {
     /// The first entry.
     pub(crate) from: AtomicU64,
-    /// The most bytes of log that are kept for it, beyond those that the snapshots need.
+    /// The most bytes of log that are kept for the subscription, beyond the log that the snapshots
+    /// need.
     pub(crate) max_bytes: u64,
 }
 
@@ -81,10 +82,10 @@ impl Subscribers {
         }
     }
 
-    /// Has `waker` woken when more was applied, or the node is out of service. The caller looks
-    /// again afterwards.
+    /// Registers `waker` to be woken when more entries are applied, or the node is out of service.
+    /// The caller checks again afterwards.
     pub(crate) fn wake_later(&self, waker: &Arc<AtomicWaker>) {
-        // It is listed already: `wake` drops the weak reference before it wakes.
+        // The waker is already listed: `wake` drops the weak reference before waking.
         if Arc::weak_count(waker) > 0 {
             return;
         }
@@ -104,7 +105,7 @@ impl Subscribers {
     }
 
     pub(crate) fn wake(&self) {
-        fence(Ordering::SeqCst); // Pairs with that in `wake_if_owed`, at the end of `wake_later`.
+        fence(Ordering::SeqCst); // Pairs with the fence in `wake_if_owed`, which ends `wake_later`.
         if self.is_awaited.load(Ordering::Relaxed) {
             self.is_wake_owed.swap(true, Ordering::Release);
             self.wake_if_owed();
@@ -114,7 +115,7 @@ impl Subscribers {
     /// Each thread calls this after it has released the lock of the wakers.
     fn wake_if_owed(&self) {
         loop {
-            // Either `wake` finds the lock free, or its holder finds the flag set.
+            // Either `wake` finds the lock free, or the lock's holder finds the flag set.
             fence(Ordering::SeqCst);
             if !self.is_wake_owed.load(Ordering::Relaxed) {
                 return;
@@ -143,8 +144,8 @@ impl Subscribers {
         call(&mut self.inner.lock().named)
     }
 
-    /// The first entry that is held, if any is. `earliest` returns the first entry within a bound.
-    /// While another thread has the lock, the whole log counts as held.
+    /// The first held entry, if any. `earliest` returns the first entry within a bound. While
+    /// another thread has the lock, the whole log counts as held.
     pub(crate) fn first_held(&self, earliest: impl Fn(u64) -> Index) -> Option<Index> {
         let Some(inner) = self.inner.try_lock() else {
             return Some(0);
@@ -156,7 +157,7 @@ impl Subscribers {
         let unnamed = unnamed.filter(|(from, earliest)| earliest <= from);
         let named = inner.named.iter();
         let named = named.map(|(hold, from)| (*from, earliest(hold.max_bytes)));
-        // A position is checked against the entry before it.
+        // A position is checked against the preceding entry.
         let held = |(from, earliest): (Index, Index)| (from - 1).max(earliest);
         unnamed.chain(named).map(held).min()
     }

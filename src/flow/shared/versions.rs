@@ -39,7 +39,7 @@ impl Versions {
         self.in_force.store(version, Ordering::Release);
     }
 
-    /// Publishes a member, and a version that it has not announced.
+    /// Publishes a member, and a version that the member has not announced.
     pub(crate) fn set_lacking(&self, _: &ConsensusWriter, lacking: Option<(NodeId, u16)>) {
         let bits =
             |(member, version): (NodeId, u16)| u64::from(version) << 32 | u64::from(member.0);

@@ -1,9 +1,10 @@
-//! Decides which files of a group go, how far its log is compacted, and whether snapshots hurry.
+//! Decides which files of a group are removed, how far the log is compacted, and whether snapshots
+//! hurry.
 //!
 //! The disk has to keep room for the snapshots that are written next, and for the log meanwhile. A
 //! group always drops unfinished files that nothing continues, and the snapshots before the two
-//! newest. It gives up more with each [`Pressure`]. Log that is held for a follower also has to
-//! leave room for the other users of the volume (`util/volume.rs`).
+//! newest. The group gives up more at each level of [`Pressure`]. Log that is held for a follower
+//! also has to leave room for the other users of the volume (`util/volume.rs`).
 //!
 //! Invariants, which `Decision::check` asserts:
 //! - The newest snapshot stays, as does a snapshot that is still to be verified, installed or
@@ -15,22 +16,23 @@ use storage::snapshot::{FileKind, StoredFile};
 
 use crate::types::Index;
 
-/// How short a disk is of space, by what the group gives up.
+/// How short a disk is of space. Each level says what the group gives up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pressure {
     #[default]
     None,
     /// The next snapshots leave no room for two segments. Pauses and rate limits end. The older
-    /// snapshot goes, with its log unless that is held. So do a damaged and a partial one.
+    /// snapshot is removed, and so is its log unless that log is held. Damaged and partial
+    /// snapshots are removed too.
     Low,
-    /// Even then they leave no room for one. Followers lose their holds, backups of removed
-    /// snapshots end, and a snapshot is due.
+    /// Even after those removals, the next snapshots leave no room for one segment. Followers lose
+    /// their holds, backups of removed snapshots end, and a snapshot is due.
     Short,
     /// A write has found no room. Subscribers lose their holds if the log cannot go on otherwise.
     Full,
 }
 
-/// The options of a group that decide its use of space.
+/// The group's options that affect disk usage.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) segment_bytes: u64,
@@ -49,11 +51,11 @@ pub(super) struct Activity {
     pub(super) taking: Option<Index>,
     /// The index of the snapshot that is being restored.
     pub(super) restoring: Option<Index>,
-    /// The snapshot that a leader has offered last, until it is stored.
+    /// The snapshot that a leader has offered last, until the snapshot is stored.
     pub(super) offered: Option<SnapshotId>,
-    /// The last own snapshot has found no room after so many bytes.
+    /// The bytes after which this node's last snapshot ran out of space.
     pub(super) least_bytes: u64,
-    /// The log is damaged up to this index, so a snapshot has to supersede it.
+    /// The log is damaged up to this index, so a snapshot has to supersede the damage.
     pub(super) damaged_upto: Option<Index>,
     /// A segment has found no room, and no snapshot was taken since.
     pub(super) is_segment_refused: bool,
@@ -61,11 +63,12 @@ pub(super) struct Activity {
     pub(super) is_log_full: bool,
 }
 
-/// The log that interim snapshots leave alone. Followers would otherwise have only seconds of it.
+/// The log that interim snapshots do not compact. Followers would otherwise have only seconds of
+/// log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InterimReserve {
     /// The indexes of the last two regular snapshots, whose files may be gone. The newest snapshot
-    /// at the start counts as one.
+    /// at the start counts as regular.
     pub(super) older: Index,
     pub(super) newest: Index,
     /// Bounds the log of a node that restarts before each regular snapshot.
@@ -107,7 +110,8 @@ pub(super) struct Facts<'a> {
     pub(super) installed: Index,
     /// `u64::MAX` if it is unknown.
     pub(super) free_bytes: u64,
-    /// A write has found no room. That also shows a quota, which free space does not.
+    /// A write has found no room. A failed write also reveals a quota, which the free space does
+    /// not.
     pub(super) is_full: bool,
     /// The log that is kept only for followers.
     pub(super) held_bytes: u64,
@@ -124,7 +128,7 @@ pub(super) struct Decision<'a> {
     pub(super) compact_past_followers: Index,
     pub(super) must_compact: Index,
     pub(super) supersedes_damage: bool,
-    /// The backups of earlier snapshots end, since their open files keep space.
+    /// Backups of snapshots before this index end, since their open files occupy space.
     pub(super) backups_from: Index,
     /// The free space without pressure, apart from `Facts::reserved_bytes`.
     pub(super) wanted_bytes: u64,
@@ -238,7 +242,8 @@ impl Decision<'_> {
 }
 
 impl<'a> Facts<'a> {
-    /// The snapshots that count, oldest first. An own one counts once it was read back.
+    /// The snapshots that count, oldest first. A snapshot taken by this node counts once it has
+    /// been read back.
     fn snapshots(&self) -> Vec<SnapshotId> {
         let counts = |file: &StoredFile| match file.kind {
             FileKind::Whole(id) if Some(id.index) != self.activity.taking => Some(id),
@@ -247,7 +252,8 @@ impl<'a> Facts<'a> {
         self.files.iter().filter_map(counts).collect()
     }
 
-    /// The newest snapshot that can replace the log. A received one cannot until it is installed.
+    /// The newest snapshot that can replace the log. A received snapshot cannot do so until it is
+    /// installed.
     fn base(&self) -> Option<SnapshotId> {
         let upto = self.applied.max(self.installed);
         self.snapshots().into_iter().rfind(|id| id.index <= upto)
@@ -258,7 +264,8 @@ impl<'a> Facts<'a> {
         self.activity.offered.filter(|id| self.committed < id.index)
     }
 
-    /// The bytes that the next snapshots still take. An own one is expected to be like the newest.
+    /// The bytes that the next snapshots still need. This node's next snapshot is expected to be as
+    /// large as the newest snapshot.
     pub(super) fn bytes_to_write(&self) -> u64 {
         let rest = |bytes: u64, kind| {
             let begun = self.files.iter().filter(|file| file.kind == kind);
@@ -284,7 +291,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// The free space after the removals at this pressure. An open file keeps its space.
+    /// The free space after the removals at this pressure. Removing an open file frees no space.
     fn room_at(&self, pressure: Pressure) -> u64 {
         let freed = self.removals(pressure).filter(|file| !file.is_open);
         (self.free_bytes).saturating_add(freed.map(|file| file.bytes).sum())

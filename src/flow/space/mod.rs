@@ -1,9 +1,9 @@
 //! The owner of a group's disk space. A *review* gathers the facts, lets `decision.rs` decide, and
-//! carries that out. Nothing else removes a snapshot or lets the log be compacted.
+//! carries out the decision. Nothing else removes a snapshot or lets the log be compacted.
 //!
-//! The background worker reviews before, during and after its jobs. The transfer stage does so for
-//! the snapshots that it receives, and as the log grows, since it waits for no user code. The two
-//! share the owner under a lock, which no stage on the path of an entry takes.
+//! The background worker reviews before, during and after its jobs. The transfer stage, which waits
+//! for no user code, reviews for received snapshots and as the log grows. Both share the owner
+//! under a lock, which no stage on the path of an entry takes.
 
 mod decision;
 
@@ -30,10 +30,12 @@ use crate::flow::shared::watermarks::SpaceWatermarks;
 use crate::types::Index;
 use crate::util::volume::{Holder, Usage};
 
-/// A short log has short segments. Its next one is at most so many times as long as its entries.
+/// A short log has short segments. The next segment is at most this many times as long as the log's
+/// entries.
 const NEXT_SEGMENT_FACTOR: u64 = 8;
 
-/// A failed allocation takes the last space for a moment, so the next one waits so long.
+/// Delay before the next allocation after a failure, because a failed allocation briefly takes the
+/// last free space.
 const ALLOCATION_RETRY_US: u64 = 30_000_000;
 
 pub(crate) struct Space<D: Dir> {
@@ -52,12 +54,12 @@ struct State<D: Dir> {
     usage: Usage,
     /// Set if the group takes interim snapshots.
     reserve: Option<Box<InterimReserve>>,
-    /// The next snapshot repeats a failed one.
+    /// The next snapshot retries a failed snapshot.
     is_retry: bool,
     next_allocation_us: u64,
     /// With so much free space, the growth of the log cannot change the last decision.
     settled_from_bytes: Option<u64>,
-    /// `None` while the group is idle, which keeps it small.
+    /// `None` while the group is idle, to keep an idle group small.
     busy: Option<Box<Busy<D>>>,
 }
 
@@ -74,9 +76,10 @@ enum Occasion {
     Change,
     /// An offered snapshot has found no room, or the group opens without room for a segment.
     NoRoom,
-    /// An own snapshot has ended, possibly for lack of room.
+    /// A snapshot taken by this node has ended, possibly for lack of room.
     Taken { is_full: bool },
-    /// The log has grown. Only then is an early snapshot due, so a failed one causes no loop.
+    /// The log has grown. Only growth makes an early snapshot due, so a failed snapshot causes no
+    /// loop.
     Growth,
     /// It is time to repeat a failed snapshot.
     Retry,
@@ -145,8 +148,8 @@ impl<D: Dir> Space<D> {
         self.limits.is_on_disk
     }
 
-    /// Runs `write`, which writes the snapshot of `index` and reads it back. It gets the most bytes
-    /// that it may write.
+    /// Runs `write`, which writes the snapshot of `index` and reads it back. `write` gets the most
+    /// bytes that it may write.
     pub(crate) fn take<T>(
         &self,
         index: Index,
@@ -157,8 +160,8 @@ impl<D: Dir> Space<D> {
         // Otherwise snapshots in quick succession would outgrow the bound. Not under the lock.
         let mut removed = std::mem::take(&mut self.state().busy().removed);
         removed.reclaim_all();
-        // Retries must not fill the disk again and again: that would end the subscribers' holds,
-        // and take the last space of other groups.
+        // Retries must not fill the disk again and again: a full disk would end the subscribers'
+        // holds, and take the last space of other groups.
         let is_retry = std::mem::take(&mut self.state().is_retry);
         let needed = (self.state().usage.needed_bytes).max(self.limits.segment_bytes);
         let mut free = u64::MAX;
@@ -189,7 +192,7 @@ impl<D: Dir> Space<D> {
         (self.limits.segment_bytes / 2).max(1 << 20)
     }
 
-    /// The snapshot that is being written has grown. It may become larger than expected.
+    /// The snapshot that is being written has grown, and may become larger than expected.
     pub(crate) fn note_written(&self) {
         self.review(Occasion::Change, |_| ());
     }
@@ -198,7 +201,8 @@ impl<D: Dir> Space<D> {
     pub(crate) fn restore<T>(&self, restore: impl FnOnce(Index) -> T) -> T {
         let mut index = 0;
         self.review(Occasion::Change, |activity| {
-            // Read under the lock: a review removes the snapshot once a later one is installed.
+            // Read under the lock: a review removes the snapshot once a later snapshot is
+            // installed.
             index = self.shared.watermarks.restore.get();
             activity.restoring = Some(index);
         });
@@ -207,7 +211,7 @@ impl<D: Dir> Space<D> {
         outcome
     }
 
-    /// Makes room for a snapshot that a leader offers, or says that it does not fit.
+    /// Makes room for a snapshot that a leader offers. Fails if the snapshot does not fit.
     pub(crate) fn admit(&self, id: SnapshotId) -> Result<(), StorageError> {
         self.review(Occasion::Change, |it| it.offered = Some(id));
         let missing = self.snapshots.missing_bytes(id)?;
@@ -218,8 +222,8 @@ impl<D: Dir> Space<D> {
         }
     }
 
-    /// Whether the disk allocates `bytes`, although fewer are free. Free space leaves out the
-    /// reserve of a file system, and only an attempt shows whether this process may use it.
+    /// Whether the disk allocates `bytes`, although fewer are free. Free space excludes the file
+    /// system's reserve, and only an attempt shows whether this process may use the reserve.
     fn fits_in_reserve(&self, state: &mut State<D>, bytes: u64) -> bool {
         let now_us = self.shared.clock.now_us();
         if bytes <= self.free_bytes() || now_us < state.next_allocation_us {
@@ -237,8 +241,9 @@ impl<D: Dir> Space<D> {
         self.review(Occasion::Change, |it| it.offered = None);
     }
 
-    /// The offered snapshot has found no room. Its part goes, so that the logs keep theirs. Under a
-    /// quota it stays: `admit` cannot refuse there, and all bytes would be sent again and again.
+    /// The offered snapshot has found no room. The partial file is removed, so that the logs keep
+    /// their room. Under a quota the file stays: `admit` cannot refuse the snapshot there, and all
+    /// bytes would be sent again and again.
     pub(crate) fn note_no_room(&self, id: SnapshotId) {
         let seems_to_fit = self.snapshots.check_room(id).is_ok();
         self.review(Occasion::NoRoom, |it| {
@@ -251,7 +256,8 @@ impl<D: Dir> Space<D> {
         self.review(Occasion::Change, |_| ());
     }
 
-    /// Drops the log up to `upto` as soon as a snapshot covers it. Returns whether one does.
+    /// Drops the log up to `upto` as soon as a snapshot covers that index. Returns whether a
+    /// snapshot already does.
     pub(crate) fn supersede_damage(&self, upto: Index) -> bool {
         self.review(Occasion::Change, |it| {
             it.damaged_upto = it.damaged_upto.max(Some(upto))
@@ -264,7 +270,7 @@ impl<D: Dir> Space<D> {
     }
 
     /// Handles the news of the other stages, repeats failed work, and frees a piece of the removed
-    /// files. Returns when to call it again without news.
+    /// files. Returns the time of the next poll if no news arrives.
     pub(crate) fn poll(&self, now_us: u64) -> u64 {
         let shared = &self.shared;
         match shared.space.take_news() {
@@ -298,7 +304,7 @@ impl<D: Dir> Space<D> {
         reclaim_us.min(shared.report.failures.retry_us())
     }
 
-    /// Returns whether the last decision stands, and then reports the log's growth to the host.
+    /// Returns whether the last decision stands, and if so reports the log's growth to the host.
     fn confirm_decision(&self) -> bool {
         let (state, free_bytes) = (&mut *self.state(), self.free_bytes());
         let (last, from_bytes) = (state.usage, state.settled_from_bytes.unwrap_or(u64::MAX));
@@ -317,7 +323,7 @@ impl<D: Dir> Space<D> {
         let closed_bytes = self.extent.file_bytes_before(Index::MAX);
         let log_bytes = self.extent.bytes_from(0).max(closed_bytes);
         let for_log = (NEXT_SEGMENT_FACTOR * log_bytes).min(2 * self.limits.segment_bytes);
-        // A database may rewrite all its files before it removes the old ones.
+        // A database may rewrite all its files before removing the old files.
         let for_state = if self.limits.is_on_disk {
             usage.snapshot_bytes
         } else {
@@ -412,7 +418,7 @@ impl<D: Dir> Space<D> {
         }
         let outcome = self.snapshots.remove(&decision.removals, removed);
         if decision.pressure > Pressure::None || free_bytes < decision.wanted_bytes {
-            *removed = Reclaim::default(); // Frees them at once.
+            *removed = Reclaim::default(); // Frees the removed files at once.
         }
         let is_left = |file: &&StoredFile| outcome.is_err() || !decision.removals.contains(file);
         let disk_bytes = files.iter().filter(is_left).map(|file| file.bytes).sum();
@@ -531,15 +537,15 @@ impl LogExtent for Extent {
     }
 }
 
-/// Whether the group's own disk has refused a write. A state machine's writer may use others.
+/// Whether the group's own disk has refused a write. A state machine's writer may use other disks.
 fn is_disk_full(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     cause.is_some_and(StorageError::is_disk_full)
 }
 
 /// The bytes by which the logs may grow while one pass over a snapshot yields to flushes. Three
-/// passes (write, verify, free) have to end before the next snapshot is due, and those of an
-/// install before the leader drops the log.
+/// passes (write, verify, free) have to end before the next snapshot is due, and the passes of an
+/// install have to end before the leader drops the log.
 fn headroom(group: &GroupConfig, catch_up_bytes: u64) -> u64 {
     let of_entries = |count: u64| count.saturating_mul(encoded_len(0) as u64);
     let intervals = [

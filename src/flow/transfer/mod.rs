@@ -1,6 +1,6 @@
 //! The transfer stage: sends snapshots to followers that have fallen behind the log, and fetches
-//! records for repairs (`records.rs`). It also reads cold entries for the leader (`read_ahead.rs`).
-//! Reads rings 10 and 12; writes 11 and 13.
+//! records for repairs (`records.rs`). The stage also reads cold entries for the leader
+//! (`read_ahead.rs`). Reads rings 10 and 12; writes 11 and 13.
 //!
 //! A snapshot travels as the bytes of its file, within a window:
 //!
@@ -18,20 +18,20 @@
 //!    │◀──────────────────────────────┤
 //! ```
 //!
-//! The id names the bytes, not the sender: after a lost connection, a restart or a change of leader
-//! a follower resumes where it was, if the new sender has the same snapshot. A transfer that makes
-//! progress is abandoned only if the log after its snapshot is gone, however long it takes. One
-//! that makes none is, if the follower answers no heartbeat either.
+//! The id names the bytes, not the sender: after a lost connection, a restart or a change of
+//! leader, a follower resumes at its last offset if the new sender has the same snapshot. A
+//! transfer that makes progress may take any time, and is abandoned only if the log after the
+//! snapshot is gone. A stalled transfer is abandoned if the follower answers no heartbeat either.
 //!
-//! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if
-//! the leader cannot read its own file, the leader's background worker verifies the snapshot; a bad
-//! one is set aside and replaced by a new one.
+//! A follower that refuses a snapshot says why. If the snapshot's bytes do not match their
+//! checksums, or if the leader cannot read its own file, the leader's background worker verifies
+//! the snapshot; a bad snapshot is set aside and replaced.
 //!
-//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), and polls the
-//! owner of the space (`flow/space`), because it runs no user code and may wait for the disk.
+//! The stage runs no user code and may wait for the disk, so it also writes the files about the
+//! peers (`flow/handoff/peer_files.rs`), and polls the owner of the space (`flow/space`).
 //!
-//! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a
-//! connection back: a message without room is dropped, and a probe finds that out (`sending.rs`).
+//! Chunks use the bulk lane, so a heartbeat waits for at most one chunk. This stage never holds a
+//! connection back: a message without room is dropped, and a probe detects the loss (`sending.rs`).
 
 mod commit_stall;
 mod read_ahead;
@@ -97,21 +97,21 @@ struct Tools<D: Dir> {
     chunk: u64,
     /// No chunk is sent before this time, to keep the pace.
     pause_until_us: u64,
-    /// Limiters for the log lines about transfers that begin, and those that fail: a follower with
-    /// a full disk is offered a snapshot again and again.
+    /// Limiters for the log lines about started and failed transfers: a follower with a full disk
+    /// is offered a snapshot again and again.
     begun_log: LogLimiter,
     failed_log: LogLimiter,
 }
 
 #[derive(Clone, Copy)]
 struct Times {
-    /// Without progress for this long the leader asks the follower, and a follower may drop the
-    /// transfer for another one.
+    /// After this long without progress, the leader probes the follower, and a follower may drop
+    /// the transfer for another transfer.
     repeat_us: u64,
     /// Without progress for this long the leader offers the snapshot anew, or gives up on a silent
     /// follower.
     give_up_us: u64,
-    /// How long a repair waits for a peer before it asks the next one too.
+    /// How long a repair waits for a peer before also asking the next peer.
     records_us: u64,
 }
 
@@ -264,7 +264,7 @@ impl<D: Dir> Transfer<D> {
                     || self.sending.has_work(&self.tools, now_us))
     }
 
-    /// Gives back the slots of the rings.
+    /// Releases the slots of the rings.
     pub(crate) fn release_memory(&mut self) {
         self.read_ahead.release_memory();
         self.tools.outputs.send.release_slots();
@@ -289,7 +289,7 @@ impl<D: Dir> Transfer<D> {
 }
 
 impl<D: Dir> Tools<D> {
-    /// Whether an input may be taken: there is room for everything that it may cause.
+    /// Whether an input may be taken: the rings have room for all output that the input may cause.
     fn has_room(&mut self) -> bool {
         self.outputs.send.has_room(4) && self.outputs.event.has_room(4)
     }
@@ -298,11 +298,11 @@ impl<D: Dir> Tools<D> {
     /// follower of this stage.
     fn lift_throttles(&mut self, stalled_us: u64) {
         let (signals, leads) = (&self.shared.space, self.shared.role() == Role::Leader);
-        // All jobs go on at once, since this thread also waits for those of other groups.
+        // All jobs resume at once, since this thread also waits for the jobs of other groups.
         if leads && self.times.repeat_us <= stalled_us {
             self.space.snapshots.suspend_all_pauses();
         }
-        // A rate limit protects other traffic, so a hiccup does not end it.
+        // A rate limit protects other traffic, so a brief stall does not lift the limit.
         signals.set(
             Haste::QuorumWaits,
             leads && 4 * self.times.repeat_us <= stalled_us,
@@ -316,7 +316,7 @@ impl<D: Dir> Tools<D> {
         !self.shared.space.has(Haste::QuorumWaits) && !self.shared.space.has(Haste::HoldAtRisk)
     }
 
-    /// A snapshot of this node may be bad: the background worker verifies it.
+    /// Asks the background worker to verify a snapshot of this node that may be bad.
     fn suspect(&self, id: SnapshotId, why: &dyn fmt::Display) {
         let (node, group) = self.shared.ids();
         tracing::warn!(
@@ -328,8 +328,8 @@ impl<D: Dir> Tools<D> {
         self.shared.handoff.suspect(id);
     }
 
-    /// Sends a message without bytes. Without room, which the caller checks where it matters, the
-    /// message is lost.
+    /// Sends a message without bytes. The message is dropped if the ring is full; callers check for
+    /// room where a loss matters.
     fn send(&mut self, to: u64, message: TransferMessage) {
         let _ = self.outputs.send.try_send(|slot| {
             slot.to = to;

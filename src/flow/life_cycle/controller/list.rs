@@ -28,7 +28,7 @@ impl LifeCycle {
         false
     }
 
-    /// Ends a review, and sets the time of the next one. `is_blocked`: another entry goes first.
+    /// Ends a review, and schedules the next review. `is_blocked`: another entry goes first.
     pub(super) fn review_list(
         &mut self,
         now_us: u64,

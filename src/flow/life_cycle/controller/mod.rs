@@ -1,6 +1,6 @@
 //! The controller of a node's life cycle. [`LifeCycle`] owns the state of seats, addresses, list
-//! and reset, and the node's [`MemberFlags`]. It has no core, ring or clock: the consensus stage
-//! drives it (`consensus/life_cycle.rs`).
+//! and reset, and the node's [`MemberFlags`]. The controller has no core, ring or clock, and is
+//! driven by the consensus stage (`consensus/life_cycle.rs`).
 //!
 //! ```text
 //!  Event ──▶ on ──▶ a review is due ──▶ next_action(Facts) ──▶ Action ──▶ on_outcome

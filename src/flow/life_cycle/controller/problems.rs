@@ -8,7 +8,7 @@ use crate::flow::life_cycle::controller::{Facts, LifeCycle, Requester};
 use crate::flow::life_cycle::desired::is_as_listed;
 use crate::flow::life_cycle::reconcile::{Group, Step, lost_quorum};
 
-/// For so many election timeouts a node is without a leader before it says that the majority may be
+/// After this many election timeouts without a leader, a node reports that the majority may be
 /// lost.
 const LEADERLESS_TIMEOUTS: u64 = 3;
 
@@ -60,7 +60,7 @@ impl LifeCycle {
         report(facts, Some(Problem::Warning(reason)));
     }
 
-    /// The voters that are left cannot be a majority: the others are not on the changed list, are
+    /// The remaining voters cannot be a majority: the other voters are not on the changed list, are
     /// back without their directories, or have open seats.
     fn lost_majority(
         &self,

@@ -1,21 +1,23 @@
-//! Seats. A seat is a voter's place in the log: its id, its address and its directory. A leader
-//! names the directories of the voters in the log, and only those count (`src/life_cycle.rs`).
+//! Seats. A seat is a voter's place in the log: the voter's id, address and directory. A leader
+//! names the directories of the voters in the log, and only named directories count
+//! (`src/life_cycle.rs`).
 //!
 //! A new group begins in these steps:
 //!
-//! 1. The first leader commits the entry with which its term begins. Proposals wait.
-//! 2. It appends the members again, with a drawn number and the directory of each voter that it has
-//!    met. The others have open seats.
-//! 3. When a node knows that this entry is committed, its history is no longer tentative. Its state
-//!    machine gets the first entries, and the leader takes proposals. So a node with a command or a
-//!    snapshot is never tentative.
+//! 1. The first leader commits the first entry of its term. Proposals wait.
+//! 2. The leader appends the members again, with a drawn number and the directory of each voter
+//!    that it has met. The other voters have open seats.
+//! 3. When a node knows that this entry is committed, its history is no longer tentative. The
+//!    node's state machine gets the first entries, and the leader takes proposals. So a node with a
+//!    command or a snapshot is never tentative.
 //!
-//! The directory of an open seat is named by a further entry when it connects. A restored group has
-//! its number already. A group of an earlier release keeps its number too, and gets its seats when
-//! all members have announced their level.
+//! When the voter of an open seat connects, a further entry names the voter's directory. A restored
+//! group has its number already. A group of an earlier release keeps its number too, and gets its
+//! seats when all members have announced their level.
 //!
-//! A seat's address counts once it is *confirmed*: the leader has seen the member announce that
-//! very one. So a node that has always been known by other addresses than its own keeps its vote.
+//! A seat's address counts once it is *confirmed*: the leader has seen the member announce exactly
+//! this address. So a node keeps its vote even if it has always been known by an address other than
+//! its own.
 
 use storage::{Author, Member, Membership};
 
@@ -48,7 +50,8 @@ impl Phase {
 
 impl LifeCycle {
     /// Decides whether commits and proposals wait, and whose votes are dropped. While a review is
-    /// due, the stage calls it after each input: these cannot wait for room in a ring.
+    /// due, the stage calls this method after each input, because these decisions cannot wait for
+    /// room in a ring.
     pub(crate) fn update_deferrals(&mut self, facts: &Facts<'_>) {
         let phase = Phase::of(facts);
         if self.flags.is_tentative && self.is_number_final(facts, phase) {
@@ -87,8 +90,9 @@ impl LifeCycle {
         let is_due = if members.author().is_none() {
             self.may_seat(facts)
         } else if open_seats(members).next().is_some() {
-            // No entry can follow an uncommitted one. So none is written that needs a founder which
-            // is still connecting: neither for that one's address, nor for the seat of another.
+            // No membership entry can follow an uncommitted one. So the leader writes no entry
+            // whose commit needs a founder that is still connecting, whether for that founder's
+            // address or for another founder's seat.
             let is_up = |id| id == self.own.id || facts.met.is_up(id);
             let voters = ids_of(members).voters;
             let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(id.0)).count();
@@ -105,7 +109,7 @@ impl LifeCycle {
     }
 
     /// Whether the members' releases allow seats. A founder of a new group that has never connected
-    /// is taken to have this one.
+    /// is assumed to run this release.
     fn may_seat(&self, facts: &Facts<'_>) -> bool {
         let (levels, members) = (facts.levels, &facts.members);
         let is_unheard = |one: &Member| {
@@ -122,7 +126,8 @@ impl LifeCycle {
         level >= Level::SEATS && self.seated(facts).is_some()
     }
 
-    /// The members with the directories that this node has met. `None`: they are too long for that.
+    /// The members with the directories that this node has met. `None`: the membership would be too
+    /// long with the directories.
     fn seated(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &*facts.members;
         let author = members.author().unwrap_or(match members.index {
@@ -156,8 +161,8 @@ impl LifeCycle {
         });
     }
 
-    /// Whether an entry would confirm the address of a voter. It waits for the end of an upgrade,
-    /// so that one is enough.
+    /// Whether an entry would confirm the address of a voter. The entry waits for the end of an
+    /// upgrade, so that a single entry is enough.
     fn has_unconfirmed_address(&self, facts: &Facts<'_>) -> bool {
         let is_due =
             |it: &Member| it.voter && !it.has_confirmed_address() && self.is_announced(facts, it);
