@@ -26,7 +26,7 @@ pub(crate) struct SharedAgent {
     pub(super) apply: Apply,
     pub(super) reply: ReplyStage,
     pub(super) shared: Arc<Shared>,
-    /// User code may take long, so the watchdog does not count its time.
+    /// User code may take long, so the watchdog does not count the time spent in user code.
     pub(super) turn_start: TurnStart,
 }
 
@@ -201,7 +201,7 @@ impl Agent for Consensus {
 /// The append stage on a thread of its own, which may wait for single requests of the disk.
 pub(super) struct AppendAgent {
     pub(super) stage: Append<SharedDisk>,
-    /// What the stage's next write has to wait for.
+    /// The wait that the stage's next write needs.
     pub(super) needed: Wait,
 }
 

@@ -16,10 +16,11 @@ pub(crate) struct Lifetime {
     ends_when_empty: AtomicBool,
     /// Something that all groups need has failed: no group can be added.
     fault: OnceLock<Fault>,
-    /// Stays locked while a thread runs. With what the logs in it share.
+    /// The directory, which stays locked while a thread runs, and the resources that its logs
+    /// share.
     directory: Mutex<Option<(Arc<HostDirectory>, Env)>>,
-    /// For the thread of a single group: that of its host, whose directory has to stay locked as
-    /// well.
+    /// For the thread of a single group: the lifetime of the host, whose directory has to stay
+    /// locked as well.
     _host: Option<Arc<Lifetime>>,
 }
 
@@ -51,7 +52,7 @@ impl Lifetime {
         self.ends_when_empty.load(Ordering::Acquire)
     }
 
-    /// The first fault is kept. The threads end with the groups that it has ended.
+    /// The first fault is kept. The threads end with the groups that the fault has ended.
     pub(super) fn fail(&self, fault: Fault) {
         let _ = self.fault.set(fault);
         self.end_when_empty();
@@ -62,7 +63,7 @@ impl Lifetime {
         self.fault.get()
     }
 
-    /// Reads from the directory. It is released only after the last group.
+    /// Reads from the directory, which is released only after the last group.
     pub(super) fn directory<T>(&self, read: impl FnOnce(&HostDirectory) -> T) -> T {
         let directory = self.directory.lock();
         read(&directory.as_ref().expect("the host runs").0)
@@ -74,7 +75,8 @@ impl Lifetime {
         directory.as_ref().map(|(directory, _)| directory.clone())
     }
 
-    /// Writes back what is only in the journal, and unlocks the directory. All threads have ended.
+    /// Writes back the data that is only in the journal, and unlocks the directory. All threads
+    /// have ended.
     pub(super) fn release_directory(&self) {
         if let Some((locked, env)) = self.directory.lock().take()
             && let Err(error) = env.close()

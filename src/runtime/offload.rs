@@ -91,8 +91,8 @@ impl<A: Agent> Offload<A> {
         for job in std::mem::take(&mut self.waiting) {
             self.add(job);
         }
-        // A wait for the disk holds up nobody on a thread with a single group, which so needs no
-        // pool. A snapshot may last until another group has arrived.
+        // On a thread with a single group, a wait for the disk holds up no other group, so the
+        // thread needs no pool. A snapshot may last until another group has arrived.
         if A::LONG_TURNS == LongTurns::DiskWaits && groups.len() + self.running <= 1 {
             return ended + groups.run_long_turns();
         }

@@ -70,7 +70,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn long_turn(&mut self, _now_us: u64) -> Result<(), Fault> {
         Ok(())
     }
-    /// Starts the flush of what the turn has written, after the messages of all groups have left.
+    /// Starts to flush the turn's writes, after the messages of all groups have left.
     fn flush(&mut self, _now_us: u64) -> Result<usize, Fault> {
         Ok(0)
     }
@@ -137,7 +137,7 @@ pub(crate) trait Common<A>: Send + 'static {
     fn receive(&mut self, _groups: &mut Groups<A>) -> usize {
         0
     }
-    /// Sends what the groups have queued in this turn.
+    /// Sends the messages that the groups have queued in this turn.
     fn send(&mut self) {}
 }
 
@@ -257,7 +257,7 @@ impl<A: Agent> Groups<A> {
         count
     }
 
-    /// Starts the flush of what a long turn has written, or ends the group with the turn's fault.
+    /// Starts to flush a long turn's writes, or ends the group with the turn's fault.
     pub(super) fn end_long_turn(&mut self, number: usize, result: Result<(), Fault>) {
         let entry = self.entries[number].as_ref().expect("the group runs");
         let now_us = entry.part.shared.clock.now_us();
@@ -452,7 +452,7 @@ impl<A: Agent> Groups<A> {
         0
     }
 
-    /// Decides after a turn when the group is polled again, or ends it.
+    /// Decides after a turn when the group is polled again, or ends the group.
     fn settle(&mut self, number: usize, now_us: u64) {
         let Some(entry) = &mut self.entries[number] else {
             return;

@@ -1,4 +1,4 @@
-//! One group: its stages on their rings. `runtime/inboxes.rs` hands them to the threads.
+//! One group: its stages on their rings. `runtime/inboxes.rs` hands the stages to the threads.
 
 pub(crate) mod generation;
 pub(super) mod log;
@@ -64,7 +64,7 @@ pub(crate) struct Handles {
 }
 
 impl<D: Dir> Group<D> {
-    /// Makes the rings and cells that link the stages, and gives each stage its ends of them.
+    /// Creates the rings and cells that link the stages, and gives each stage its ends.
     pub(crate) fn new(
         context: Context<'_, D>,
         sizes: RingSizes,

@@ -3,10 +3,10 @@
 //!
 //! A state machine with a disk of its own may be ahead of the log after a power failure: it applies
 //! entries that are committed and written, while this node's flush may still be running. Other
-//! nodes have committed the missing entries, and this one never acknowledged them. So a node with
-//! peers starts, votes by its own log, and gets the entries from its leader; it writes those that
-//! the state contains, and does not apply them again. Until an entry after them is applied, term
-//! and time of the state's last entry are unknown, and no snapshot is captured
+//! nodes have committed the missing entries, and this node never acknowledged them. So a node with
+//! peers starts, votes by its own log, and gets the entries from the leader. The node writes the
+//! entries that the state already contains, but does not apply them again. Until a later entry is
+//! applied, the term and time of the state's last entry are unknown, and no snapshot is captured
 //! (`flow/apply/snapshots.rs`).
 //!
 //! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not
@@ -38,19 +38,19 @@ use crate::state_machine::version::check_in_force;
 use crate::state_machine::{EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;
 
-/// No log has lost so many entries without noticing it.
+/// No log loses this many entries without noticing the loss.
 const MOST_UNFLUSHED: u64 = 1 << 32;
-/// No log is that long.
+/// No log has this many entries.
 const MOST_ENTRIES: u64 = 1 << 60;
 
 /// The state that a state machine has found in its own files.
 struct Opened {
-    /// The last entry in them.
+    /// The last entry in the files.
     last: (Index, Option<EntryStamp>),
     /// The entry after which the log has to be applied. Sessions and timers are known only as of a
     /// checkpoint, or of stored changes.
     resumes: (Index, Option<EntryStamp>),
-    /// As of that entry.
+    /// The timers as of the entry `resumes`.
     timers: Timers,
     version_in_force: u16,
     /// The notes in the stored changes, which begin after this entry.
@@ -135,8 +135,8 @@ fn check_version(
     attempt(|| check_in_force(machine, version)).map_err(failed)
 }
 
-/// A state that has applied no command cannot have a later version than this one. `None`: the log
-/// has no command, or lacks its beginning.
+/// The version in force at the log's first command. A state that has applied no command cannot have
+/// a later version. `None`: the log has no command, or lacks its beginning.
 fn version_of_first_command(log: &Reader) -> Option<u16> {
     let (mut next, mut version) = (1, 0);
     while next <= log.written() {
@@ -169,7 +169,7 @@ pub(crate) fn restore_state<D: Dir>(
     let (id, directory) = (config.host.id.0.into(), recovered.identity.incarnation);
     let is_alone = in_force.is_some_and(|one| one.votes_alone(id, directory));
     let reaches_log = |index: Index| index >= first - 1;
-    // Without peers, a node applies only what its own log has made durable.
+    // Without peers, a node applies only entries that are durable in its own log.
     if opened.last.0 > last && is_alone {
         let applied = opened.last.0;
         return Err(StartError::StateAheadOfLog { applied, last });
@@ -272,7 +272,7 @@ pub(crate) fn restore_state<D: Dir>(
     })
 }
 
-/// Reads the named holds. Damage to them does not keep the group from serving.
+/// Reads the named holds. Damaged holds do not keep the group from serving.
 fn read_holds<D: Dir>(log: &Log<D>, config: &Config) -> Result<Vec<StoredHold>, StorageError> {
     match log.snapshots().holds_file().read() {
         Err(error @ StorageError::Corrupt { .. }) => {
@@ -288,7 +288,8 @@ fn read_holds<D: Dir>(log: &Log<D>, config: &Config) -> Result<Vec<StoredHold>, 
     }
 }
 
-/// Refuses a state without a checkpoint, whose last entry is `own`, if it may have pending timers.
+/// Refuses a state without a checkpoint, whose last entry is `own`, if the state may have pending
+/// timers.
 fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
     let file = log.snapshots().timers_file();
     if !file.exists()? {
@@ -308,9 +309,9 @@ fn may_have_applied<D: Dir>(log: &Log<D>, recovered: &Recovered) -> bool {
     log.known_peers().has_history() || recovered.vote.voted_for.is_some()
 }
 
-/// Whether a state ends where the backup of a directory does from which nothing was applied yet. An
-/// earlier start has then probably restored it. That is no proof, since all imports have the same
-/// stamp, so the backup is restored again.
+/// Whether a state ends at the same entry as the backup in a directory from which nothing was
+/// applied yet. An earlier start has then probably restored the backup. The match is no proof,
+/// since all imports have the same stamp, so the backup is restored again.
 fn is_at_backup<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,
@@ -326,9 +327,9 @@ fn is_at_backup<D: Dir>(
         && log.snapshots().newest_with_state() == Some(*id)
 }
 
-/// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this
-/// log. `rejoins`: the operator has said that this member has lost its log, so the state is the one
-/// that it had.
+/// Returns any evidence that a state whose last entry is `own` has not come from this log.
+/// `rejoins`: the operator has said that this member has lost its log, so the state is the member's
+/// own.
 fn foreign_evidence<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,
@@ -352,7 +353,7 @@ fn foreign_evidence<D: Dir>(
     if own > most {
         return Some("the log has never come near that index");
     }
-    // The entry of a reset is applied only with a later one.
+    // The entry of a reset is applied only together with a later entry.
     let in_force = recovered.memberships().last();
     if in_force.is_some_and(|one| one.forced && one.index == own && own == recovered.last_index) {
         return Some("the members were reset when the log ended before that entry");
@@ -375,7 +376,7 @@ fn membership_of(recovered: &Recovered, index: Index) -> Membership {
     before.last().cloned().unwrap_or_default()
 }
 
-/// The term of an entry; 0 if the log does not hold it.
+/// The term of an entry; 0 if the log lacks the entry.
 fn term_of(recovered: &Recovered, index: Index) -> u64 {
     if index > recovered.last_index {
         return 0;

@@ -1,4 +1,4 @@
-//! Makes the rings of one group and hands each stage its ends. The numbers are those of
+//! Creates the rings of one group and hands each stage its ends. The ring numbers match
 //! ARCHITECTURE.md.
 
 use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
@@ -25,10 +25,11 @@ pub(crate) struct RingSizes {
     pub(crate) is_preallocated: bool,
 }
 
-/// The most preallocated groups of a host. Each takes 20 MiB with the default limits, and a host
-/// may have thousands of groups with these.
+/// The most preallocated groups of a host. Each group takes 20 MiB with the default limits, and a
+/// host may have thousands of groups with those limits.
 const MAX_PREALLOCATED_GROUPS: usize = 8;
-/// Limits that would take more are meant as "never `Busy`", and get their slots on demand.
+/// Limits that would take more memory are meant as "never `Busy`", so such a group gets its slots
+/// on demand.
 const MAX_PREALLOCATED_BYTES: usize = 128 << 20;
 /// About the bytes of a slot of the request table or the propose ring, without its buffer.
 const SLOT_BYTES: usize = 384;
@@ -67,7 +68,7 @@ impl RingSizes {
 pub(crate) const TRANSFER_SLOTS: usize = 64;
 
 /// First capacity of the buffers in slots: 16 KiB with the default limits, and nothing where
-/// batches are small. Each grows to the largest batch that it has carried.
+/// batches are small. Each buffer grows to the largest batch that it has carried.
 pub(crate) fn first_buffer(config: &GroupConfig) -> usize {
     match config.max_batch_bytes / 16 {
         ..4096 => 0,
@@ -108,8 +109,8 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
         (&wakers.consensus, &wakers.append),
     );
 
-    // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network.
-    // Ring 4 is full: consensus takes no input. Ring 5: it takes and sends no entries.
+    // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network. When ring 4 is full,
+    // consensus takes no input. When ring 5 is full, consensus takes and sends no entries.
     let (send_small, small) = ring_with_room(
         "send_small",
         sizes.small,
@@ -197,7 +198,7 @@ fn ingress(
         move || Proposal::slot(first_inline),
         of_consensus.waker(bit::PROPOSE),
     );
-    // As many slots as there can be requests, so it is hardly ever full.
+    // One slot for each possible request, so the ring is hardly ever full.
     let (read, reads) = ringbuf::ring_many(
         "read",
         config.group.max_pending,
@@ -215,7 +216,7 @@ struct TransferRings {
     events: Receiver<TransferEvent>,
 }
 
-/// Rings 10 to 13, around the transfer stage. None of them ever holds up an entry.
+/// Rings 10 to 13, around the transfer stage. None of these rings ever holds up an entry.
 fn transfer_rings(
     config: &Config,
     wakers: &Wakers,

@@ -1,10 +1,11 @@
-//! The shutdown of a group: which threads still run a part of it, and how a caller waits for the
-//! last one.
+//! The shutdown of a group: tracks the threads that still run a part of the group, and lets a
+//! caller wait for the last thread.
 //!
-//! A thread leaves in three steps: it drops what it holds of the group (log, state machine); the
-//! last thread on the path of an entry answers every request that is left; then the thread leaves
-//! the list, which wakes those that wait for the end. No request waits for the background threads
-//! (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
+//! A thread leaves in three steps. First it drops its parts of the group (log, state machine). Then
+//! the last thread on the path of an entry answers every remaining request. Finally the thread
+//! leaves the list, which wakes the callers that wait for the end. No request waits for the
+//! background threads (limits, background, transfer). `lifetime.rs` has the end of the threads
+//! themselves.
 //!
 //! The test `a_shutdown_returns_when_the_state_machine_is_dropped` checks this order.
 
@@ -17,7 +18,8 @@ use crate::error::ShutdownError;
 use crate::flow::shared::Shared;
 use crate::util::clock::{deadline, time_left};
 
-/// The longest single wait on the condition variable; a later deadline is checked again after it.
+/// The longest single wait on the condition variable; a later deadline is checked again after each
+/// wait.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
@@ -34,7 +36,7 @@ struct Running {
     /// Names of the threads that have not left the group. A reference to a name takes half as much
     /// as the name.
     names: Vec<&'static &'static str>,
-    /// Threads on the path of an entry that still hold something.
+    /// Threads on the path of an entry that still hold a part of the group.
     holding: usize,
 }
 
@@ -61,8 +63,8 @@ impl Ending {
         running.holding += usize::from(!is_background);
     }
 
-    /// A thread ends and has dropped what it held. The last one on the path of an entry answers the
-    /// requests that are left.
+    /// Deregisters a thread that has dropped its parts of the group. The last thread on the path of
+    /// an entry answers the remaining requests.
     pub(crate) fn leave(&self, name: &'static str, is_background: bool) {
         self.shared.exports.end();
         if !is_background && self.is_last() {
@@ -97,7 +99,7 @@ impl Ending {
             if left.is_zero() {
                 let mut names: Vec<_> = running.names.iter().map(|name| **name).collect();
                 if names.contains(&"node") {
-                    names.retain(|name| *name != "disk"); // It ends only after that one.
+                    names.retain(|name| *name != "disk"); // "disk" ends only after "node".
                 }
                 return Err(names);
             }
@@ -106,7 +108,7 @@ impl Ending {
         Ok(())
     }
 
-    /// Whether nothing of it runs any more.
+    /// Whether all threads have left the group.
     pub(crate) fn is_over(&self) -> bool {
         self.running().names.is_empty()
     }
@@ -125,7 +127,7 @@ impl Ending {
         }
     }
 
-    /// Whether this thread belongs to the node and so cannot wait for its end.
+    /// Whether this thread belongs to the node and so cannot wait for the node's end.
     pub(crate) fn is_own_thread(&self) -> bool {
         self.shared.table.is_own_thread()
     }

@@ -1,8 +1,8 @@
 //! Reads a node's identity and members from its data directory before the start, and gives the node
 //! another id (`Builder::renumber`).
 //!
-//! The id is part of most files, so the group is copied: by a backup of its folder, which is
-//! restored. Each step can be repeated:
+//! The id is part of most files, so the group is copied by backing up its folder and restoring the
+//! backup. Each step can be repeated:
 //!
 //! | the directory has | next step |
 //! |---|---|
@@ -33,14 +33,14 @@ use crate::types::{Member, NodeId};
 pub struct StoredNode {
     /// The id of the node.
     pub id: NodeId,
-    /// The id of its cluster.
+    /// The id of the node's cluster.
     pub cluster: u64,
-    /// Whether the group has ever had an entry here. True if damage hides that.
+    /// Whether the group has ever had an entry here. True if damage hides the answer.
     pub has_entries: bool,
     /// The last members in the directory; none for a node that waits to join.
     pub members: Vec<Member>,
     /// The list of the node's last start with
-    /// [`Builder::follow_list`](crate::Builder::follow_list); empty without one.
+    /// [`Builder::follow_list`](crate::Builder::follow_list); empty if there was no such start.
     pub last_list: Vec<Member>,
     /// Whether `last_list` still asks for a change of the members.
     pub is_list_pending: bool,
@@ -48,7 +48,7 @@ pub struct StoredNode {
 
 impl StoredNode {
     /// Reads the log of a group that does not run, and changes nothing. `None`: the directory has
-    /// no such group, or one that cannot be read; a start says why.
+    /// no such group, or the group cannot be read; starting the node reports why.
     pub fn read(data_dir: impl AsRef<Path>, group: u32) -> Option<Self> {
         let path = group_path(data_dir.as_ref(), group);
         let inspection = inspect::inspect(&path).ok()?;
@@ -66,8 +66,8 @@ impl StoredNode {
     }
 }
 
-/// Gives the directory the id of `config`, if it has no entries or its node is the only member. Any
-/// other is left as it is.
+/// Gives the directory the id of `config`, if the directory has no entries or its node is the only
+/// member. Any other directory is left unchanged.
 pub(crate) fn renumber(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     let path = group_path(&config.host.data_dir, config.group.id);
     let [former, removed] = ["former", "removed"].map(|name| path.with_extension(name));
@@ -131,7 +131,7 @@ fn set_aside(
         Some(members) if has_entries(&inspection) && is_in_the_way(config, stored, members) => {
             generation::begin(&locked, config.group.id, options, false)?;
             check_no_holds(path, stored.node_id)?;
-            // A damaged log is refused while it is still in its place.
+            // A damaged log is refused before the log is moved.
             storage::back_up(path, None, &mut io::sink())?;
             former
         }
@@ -182,8 +182,8 @@ fn is_in_the_way(config: &Config, stored: &HostIdentity, members: &Membership) -
     only.id == stored.node_id && (is_taken || only.id != u64::from(config.host.id.0))
 }
 
-/// As at any start, a configuration without a name leaves the directory in the named cluster that
-/// it records.
+/// As at any start, a configuration without a cluster name leaves the directory in its recorded
+/// named cluster.
 fn without_entries(config: &Config) -> HostIdentity {
     let own = config.host.identity(config.unnamed_cluster_id());
     let host = inspect::inspect_host(&config.host.data_dir).ok();
@@ -198,7 +198,7 @@ fn without_entries(config: &Config) -> HostIdentity {
     }
 }
 
-/// The cluster stays: empty nodes may wait to join it already.
+/// Keeps the cluster id, because empty nodes may already be waiting to join the cluster.
 fn cluster_of(config: &Config, former: &Inspection) -> HostIdentity {
     let identity = former.identity.value().map(|file| file.identity.cluster_id);
     let cluster_id = identity.unwrap_or_else(|| config.unnamed_cluster_id());
