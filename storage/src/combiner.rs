@@ -1,21 +1,21 @@
 //! State that belongs to one thread at a time, and that no thread has to wait for (flat combining).
 //!
-//! A thread with work for the state leaves that in a queue or a flag, and requests a *pass*. If the
-//! state is free, the thread makes the pass itself. Otherwise it goes on, and the owner makes the
-//! pass when it releases the state.
+//! A thread with work for the state leaves the work in a queue or a flag, and requests a *pass*. If
+//! the state is free, the thread makes the pass itself. Otherwise the thread goes on, and the owner
+//! makes the pass when releasing the state.
 //!
-//! Invariant: a pass begins after each request, if every thread calls [`Combiner::take_due`] until
-//! that returns `None`, after its request and after each release.
+//! Invariant: a pass begins after each request, provided that every thread calls
+//! [`Combiner::take_due`] until the result is `None`, both after a request and after each release.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{MutexGuard, TryLockError};
 
 use crate::lock::Mutex;
 
-/// A panic must not leave the state half changed: later threads get it as it is.
+/// A panic must not leave the state half changed: later threads get the state unrepaired.
 pub(crate) struct Combiner<T> {
     state: Mutex<T>,
-    /// A pass was requested since the last one began.
+    /// A pass was requested since the last pass began.
     is_due: AtomicBool,
 }
 
@@ -33,9 +33,10 @@ impl<T> Combiner<T> {
         self.is_due.swap(true, Ordering::AcqRel);
     }
 
-    /// Takes the state for a pass, if one is due and no other thread owns the state.
+    /// Takes the state for a pass, if a pass is due and no other thread owns the state.
     pub(crate) fn take_due(&self) -> Option<MutexGuard<'_, T>> {
-        // Either a requester gets the state, or its owner sees the request after the release.
+        // Either a requester gets the state, or the state's owner sees the request after the
+        // release.
         fence(Ordering::SeqCst);
         if !self.is_due.load(Ordering::Relaxed) {
             return None;

@@ -1,8 +1,8 @@
 //! The standard library's locks, with a hook that tells a test of each call that may wait.
 //!
-//! A lock without contention makes no system call, so nothing outside of the process can see it.
-//! The code that stages run therefore uses these two types (`tests/it/tidy.rs`), and `tests/locks`
-//! observes them. Without an observer, a call costs one more load.
+//! A lock without contention makes no system call, and so is invisible outside the process. The
+//! code that stages run therefore uses these two types (`tests/it/tidy.rs`), which `tests/locks`
+//! observes. Without an observer, a call costs one more load.
 //!
 //! A call that waits ignores poison. A caught panic ends only its group, so other threads still
 //! need the lock, at least to report the fault and to stop.
@@ -15,7 +15,7 @@ use std::sync::{
 };
 use std::time::Duration;
 
-/// Gets the place in the source of a call that may wait for a lock, before that call.
+/// Called before each call that may wait for a lock, with the call's source location.
 pub type Observer = fn(&'static Location<'static>);
 
 static OBSERVER: OnceLock<Observer> = OnceLock::new();
@@ -50,7 +50,7 @@ impl<T> Mutex<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`std::sync::Mutex::try_lock`]. It never waits, so the observer is not told.
+    /// As [`std::sync::Mutex::try_lock`]. Never waits, so the observer is not told.
     pub fn try_lock(&self) -> TryLockResult<MutexGuard<'_, T>> {
         self.0.try_lock()
     }
@@ -84,13 +84,13 @@ impl<T> RwLock<T> {
     }
 
     /// Like [`RwLock::read`], for a value that nothing writes in the steady state. Readers do not
-    /// wait for each other, so the observer is told only if this one meets a writer.
+    /// wait for each other, so the observer is told only if this reader meets a writer.
     #[track_caller]
     pub fn read_stable(&self) -> RwLockReadGuard<'_, T> {
         self.try_read().unwrap_or_else(|_| self.read())
     }
 
-    /// As [`std::sync::RwLock::try_read`]. It never waits, so the observer is not told.
+    /// As [`std::sync::RwLock::try_read`]. Never waits, so the observer is not told.
     pub fn try_read(&self) -> TryLockResult<RwLockReadGuard<'_, T>> {
         self.0.try_read()
     }
@@ -102,7 +102,7 @@ impl<T> RwLock<T> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`std::sync::RwLock::try_write`]. It never waits, so the observer is not told.
+    /// As [`std::sync::RwLock::try_write`]. Never waits, so the observer is not told.
     pub fn try_write(&self) -> TryLockResult<RwLockWriteGuard<'_, T>> {
         self.0.try_write()
     }

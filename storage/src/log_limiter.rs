@@ -63,7 +63,8 @@ impl<const SECONDS: u64, T: Time, K: Copy + Ord, S: PartialEq> LogLimiter<SECOND
         }
     }
 
-    /// `Some(n)`: a line of this kind may be logged now, and `n` lines were suppressed before it.
+    /// `Some(n)`: a line of this kind may be logged now, and `n` lines were suppressed since the
+    /// last logged line.
     pub fn allow(&mut self, now: T, kind: K) -> Option<u64> {
         let lines = self.lines(now, kind);
         if now < lines.next_at {

@@ -1,5 +1,5 @@
-//! The warnings about I/O errors that a node survives. An error that is returned is logged by its
-//! caller.
+//! The warnings about I/O errors that a node survives. A returned error is logged by the caller
+//! instead.
 //!
 //! A failing disk repeats its errors, in every group. So each kind of warning is logged once per
 //! minute for a file, and for a few files only. The limit is for the whole process. The path
@@ -33,7 +33,7 @@ pub(crate) enum Survived {
     Open,
     JournalCreation,
     DirectWrites,
-    /// The file system takes no direct writes, which is normal for many.
+    /// The file system takes no direct writes, which is normal for many file systems.
     DirectSupport,
     JournalCopy,
     JournalMark,
@@ -46,8 +46,8 @@ pub(crate) enum Survived {
     DirectoryCheck,
 }
 
-/// Logs that the operation on the file or folder at `path` has failed, unless that was logged
-/// recently.
+/// Logs that the operation on the file or folder at `path` has failed, unless the same warning was
+/// logged recently.
 #[cold]
 pub(crate) fn warn(what: Survived, path: &Path, error: &dyn Display) {
     let Some(suppressed) =
@@ -140,7 +140,7 @@ impl<T, E: Display> OrWarn<T> for Result<T, E> {
     }
 }
 
-/// Like [`OrWarn::or_warn`], for a file that may be missing or short: that is no error of the disk.
+/// Like [`OrWarn::or_warn`], for a file that may be missing or short: neither case is a disk error.
 pub(crate) fn if_present<T>(result: io::Result<T>, what: Survived, path: &Path) -> Option<T> {
     use io::ErrorKind::{NotFound, UnexpectedEof};
     match result {

@@ -1,4 +1,4 @@
-//! The list of the feed's note files, shared by their writer and readers, and access to their
+//! The list of the feed's note files, shared by the writer and the readers, and access to the
 //! folder on any medium.
 
 use std::fmt;
@@ -34,10 +34,10 @@ pub(super) fn indexes(names: &[String], extension: &str) -> impl Iterator<Item =
     })
 }
 
-/// The notes of a group, for any thread. They stay readable after the
+/// The notes of a group, for any thread. The notes stay readable after the
 /// [`FeedWriter`](super::FeedWriter) is dropped.
 pub struct FeedFiles {
-    /// The writer locks it only to open a file, and not for each block.
+    /// The writer takes this lock only to open a file, and not for each block.
     pub(super) state: Mutex<State>,
     /// The first entry of the next block. Rises after the block's file is listed in `state`.
     pub(super) unwritten: AtomicU64,
@@ -56,11 +56,12 @@ pub(super) struct Written {
     /// Where the last batches began and ended, so that a subscriber that subscribes anew for each
     /// batch needs no search either.
     pub(super) recent: Vec<Cursor>,
-    /// The files of a flush that has failed, for the next one.
+    /// The files of a failed flush, which the next flush includes.
     pub(super) unflushed: Vec<u64>,
 }
 
-/// The place in a file at which a reader's last batch ended, so that the next one needs no search.
+/// The place in a file at which a reader's last batch ended, so that the next batch needs no
+/// search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// The first entry of the file.
@@ -151,7 +152,7 @@ pub(super) trait Folder: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError>;
     fn list(&self) -> Result<Vec<String>, StorageError>;
     fn flush_file(&self, name: &str) -> Result<(), StorageError>;
-    /// Makes the names in the folder durable, and those beside it.
+    /// Makes the names in the folder, and the names beside the folder, durable.
     fn flush_names(&self) -> Result<(), StorageError>;
     /// Creates the file [`OUTPUTS`].
     fn record_outputs(&self) -> Result<(), StorageError>;

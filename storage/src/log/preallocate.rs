@@ -1,19 +1,20 @@
-//! Preallocates the next segment, and reuses purged ones.
+//! Preallocates the next segment, and reuses purged segments.
 //!
-//! A background thread allocates a segment while the log fills the one before. Segments purged from
-//! the front of the log (`purge.rs`) are reused once no reader holds them.
+//! A background thread allocates the next segment while the log fills the current segment. Segments
+//! purged from the front of the log (`purge.rs`) are reused once no reader holds them.
 //!
-//! The first segments of a log are too short for that, so its first purge frees less than the later
-//! ones. A log that has a snapshot, and will be purged, keeps one more file in reserve until then.
-//! So it reuses files from its first purge on.
+//! The first segments of a log are too short to be reused, so the first purge frees less than later
+//! purges. A log that has a snapshot, and will be purged, keeps one more file in reserve until the
+//! first purge. So the log reuses files from the first purge on.
 //!
-//! The zeros in a new file (`medium/zeros.rs`) take seconds, so they end when the log needs the
-//! file.
+//! Filling a new file with zeros (`medium/zeros.rs`) takes seconds, so the filling stops when the
+//! log needs the file.
 //!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
-//! - The jobs of a log are done in order. All logs share the thread, but none depends on the jobs
-//!   of another: what the thread has not begun when the log needs it, the log does itself.
+//! - The jobs of a log are done in order. All logs share the thread, but no log depends on another
+//!   log's jobs: if the thread has not begun a job when the log needs the result, the log does the
+//!   job itself.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,31 +36,31 @@ use crate::medium::{Dir, File, Map};
 use crate::snapshot::id::FOLDER;
 use crate::warnings::{OrWarn, Survived, if_present, warn};
 
-/// A file in reserve is created only if the disk has room for so many of them. Snapshots need the
+/// A reserve file is created only if the disk has room for this many such files. Snapshots need the
 /// space more.
 const RESERVE_MARGIN: u64 = 16;
 
-/// The most jobs of a log that wait. Beyond that, the log keeps its purged segments a little
+/// Maximum waiting jobs of a log. Beyond this limit, the log keeps its purged segments a little
 /// longer.
 const MAX_JOBS: usize = 64;
 
 /// Length of the first segment of a log, in bytes. An idle log stays that small.
 pub(crate) const FIRST_SEGMENT: u64 = 64 << 10;
 
-/// A segment is so many times as long as the one before it, up to the length in the options.
+/// Each segment is this many times as long as its predecessor, up to the length in the options.
 const GROWTH: u64 = 4;
 
 /// A segment of the log.
 #[derive(Debug)]
 pub(crate) struct Segment<F> {
     pub(crate) view: Arc<View>,
-    /// Open while it is written or flushed.
+    /// Open while the segment is written or flushed.
     pub(crate) file: Handle<F>,
-    /// Whether it was written since the last flush began.
+    /// Whether the segment was written since the last flush began.
     pub(crate) dirty: bool,
 }
 
-/// A preallocated segment. Its header is durable, with state "spare" and this number.
+/// A preallocated segment whose header is durable, with state "spare" and the number `seq`.
 #[derive(Debug)]
 pub(crate) struct Spare<F> {
     pub(crate) seq: u64,
@@ -69,7 +70,8 @@ pub(crate) struct Spare<F> {
 }
 
 impl<F> Spare<F> {
-    /// Begins to use it: its first record has index `base`, and follows a record of `prev_term`.
+    /// Puts the spare into use: its first record has index `base`, and follows a record of
+    /// `prev_term`.
     pub(crate) fn into_segment(self, base: u64, prev_term: u64) -> Segment<F> {
         let view = View {
             seq: self.seq,
@@ -98,15 +100,15 @@ pub(crate) struct SegmentFactory<D: Dir> {
     pub(crate) sync: bool,
     /// Number of the next segment. Never reused.
     pub(crate) next_seq: u64,
-    /// Length of the last segment that was requested. Shorter ones are not reused.
+    /// Length of the last segment that was requested. Shorter segments are not reused.
     pub(crate) wanted_bytes: u64,
     pub(crate) idle: VecDeque<Segment<D::File>>,
-    /// Purged segments that could not be reopened because no descriptor was free. They are retired
-    /// first.
+    /// Purged segments that could not be reopened because no descriptor was free. These segments
+    /// are retired first.
     pub(crate) retiring: VecDeque<Segment<D::File>>,
     pub(crate) wait: Arc<SegmentWait>,
-    /// A purge failed. No later one may happen, because it would leave a gap. The log gets the
-    /// error with its next request for a segment.
+    /// The error of a failed purge. A later purge would leave a gap, and so must not happen. The
+    /// log gets the error with its next request for a segment.
     pub(crate) failed: Option<Box<StorageError>>,
 }
 
@@ -157,9 +159,9 @@ impl<D: Dir> SegmentFactory<D> {
         Ok(())
     }
 
-    /// Prepares a segment of `len` bytes: a purged one that no reader holds, or else a new file. It
-    /// is longer than `segment_bytes` only if its first record needs that: it has at least `least`
-    /// bytes.
+    /// Prepares a segment of `len` bytes: a purged segment that no reader holds, or else a new
+    /// file. The segment has at least `least` bytes, and exceeds `segment_bytes` only if its first
+    /// record needs the room.
     fn preallocate(
         &mut self,
         len: u64,
@@ -185,8 +187,8 @@ impl<D: Dir> SegmentFactory<D> {
         self.publish(&segment_name(view.seq), seq, view.map)
     }
 
-    /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected,
-    /// and the disk has room.
+    /// Creates a reserve file that waits like a purged segment, if no segment waits, a purge is
+    /// expected, and the disk has room.
     fn reserve(&mut self, is_hurried: &AtomicBool) {
         let len = self.wanted_bytes;
         let has_snapshot = || {
@@ -201,7 +203,7 @@ impl<D: Dir> SegmentFactory<D> {
             return;
         }
         let header = self.spare_header(self.next_seq, len);
-        // Without it the log creates the file when it needs it.
+        // Without the reserve, the log creates the file on demand.
         let created = self.create(len, &[(0, &header)], is_hurried);
         if let Some(spare) = created.or_warn(Survived::Preallocation, &self.dir.path("log")) {
             let name = segment_name(spare.seq);
@@ -211,8 +213,8 @@ impl<D: Dir> SegmentFactory<D> {
         }
     }
 
-    /// Creates the next segment file, of `len` bytes. What `parts` put into it is durable before it
-    /// has its name.
+    /// Creates the next segment file, of `len` bytes. The contents in `parts` are durable before
+    /// the file gets its final name.
     fn create(
         &mut self,
         len: u64,
@@ -227,8 +229,8 @@ impl<D: Dir> SegmentFactory<D> {
             .dir
             .create_until(&temporary, len, is_hurried)
             .map_err(|e| {
-                // Free the part that was allocated, since the disk may be full. If that fails too,
-                // the next start removes the file.
+                // Free the part that was allocated, since the disk may be full. If the removal
+                // fails too, the next start removes the file.
                 if_present(self.dir.remove(&temporary), Survived::Cleanup, &path);
                 StorageError::io("allocate segment", &path, e)
             })?;
@@ -257,7 +259,7 @@ impl<D: Dir> SegmentFactory<D> {
         })
     }
 
-    /// Creates the first segment of an empty log, with its header and marker. Its first record will
+    /// Creates the first segment of an empty log, with its header and marker. The first record will
     /// be `base`.
     pub(crate) fn begin_log(
         &mut self,
@@ -301,11 +303,12 @@ enum Job<F> {
 
 type SpareResult<F> = Result<Spare<F>, StorageError>;
 
-/// The jobs of one log. The thread that locks `executor` does them.
+/// The jobs of one log. The thread that locks `executor` runs the jobs.
 struct Jobs<D: Dir> {
-    /// Locked during system calls, so the log locks it only if it has to wait for a result.
+    /// Locked during system calls, so the log takes this lock only when it has to wait for a
+    /// result.
     executor: Mutex<Executor<D>>,
-    /// The jobs that follow those in the executor. The log takes them out to add one.
+    /// The jobs that follow the executor's jobs. The log takes the list out to add a job.
     added: Mailbox<VecDeque<Job<D::File>>>,
     /// The number of jobs that have not begun.
     waiting: AtomicUsize,
@@ -337,11 +340,11 @@ impl<D: Dir> Jobs<D> {
         }
     }
 
-    /// Does all waiting jobs, after those that another thread has begun.
+    /// Runs all waiting jobs, after any job that another thread has begun.
     fn work(&self) {
         loop {
-            // Locked anew for each job, so that a log that waits for one need not wait for the
-            // others.
+            // Locked anew for each job, so that a log that waits for one job need not wait for the
+            // rest.
             let Executor { factory, jobs } = &mut *self.executor();
             let Some(mut left) = jobs.take().or_else(|| self.added.take()) else {
                 return;
@@ -398,9 +401,9 @@ pub(crate) struct Preallocator<D: Dir> {
     work: Work,
     /// The next segment was requested, and is not taken yet.
     is_requested: bool,
-    /// That request repeats a failed one.
+    /// The pending request retries a failed request.
     is_retry: bool,
-    /// Why it could not be prepared.
+    /// Why the next segment could not be prepared.
     error: Option<Box<StorageError>>,
 }
 
@@ -444,8 +447,8 @@ impl<D: Dir> Preallocator<D> {
         self.dir.in_background(&self.work);
     }
 
-    /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and
-    /// must have at least `least` bytes.
+    /// Requests the next segment, unless a request is pending. The segment follows a segment of
+    /// `before` bytes, and must have at least `least` bytes.
     pub(crate) fn request(&mut self, before: u64, least: u64, wants_zeros: bool) {
         if std::mem::replace(&mut self.is_requested, true) {
             return;
@@ -457,7 +460,7 @@ impl<D: Dir> Preallocator<D> {
         }
         self.add(Job::Preallocate { len, least });
         // A snapshot has only the rest of this segment to make room, and on busy cores the thread
-        // may take that long to find out that there is none.
+        // may take that long to find that the disk is full.
         if self.dir.free_bytes().is_some_and(|free| free < before) {
             self.jobs.is_hurried.store(true, Ordering::Relaxed);
             self.wait.during(|| self.jobs.work());
@@ -473,7 +476,7 @@ impl<D: Dir> Preallocator<D> {
         self.error.is_some() && !self.is_retry
     }
 
-    /// Lets the next request repeat a failed one.
+    /// Lets the next request retry a failed request.
     pub(crate) fn forget_failure(&mut self) {
         if self.error.take().is_some() {
             self.jobs.spare.take();
@@ -482,23 +485,24 @@ impl<D: Dir> Preallocator<D> {
         }
     }
 
-    /// Requests a file in reserve, as long as the segment that was requested last.
+    /// Requests a reserve file of the same length as the last requested segment.
     pub(crate) fn request_reserve(&self) {
         self.jobs.wants_reserve.store(true, Ordering::Relaxed);
         self.add(Job::Reserve);
     }
 
-    /// Takes the next segment, and waits for it if it is not ready. For the arguments see
+    /// Takes the next segment, waiting until it is ready. For the arguments see
     /// [`Preallocator::request`].
     ///
-    /// If preallocation failed earlier, it is tried again now: the disk may have space by now, and
-    /// the failed file held nothing durable. A second failure is returned.
+    /// A preallocation that failed earlier is retried: the disk may have space by now, and the
+    /// failed file held nothing durable. A second failure is returned.
     pub(crate) fn take(&mut self, before: u64, least: u64) -> SpareResult<D::File> {
         match self.receive(before, least) {
             Ok(spare) if spare.map.len() as u64 >= least => return Ok(spare),
-            // It was requested before this record came, which is too long for it.
+            // The segment was requested before this record arrived, and is too short for the
+            // record.
             Ok(spare) => self.add(Job::Retire(spare.into_segment(0, 0))),
-            Err(_) => {} // `Jobs::work` has logged it.
+            Err(_) => {} // `Jobs::work` has logged the error.
         }
         self.receive(before, least).inspect_err(|e| {
             // The next call tries again.
@@ -512,7 +516,7 @@ impl<D: Dir> Preallocator<D> {
         let mut spare = self.jobs.spare.take();
         if spare.is_none() {
             self.jobs.is_hurried.store(true, Ordering::Relaxed);
-            // The log waits, so the reserve has to.
+            // The log is waiting, so the reserve is put off.
             self.jobs.wants_reserve.store(false, Ordering::Relaxed);
             self.wait.during(|| self.jobs.work());
             spare = self.jobs.spare.take();
@@ -523,7 +527,7 @@ impl<D: Dir> Preallocator<D> {
         *spare.expect("it was requested")
     }
 
-    /// Why the next segment could not be prepared, if that is known already.
+    /// Why the next segment could not be prepared, if the failure is already known.
     pub(crate) fn error(&mut self) -> Option<&StorageError> {
         if let Some(spare) = self.jobs.spare.take() {
             if let Err(error) = &*spare {
@@ -536,14 +540,14 @@ impl<D: Dir> Preallocator<D> {
 
     /// Frees the memory that reading a segment took, at low priority.
     pub(crate) fn unload(&self, map: Map) {
-        // If too much is waiting, leave the pages to the kernel: it frees them when it needs
-        // memory.
+        // If too many jobs are waiting, leave the pages to the kernel, which frees them when it
+        // needs memory.
         if self.jobs.waiting.load(Ordering::Relaxed) < MAX_JOBS {
             self.add(Job::Unload(map));
         }
     }
 
-    /// Retires a purged segment. Returns it if too much is waiting.
+    /// Retires a purged segment. Returns the segment if too many jobs are waiting.
     pub(crate) fn retire(&mut self, segment: Segment<D::File>) -> Result<(), Segment<D::File>> {
         if self.jobs.waiting.load(Ordering::Relaxed) >= MAX_JOBS {
             return Err(segment);
@@ -574,8 +578,8 @@ impl<D: Dir> std::fmt::Debug for Preallocator<D> {
 
 impl<D: Dir> Drop for Preallocator<D> {
     fn drop(&mut self) {
-        // Nobody needs another segment. But the directory is unlocked next, so purges have to end
-        // before.
+        // No further segment is needed. But the directory is unlocked next, so the purges have to
+        // end first.
         self.jobs.is_hurried.store(true, Ordering::Relaxed);
         self.jobs.is_closing.store(true, Ordering::Relaxed);
         self.jobs.work();

@@ -29,7 +29,7 @@ impl FlushService {
         Self::start_on(backend, None)
     }
 
-    /// `release` replaces that of the running kernel.
+    /// `release` overrides the running kernel's release string.
     #[cfg_attr(
         not(all(target_os = "linux", feature = "io-uring")),
         expect(unused_variables, reason = "only io_uring depends on the kernel")
@@ -58,7 +58,7 @@ impl FlushService {
         Ok(FlushService::Thread(FlushThread::start()?))
     }
 
-    /// Lets the flushes of several logs have more threads than those of one.
+    /// Lets the flushes of several logs use more threads than a single log gets.
     pub(crate) fn allow_growth(&self) {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
@@ -94,7 +94,7 @@ impl FlushService {
         }
     }
 
-    /// Reports the flushes that have ended to their logs, unless a thread does that. Never waits.
+    /// Reports completed flushes to their logs, unless a flush thread reports them. Never waits.
     pub(crate) fn reap(&self) {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
@@ -103,7 +103,7 @@ impl FlushService {
         }
     }
 
-    /// Whether there is something that [`FlushService::reap`] has not reported yet.
+    /// Whether [`FlushService::reap`] has yet to report some flush or write.
     pub(crate) fn is_flushing(&self) -> bool {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
@@ -169,8 +169,8 @@ pub struct DiskFlusher {
 }
 
 impl DiskFlusher {
-    /// A flusher that shares the service with others. Whoever learns that a flush is complete calls
-    /// `on_complete`.
+    /// A flusher that shares the service with other flushers. The thread that observes a completion
+    /// calls `on_complete`.
     pub(crate) fn shared(
         service: Arc<FlushService>,
         on_complete: Option<OnComplete>,
@@ -183,8 +183,8 @@ impl DiskFlusher {
         }
     }
 
-    /// A flusher with a service of its own. If that has a descriptor to wait for, `on_complete` is
-    /// not called.
+    /// A flusher with its own service. If the service has a descriptor to wait for, `on_complete`
+    /// is not called.
     pub(crate) fn alone(service: FlushService, on_complete: Option<OnComplete>) -> DiskFlusher {
         let on_complete = on_complete.filter(|_| service.completion_fd().is_none());
         DiskFlusher {

@@ -9,8 +9,8 @@ use crate::medium::File;
 use crate::medium::pool::Pool;
 use crate::medium::ticket::{Request, Ticket};
 
-/// The threads for a single log. Settling it flushes two files, and its next records must not wait
-/// for them.
+/// The threads for a single log. Settling a log flushes two files, and the log's next records must
+/// not wait for those flushes.
 const THREADS: usize = 3;
 
 /// The threads that flush files.

@@ -1,14 +1,14 @@
-//! A directory in memory that behaves like a disk: it forgets what was not flushed.
+//! A directory in memory that behaves like a disk: unflushed data can be lost.
 //!
-//! Each file has a live image, which reads, writes and maps see, and a durable one, which a power
-//! cut leaves. Every 512-byte sector that was written and not flushed may survive a power cut or
-//! not, in any combination. Of the name changes that no `sync_dir` covered, a prefix survives, as
-//! in a journal. A file that grew and was not flushed has any length between the two, with zeros in
-//! place of lost sectors. Each direct write in flight is lost, whole or torn, whatever the others
-//! are.
+//! Each file has a live image, which reads, writes and maps see, and a durable image, which
+//! survives a power cut. Every 512-byte sector that was written and not flushed may survive a power
+//! cut or not, in any combination. Of the name changes that no `sync_dir` covered, a prefix
+//! survives, as in a journal. A file that grew and was not flushed has any length between its
+//! durable and its live length, with zeros in place of lost sectors. Each direct write in flight is
+//! lost, whole or torn, independently of the other writes.
 //!
-//! [`Memory::power_cut`] returns what may be left, and changes nothing, so one test can be cut at
-//! many points. [`Memory::fail_at`] makes the n-th operation fail.
+//! [`Memory::power_cut`] returns a possible surviving state, and changes nothing, so one test can
+//! be cut at many points. [`Memory::fail_at`] makes the n-th operation fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -31,13 +31,13 @@ use crate::medium::{
 /// The unit that a disk writes as a whole or not at all, in bytes.
 const SECTOR: usize = 512;
 
-/// A directory in memory. Clones share it.
+/// A directory in memory. Clones share the directory.
 #[derive(Clone, Debug)]
 pub struct Memory {
     world: Arc<Mutex<World>>,
-    /// The path of the directory on this disk, with a `/` at its end if it has one.
+    /// The path of the directory on this disk: empty, or ending with `/`.
     folder: Arc<str>,
-    /// The path of this disk on the one that has mounted it, in the same form.
+    /// The path of this disk on the disk that has mounted it, in the same form.
     mount_point: Arc<str>,
     budget: Option<Arc<Budget>>,
 }
@@ -49,14 +49,14 @@ pub enum Fault {
     Io,
     /// No space left: ENOSPC.
     Full,
-    /// The power fails. This operation and all later ones fail, and change nothing.
+    /// The power fails. This operation and all later operations fail, and change nothing.
     PowerOff,
 }
 
 /// The effect of a power cut on data that was not flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Loses all of it.
+    /// Loses all unflushed data.
     All,
     /// Loses nothing, as if only the process had died.
     Nothing,
@@ -106,7 +106,7 @@ struct World {
     capacity: Option<u64>,
     /// The capacity is the size of a volume, not a quota: free space is known.
     is_volume: bool,
-    /// The removed files of a volume. They take space while they are open or mapped.
+    /// The removed files of a volume, which take space while open or mapped.
     unlinked: Vec<Arc<Mutex<Inode>>>,
     peak_bytes: u64,
     time: Option<Arc<dyn SimulatedTime>>,
@@ -147,12 +147,12 @@ struct Inode {
     live: Arc<SharedBytes>,
     /// Length of the file, in bytes.
     len: usize,
-    /// Whether a write after the end makes the file longer. Otherwise it is a bug.
+    /// Whether a write after the end makes the file longer. Otherwise such a write is a bug.
     grows: bool,
     durable: Vec<u8>,
     /// Sectors written since the last flush began.
     dirty: BTreeSet<usize>,
-    /// Sectors of a running flush, as they were when it began, and the length at that time.
+    /// The sectors of a running flush, and the file's length, both as of the start of the flush.
     in_flight: BTreeMap<usize, Vec<u8>>,
     in_flight_len: usize,
     /// The bytes of the direct writes in flight, by their first sectors.
@@ -163,8 +163,8 @@ struct Inode {
     fails_flush: bool,
     /// Each open file has a clone.
     handles: Arc<()>,
-    /// When the file was renamed, on the clock of a queue. The thread that has prepared it may be
-    /// ahead of the others, so their writes wait for this time.
+    /// When the file was renamed, on the clock of a queue. The thread that has prepared the file
+    /// may be ahead of the other threads, so their writes wait for this time.
     renamed_us: u64,
 }
 
@@ -295,7 +295,7 @@ impl Inode {
         left
     }
 
-    /// Drops data that a failed flush did not write: reads then show what is on the medium.
+    /// Drops data that a failed flush did not write: reads then show the contents of the medium.
     fn drop_cache(&mut self) {
         for sector in 0..self.len.div_ceil(SECTOR) {
             if self.dirty.contains(&sector) || self.in_flight.contains_key(&sector) {
@@ -339,7 +339,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl World {
-    /// Counts an operation, and fails it if a fault is planned for it.
+    /// Counts an operation, and fails if a fault is planned for this step.
     fn step(&mut self) -> io::Result<()> {
         let fault = self.faults.remove(&self.step);
         self.step += 1;
@@ -426,7 +426,7 @@ impl Memory {
         }
     }
 
-    /// A directory in this one, on the same disk.
+    /// A subdirectory on the same disk.
     pub fn folder(&self, name: &str) -> Memory {
         Memory {
             world: self.world.clone(),
@@ -436,9 +436,9 @@ impl Memory {
         }
     }
 
-    /// Lets another disk appear as `name`, a top folder of this one, for the operations of [`Dir`],
-    /// and returns that folder. The other disk keeps its own faults and counts. The result of a
-    /// power cut has no mounts.
+    /// Mounts another disk as `name`, a top folder of this directory, for the operations of
+    /// [`Dir`], and returns the mounted folder. The other disk keeps its own faults and counts. The
+    /// result of a power cut has no mounts.
     #[doc(hidden)]
     pub fn mount(&self, name: &str, other: &Memory) -> Memory {
         let point = self.full(name);
@@ -450,7 +450,7 @@ impl Memory {
         mounted
     }
 
-    /// The directory whose disk has this name, and the name in it.
+    /// The directory whose disk has this name, and the name within that directory.
     fn resolve(&self, name: &str) -> (Memory, String) {
         let full = self.full(name);
         let (point, rest) = full.split_once('/').unwrap_or((&full, ""));
@@ -474,14 +474,14 @@ impl Memory {
         locked(&self.world)
     }
 
-    /// The path of a file or folder on the disk. That of a directory itself has no `/` at its end.
+    /// The path of a file or folder on the disk. The path of a directory has no trailing `/`.
     fn full(&self, name: &str) -> String {
         let path = format!("{}{name}", self.folder);
         path.trim_end_matches('/').to_owned()
     }
 
-    /// Returns what a power cut now might leave of the whole disk: another one, with nothing open
-    /// or locked. This one continues unchanged.
+    /// Returns a new disk, with nothing open or locked, that has what a power cut now might leave
+    /// of this whole disk. This disk continues unchanged.
     pub fn power_cut(&self, loss: Loss) -> Memory {
         let mut world = self.world();
         let mut random = match loss {
@@ -519,8 +519,8 @@ impl Memory {
         self.world().faults.insert(step, fault);
     }
 
-    /// Makes the next flush of `name` fail with EIO. As on Linux, its data is lost, and later
-    /// flushes succeed.
+    /// Makes the next flush of `name` fail with EIO. As on Linux, the data of the failed flush is
+    /// lost, and later flushes succeed.
     ///
     /// # Errors
     /// The file does not exist.
@@ -530,7 +530,7 @@ impl Memory {
         Ok(())
     }
 
-    /// The number of operations so far, which is the number of the next one.
+    /// The number of operations so far, which is also the number of the next operation.
     pub fn steps(&self) -> u64 {
         self.world().step
     }
@@ -545,9 +545,9 @@ impl Memory {
         self.world().fail_reads = fail;
     }
 
-    /// Makes the page of `name` that contains the byte `at` unreadable. Reads of it, and writes to
-    /// part of it, fail with EIO until it is written as a whole. A power cut does not change that.
-    /// Maps show zeros there, where a disk would end the process.
+    /// Makes the page of `name` that contains the byte `at` unreadable. Reads of the page, and
+    /// partial writes, fail with EIO until the whole page is written. The page stays unreadable
+    /// after a power cut. Maps show zeros there, where a disk would end the process.
     ///
     /// # Errors
     /// The file does not exist, or is shorter.
@@ -567,7 +567,7 @@ impl Memory {
     }
 
     /// Gives the page cache folios of `PAGE << order` bytes, also after a power cut. An unreadable
-    /// page then fails every cached read of its folio, and every cached write to part of it.
+    /// page then fails every cached read of its folio, and every cached write to part of the folio.
     #[cfg(test)]
     pub(crate) fn set_folio_order(&self, order: u32) {
         self.world().folio_order = order;
@@ -578,7 +578,8 @@ impl Memory {
         self.world().hold_flushes = hold;
     }
 
-    /// Whether a flush was started that its log has not seen end. Direct writes do not count.
+    /// Whether a flush was started whose completion the log has not seen. Direct writes do not
+    /// count.
     #[doc(hidden)]
     pub fn is_flushing(&self) -> bool {
         self.world().running_flushes > 0
@@ -595,9 +596,9 @@ impl Memory {
         self.world().only_allocated
     }
 
-    /// Makes this a file system without durable direct writes, also after a power cut. Its files
-    /// say so. A write that is made anyway ends well, and a power cut can still take it, as on
-    /// btrfs.
+    /// Makes this a file system without durable direct writes, also after a power cut. The files
+    /// report the lack of support. A direct write that is made anyway succeeds, but a power cut can
+    /// still lose the data, as on btrfs.
     pub fn refuse_direct_writes(&self) {
         self.world().refuses_direct_writes = true;
     }
@@ -1019,7 +1020,7 @@ impl File for MemoryFile {
     }
 }
 
-/// Flushes of a [`Memory`]. They complete at the next poll, unless held back.
+/// Flushes of a [`Memory`], which complete at the next poll unless held back.
 #[derive(Debug)]
 pub struct MemoryFlusher {
     world: Arc<Mutex<World>>,
@@ -1109,11 +1110,12 @@ impl Drop for MemoryFlusher {
     }
 }
 
-/// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and
-/// completes like that flush. Those of several writers end in the order of their polls.
+/// Direct writes to a [`Memory`]. Each direct write is two operations, a write and the start of a
+/// flush, and completes like that flush. The writes of several writers end in the order in which
+/// the writers are polled.
 struct MemoryWriter {
     world: Arc<Mutex<World>>,
-    /// File and first sector of the write, and how it ends unless the disk fails before.
+    /// File and first sector of the write, and the write's outcome unless the disk fails first.
     running: Mutex<Option<(MemoryFile, usize, WriteOutcome)>>,
     queued: Mutex<QueuedFlush>,
     on_written: OnWritten,

@@ -13,9 +13,9 @@ pub(crate) struct SharedBytes {
     lock: Mutex<()>,
 }
 
-// SAFETY: the lock orders `write` and `copy`. `slice` takes none, and never reaches a user of the
-// crate: its callers either hold the mutex of the inode, as all writers of a file in memory do, or
-// have the promise of `Map::in_place` that nobody writes the range.
+// SAFETY: the lock orders `write` and `copy`. `slice` takes no lock, and never reaches a user of
+// the crate: its callers either hold the mutex of the inode, as all writers of a file in memory do,
+// or have the promise of `Map::in_place` that nobody writes the range.
 unsafe impl Sync for SharedBytes {}
 
 impl std::fmt::Debug for SharedBytes {
@@ -56,9 +56,9 @@ impl SharedBytes {
     pub(crate) fn write(&self, at: usize, bytes: &[u8]) {
         let _alone = self.lock.lock();
         let cells = &self.cells[at..at + bytes.len()];
-        // SAFETY: the range is in bounds. `bytes` does not overlap it, because no reader holds a
-        // slice of a range that is being written (the `Sync` note above). The lock excludes other
-        // writers, and copies.
+        // SAFETY: the range is in bounds. `bytes` does not overlap the range, because no reader
+        // holds a slice of a range that is being written (the `Sync` note above). The lock excludes
+        // other writers, and copies.
         unsafe {
             let to = UnsafeCell::raw_get(cells.as_ptr()).cast::<u8>();
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());

@@ -1,8 +1,8 @@
 //! The submitter: a thread that submits direct writes where a freeze could deadlock their caller.
 //!
 //! A write holds the freeze protection of its file system. From commit b000145e9907 (Linux 6.1, and
-//! backports) to 796aa0547557 (7.3), only the thread that has submitted a direct write releases it,
-//! in task work. That does not run during an uninterruptible sleep:
+//! backports) to 796aa0547557 (7.3), only the thread that has submitted a direct write releases the
+//! protection, in task work. Task work does not run during an uninterruptible sleep:
 //!
 //! 1. A thread submits a direct write.
 //! 2. `fsfreeze`, or a snapshot of the volume, begins and waits for the write.
@@ -10,7 +10,7 @@
 //!
 //! The submitter writes no file itself, and sleeps interruptibly. Before commit 1d60d74e8526,
 //! `io_uring_enter` can be step 3 too. So a worker of the kernel issues a write that overlaps
-//! another one (`uring.rs`).
+//! another write (`uring.rs`).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,7 +19,8 @@ use std::thread::{self, JoinHandle, Thread};
 
 use crate::lock::Mutex;
 
-/// The first version of Linux with the fix, and the first with it in older stable series.
+/// The first version of Linux with the fix, and the first fixed version of each older stable
+/// series.
 const FIXED_FROM: [u32; 3] = [7, 3, 0];
 const BACKPORTS: [[u32; 3]; 7] = [
     [5, 10, 273],
@@ -57,7 +58,8 @@ pub(super) struct Submitter {
 }
 
 impl Submitter {
-    /// Starts the thread, unless it runs. It calls `submit` after each wake-up.
+    /// Starts the thread, unless it is already running. The thread calls `submit` after each
+    /// wake-up.
     pub(super) fn start(&self, submit: impl Fn() + Send + 'static) -> io::Result<()> {
         let mut handle = self.handle.lock();
         if handle.is_none() {
@@ -79,13 +81,14 @@ impl Submitter {
         self.to_wake.get().expect("it was started").unpark();
     }
 
-    /// Ends the thread. The kernel cancels its requests.
+    /// Ends the thread. The kernel cancels the thread's requests.
     pub(super) fn stop(&self) {
         let mut handle = self.handle.lock();
         let Some(handle) = handle.take() else { return };
         self.is_stopping.store(true, Ordering::Release);
         self.wake();
-        // After a failure of the ring it runs callbacks, and one may drop the last user.
+        // After a failure of the ring the submitter runs callbacks, and a callback may drop the
+        // last user.
         if handle.thread().id() != thread::current().id() {
             let _ = handle.join(); // A panic was reported where it happened.
         }

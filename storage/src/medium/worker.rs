@@ -1,11 +1,11 @@
 //! The background thread of an environment: prepares and purges segments for all its logs.
 //!
-//! A log keeps its jobs itself, in order, and only tells the thread that there are some. So a log
-//! that needs a result before the thread has come to it does the job itself, and no log depends on
-//! the jobs of another.
+//! A log keeps its own jobs, in order, and only tells the thread that jobs are waiting. So a log
+//! that needs a result before the thread has reached the job does the job itself, and no log
+//! depends on the jobs of another log.
 //!
-//! With several logs, the thread passes their work to a pool, so that their flushes overlap. Only
-//! threads of low priority take the locks of that pool.
+//! With several logs, the thread passes the work to a pool, so that the logs' flushes overlap. Only
+//! threads of low priority take the pool's locks.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -19,36 +19,37 @@ use crate::medium::pool::Pool;
 /// Does the waiting jobs of one log. Must not panic.
 pub type Work = Arc<dyn Fn() + Send + Sync>;
 
-/// Length of the queue. What does not fit is done when the log announces its next job, or needs the
-/// result.
+/// Length of the queue. Work that does not fit is done when the log announces its next job, or
+/// needs the result.
 const MAX_WAITING: usize = 1024;
 
-/// The default starts its thread with the first job. The thread ends when this is dropped.
+/// The default starts its thread with the first job. The thread ends when the `Worker` is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Worker(OnceLock<Option<WorkerThread>>);
 
 struct WorkerThread {
-    /// `None` only while it is being dropped.
+    /// `None` only during `drop`.
     queue: Option<SyncSender<Work>>,
     handle: Option<JoinHandle<()>>,
     /// Set once there are several logs. Dropped after the thread has ended: a job of the pool may
-    /// be waiting for that, so the thread must not wait for the pool.
+    /// be waiting for the thread's end, so the thread must not wait for the pool.
     pool: Arc<OnceLock<WorkPool>>,
 }
 
-/// Runs each [`Work`] on one thread at a time, so that a log with many jobs does not take them all.
+/// Runs each [`Work`] on one thread at a time, so that a log with many jobs does not occupy all
+/// threads.
 struct WorkPool {
     threads: Pool<Work>,
     announced: Arc<Announced>,
 }
 
-/// The work in the pool by its address, and whether it was announced since its last call began.
+/// The work in the pool, by address, and whether the work was announced since its last call began.
 #[derive(Default)]
 struct Announced(Mutex<HashMap<usize, bool>>);
 
 impl Worker {
-    /// Starts the thread now. With the first job it would inherit the core to which the appending
-    /// thread is pinned.
+    /// Starts the thread now. If started by the first job, the thread would inherit the core to
+    /// which the appending thread is pinned.
     pub(crate) fn start() -> Worker {
         Worker(OnceLock::from(WorkerThread::start()))
     }
@@ -130,7 +131,7 @@ impl Announced {
         self.0.lock()
     }
 
-    /// Whether the work has to be called. Otherwise it leaves the pool.
+    /// Whether the work has to be called. Otherwise the work leaves the pool.
     fn take(&self, work: &Work) -> bool {
         let mut announced = self.lock();
         let is_due = announced.insert(address(work), false) == Some(true);
@@ -149,8 +150,8 @@ impl Drop for WorkerThread {
     fn drop(&mut self) {
         self.queue = None;
         self.wake();
-        // The last job may hold the last log of the environment. Then this is the thread itself,
-        // and it ends next.
+        // The last job may hold the last log of the environment. Then `drop` runs on the worker
+        // thread itself, which ends next.
         if let Some(handle) = self.handle.take()
             && handle.thread().id() != thread::current().id()
         {

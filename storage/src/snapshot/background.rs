@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, Receiver};
 
 use crate::medium::pool::Pool;
 
-/// Runs a job while its owner continues. Dropping it waits for the running job.
+/// Runs a job while its owner continues. Dropping the `Background` waits for the running job.
 #[derive(Debug)]
 pub(super) struct Background<T> {
     work: fn(&mut T),

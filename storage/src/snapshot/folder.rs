@@ -1,4 +1,4 @@
-//! The folder of snapshots, shared by all that read and write in it.
+//! The folder of snapshots, shared by all readers and writers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -92,13 +92,13 @@ impl<D: Dir> Folder<D> {
         Ok(())
     }
 
-    /// Gives a complete and durable file its final name. From then on it counts.
+    /// Gives a complete and durable file its final name. From then on the snapshot counts.
     pub(super) fn publish(&self, from: &str, id: SnapshotId) -> Result<(), StorageError> {
         let mut inventory = self.inventory();
         let to = id.file(WHOLE);
         if inventory.whole.contains(&id) {
             // The same content is there already. If removing this file fails, a start or `remove`
-            // does it.
+            // removes the file later.
             if_present(self.dir.remove(from), Survived::Cleanup, &self.path(from));
             return Ok(());
         }
@@ -106,8 +106,9 @@ impl<D: Dir> Folder<D> {
             .rename(from, &to)
             .doing("rename a snapshot to", &self.path(&to))?;
         if let Err(e) = self.sync_names() {
-            // The new name may or may not be durable, so no caller may rely on it: undo the rename.
-            // If that fails too, the next start finds the complete file under either name.
+            // The new name may or may not be durable, so no caller may rely on the name: undo the
+            // rename. If undoing fails too, the next start finds the complete file under either
+            // name.
             if_present(
                 self.dir.rename(&to, from),
                 Survived::Cleanup,
@@ -119,8 +120,8 @@ impl<D: Dir> Folder<D> {
         Ok(())
     }
 
-    /// Opens a complete file. It stays readable to its end while the second part of the result
-    /// lives.
+    /// Opens a complete file. The file stays readable to its end while the second part of the
+    /// result lives.
     pub(super) fn open_file(&self, id: SnapshotId) -> Result<(D::File, Arc<()>), StorageError> {
         // Register before opening, so that a concurrent `remove` either sees the reader or has
         // removed the name.

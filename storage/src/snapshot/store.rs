@@ -1,4 +1,4 @@
-//! The snapshots of a log: creates, opens and receives them.
+//! Creates, opens and receives the snapshots of a log.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -69,7 +69,7 @@ impl<D: Dir> Snapshots<D> {
         Snapshots { folder }
     }
 
-    /// The log's directory, and whether its files are flushed.
+    /// The log's directory, and whether files are flushed.
     pub(crate) fn dir(&self) -> (&D, bool) {
         (&self.folder.dir, self.folder.io_mode.sync)
     }
@@ -85,13 +85,13 @@ impl<D: Dir> Snapshots<D> {
         self.folder.headroom.store(bytes, Ordering::Relaxed);
     }
 
-    /// Begins a bulk job with that headroom.
+    /// Begins a bulk job with the configured headroom.
     #[doc(hidden)]
     pub fn throttle(&self) -> Arc<Throttle> {
         self.folder.throttle()
     }
 
-    /// Lets all bulk jobs of the host run at full speed for a while, because one is urgent.
+    /// Lets all bulk jobs of the host run at full speed for a while, because one job is urgent.
     #[doc(hidden)]
     pub fn suspend_all_pauses(&self) {
         if let Some(budget) = self.folder.dir.budget() {
@@ -115,8 +115,9 @@ impl<D: Dir> Snapshots<D> {
         self.folder.inventory().whole.last().copied()
     }
 
-    /// The newest complete snapshot that is not just the mark of a checkpoint. Reads headers. An
-    /// unreadable one counts as a state, so that its user meets the error.
+    /// The newest complete snapshot that is not just the mark of a checkpoint. Reads headers. A
+    /// snapshot with an unreadable header counts as having a state, so that its user meets the
+    /// error.
     pub fn newest_with_state(&self) -> Option<SnapshotId> {
         let is_mark = |id: &SnapshotId| {
             id.bytes <= LONGEST_MARK && self.open(*id).is_ok_and(|it| !it.payload().has_state())
@@ -177,7 +178,7 @@ impl<D: Dir> Snapshots<D> {
         SnapshotFile::create(self.folder.clone(), meta, payload)
     }
 
-    /// Opens a snapshot to read the state in it.
+    /// Opens a snapshot to read its state.
     ///
     /// # Errors
     /// The snapshot does not exist or its header is damaged, or the disk failed.
@@ -196,7 +197,7 @@ impl<D: Dir> Snapshots<D> {
     }
 
     /// Verifies a snapshot at a limited rate: calls `read` with the length of each piece, and
-    /// continues when it returns.
+    /// continues when `read` returns.
     ///
     /// # Errors
     /// As [`Snapshots::verify`].
@@ -220,8 +221,8 @@ impl<D: Dir> Snapshots<D> {
         Ok(())
     }
 
-    /// Opens the file to send its bytes. It stays readable to its end, even if the snapshot is
-    /// pruned meanwhile.
+    /// Opens a snapshot's file for sending. The file stays readable to its end, even if the
+    /// snapshot is pruned meanwhile.
     ///
     /// # Errors
     /// The snapshot does not exist, or the disk failed.
@@ -241,13 +242,15 @@ impl<D: Dir> Snapshots<D> {
         Incoming::open(self.folder.clone(), id)
     }
 
-    /// The space on their disk that any process can still use, in bytes. `None` if it is unknown.
+    /// The space on the snapshots' disk that any process can still use, in bytes. `None` if
+    /// unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         self.folder.dir.free_bytes()
     }
 
-    /// Sets a damaged or missing snapshot aside. Its file, if there is one, is renamed for the
-    /// operator, and replaces the one set aside before. Returns the newest remaining snapshot.
+    /// Sets a damaged or missing snapshot aside. The snapshot's file, if any, is renamed for the
+    /// operator, and replaces the file that was set aside before. Returns the newest remaining
+    /// snapshot.
     ///
     /// # Errors
     /// The disk failed.
