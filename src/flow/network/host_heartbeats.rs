@@ -1,20 +1,20 @@
-//! Heartbeats between hosts. They replace the heartbeats of all quiescent groups
+//! Heartbeats between hosts, which replace the heartbeats of all quiescent groups
 //! (`raft/quiesce.rs`).
 //!
-//! While two hosts are connected, each sends the other one several times per election timeout. It
-//! does so only if the thread of its consensus stages has had a turn since the last one: a
-//! connection that works proves nothing about the groups.
+//! While two hosts are connected, they exchange heartbeats several times per election timeout. A
+//! host sends a heartbeat only if the thread of its consensus stages has had a turn since the
+//! previous heartbeat: a working connection proves nothing about the groups.
 //!
-//! Silence is counted in intervals of this host, and not by the clock: after this host has been
-//! suspended, it looks at what has arrived meanwhile before it takes a peer for silent.
+//! Silence is counted in intervals of this host, and not by the clock. So after a suspension, this
+//! host reads the input that has arrived meanwhile before taking a peer for silent.
 //!
 //! A heartbeat also announces the host's lag, for which the timeouts of awake groups allow
-//! (`raft/lag.rs`). The announced lag follows the measured one quickly upwards and slowly
-//! downwards, so it outlasts the messages that it has delayed.
+//! (`raft/lag.rs`). The announced lag follows the measured lag quickly upwards and slowly
+//! downwards, and so outlasts the messages that the lag has delayed.
 //!
-//! A host with several groups announces in the same way how long these *wait* for its disk or their
-//! state machines. The wait delays no message, and so extends no timeout. With the lag, it tells
-//! even an idle group which hosts are *slow*, and should get no leaders.
+//! A host with several groups announces in the same way how long the groups *wait* for the disk or
+//! their state machines. The wait delays no message, and so extends no timeout. Lag and wait
+//! together tell even an idle group which hosts are *slow*, and should get no leaders.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
@@ -26,21 +26,22 @@ use crate::wire::host_heartbeat::HostHeartbeat;
 
 /// Heartbeats per election timeout.
 const PER_TIMEOUT: u64 = 5;
-/// After this many intervals without a heartbeat a host is silent. That is before the election
-/// timeout is over.
+/// A host counts as silent after this many intervals without a heartbeat, which is less than the
+/// election timeout.
 const SILENT_INTERVALS: u64 = 4;
 /// The lag falls by one interval in this many.
 const LAG_DECAY_INTERVALS: u64 = 4;
-/// The longest lag, in intervals. It is more than the groups allow for, and bounds the decay.
+/// The longest lag, in intervals. The limit is more than the groups allow for, and bounds the
+/// decay.
 const MAX_LAG_INTERVALS: u64 = 8 * PER_TIMEOUT;
 
 /// A connected host.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The host's last heartbeat. Its interval follows from the groups that are open there.
+    /// The host's last heartbeat, whose interval follows from the groups that are open there.
     last: HostHeartbeat,
     silent_us: u64,
-    /// The host's silence is reported when it is this long.
+    /// The length of silence at which the host is reported next.
     report_us: u64,
     /// `Lanes::received` in the last interval.
     received: (u64, usize),
@@ -48,8 +49,8 @@ struct Peer {
 
 impl Peer {
     /// The time without a heartbeat after which the host is silent. The heartbeats of a lagging
-    /// host are late too. It gets up to twice the time, which is less than the longest election
-    /// timer.
+    /// host are late too. Such a host gets up to twice the time, which is less than the longest
+    /// election timer.
     fn silence_limit_us(&self, own_interval_us: u64) -> u64 {
         let usual_us = SILENT_INTERVALS.saturating_mul(own_interval_us.max(self.last.interval_us));
         usual_us.saturating_add(self.last.lag_us.min(usual_us))
@@ -60,8 +61,8 @@ impl Peer {
     }
 }
 
-/// The next value of a lag or a wait. It rises by one election timeout at most: a host that was
-/// suspended is not overloaded.
+/// The next value of a lag or a wait. The value rises by at most one election timeout: a host that
+/// was suspended is not overloaded.
 fn smooth(before_us: u64, measured_us: u64, interval_us: u64) -> u64 {
     let highest_us = before_us + PER_TIMEOUT * interval_us;
     let lowest_us = before_us.saturating_sub(interval_us.div_ceil(LAG_DECAY_INTERVALS));
@@ -136,8 +137,8 @@ impl HostHeartbeats {
         }
     }
 
-    /// Begins the next interval, if it is time, and takes the longest wait of the last one. Returns
-    /// the heartbeat that each peer is to get.
+    /// Begins the next interval, if due, and takes the longest wait of the last interval. Returns
+    /// the heartbeat for the peers.
     pub(crate) fn next(
         &mut self,
         now_us: u64,
@@ -177,15 +178,15 @@ impl HostHeartbeats {
         }
     }
 
-    /// The longer of this host's lag and wait, and whether that makes the host slow. A host that
-    /// `was_slow` has to become twice as quick, so that the verdict does not flap.
+    /// The longer of this host's lag and wait, and whether that time makes the host slow. A host
+    /// that `was_slow` has to become twice as quick, so that the verdict does not flap.
     pub(crate) fn own(&self, was_slow: bool) -> (u64, bool) {
         let own_us = self.notable(self.lag_us.max(self.wait_us));
         (own_us, self.is_slow(own_us << u8::from(was_slow)))
     }
 
     /// Whether a host is much slower than half of all hosts: by twice, and half an election
-    /// timeout. So a single idle host does not make the others slow.
+    /// timeout. So a single idle host does not make the other hosts slow.
     fn is_slow(&self, host_lag_us: u64) -> bool {
         let excess_us = host_lag_us.saturating_sub(PER_TIMEOUT * self.interval_us / 2);
         let peers = self.alive().map(|(_, peer)| peer.host_lag_us());
@@ -222,8 +223,8 @@ impl HostHeartbeats {
         self.peers.keys().copied()
     }
 
-    /// The peers of which one frame has been arriving for the whole last interval. Their heartbeats
-    /// wait behind it, so they are not silent.
+    /// The peers from which a single frame has been arriving for the whole last interval. Their
+    /// heartbeats wait behind that frame, so these peers are not silent.
     pub(crate) fn sending(&mut self, received: impl Fn(u64) -> (u64, usize)) -> Vec<u64> {
         let mut sending = Vec::new();
         for (&id, peer) in &mut self.peers {
@@ -237,8 +238,8 @@ impl HostHeartbeats {
         sending
     }
 
-    /// A peer that is silent, and for how long. It is reported again after the same time: a group
-    /// may have quiesced meanwhile.
+    /// A silent peer, and the length of its silence. The peer is reported again after the same
+    /// time, because a group may have quiesced meanwhile.
     pub(crate) fn take_silent(&mut self) -> Option<(u64, u64)> {
         let own_us = self.interval_us;
         self.peers.iter_mut().find_map(|(&id, peer)| {

@@ -347,9 +347,8 @@ fn send_append(
 ///
 /// 1. The leader of term 5 queues entry 10 after entry 9, both of term 3.
 /// 2. The leader of term 6 replaces both with its own entries, which are of term 4.
-/// 3. A follower that is still in term 5 appends the new entry 10 to the old entry 9. The
-///    follower's log now seems to match the log of term 6, so the follower applies the wrong entry
-///    9.
+/// 3. A follower that is still in term 5 appends the new entry 10 to the old entry 9. Its log now
+///    seems to match the log of term 6, so the follower applies the wrong entry 9.
 ///
 /// Committed entries are not replaced. After an entry of the append's own term the receiver accepts
 /// only that term, in which an index has one entry. So only the first appends of a term remain.
