@@ -20,7 +20,8 @@ use crate::raft::{Core, InitialState, Output};
 pub(super) struct Commit {
     index: u64,
     /// The last entry known to be committed at the start; the log may end before that entry. Every
-    /// leader has the entry, so a node without it, this node included, is no candidate.
+    /// leader has the entry, so any node that lacks the entry, including this node, is no
+    /// candidate.
     known_at_start: u64,
     /// The commit index of an earlier process. That index only keeps entries from being replaced
     /// (`divergence.rs`): the entries are applied when a leader has committed them again.
@@ -145,8 +146,8 @@ impl Core {
 
 /// The rule.
 impl Core {
-    /// As a leader: moves the commit index to the last entry that a quorum has durably, if the rule
-    /// allows that. Returns whether the index moved.
+    /// As a leader: moves the commit index to the last entry that a quorum has durably, if the
+    /// commit rule allows. Returns whether the index moved.
     pub(super) fn advance_commit(&mut self) -> bool {
         let index = self.quorum_reached(self.own_matched(), Peer::matched);
         if index <= self.commit() || self.log.term(index) != Some(self.term()) {
@@ -187,7 +188,7 @@ impl Core {
             self.check_healed();
             self.update_follower_role();
             if could_lead && !may_lead(&self.memberships) {
-                // The leader was removed. It answers its open requests, and steps down.
+                // The leader was removed. That leader answers its open requests, and steps down.
                 self.expect_election();
             }
         }

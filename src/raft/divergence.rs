@@ -2,7 +2,7 @@
 //! which assumes stable storage (thesis §3.8).
 //!
 //! A node that returns from an earlier copy of its directory has lost entries, and its recovery
-//! cannot see the loss. Its peers can:
+//! cannot see the loss. The node's peers can see the loss:
 //!
 //! - **Its leader** finds a conflict below what the node had acknowledged, and reports the conflict
 //!   ([`Output::FollowerLost`]). The leader's heartbeats carry a commit index only as far as the
@@ -113,8 +113,8 @@ impl Core {
     }
 
     /// Follows the commit index in a message without entries. Only a log that has an entry of this
-    /// leader is certainly a part of the leader's: an earlier copy may end with entries that were
-    /// replaced since.
+    /// leader is certainly a part of the leader's log: an earlier copy may end with entries that
+    /// were replaced since.
     pub(super) fn follow_bare_commit(&mut self, commit: u64) {
         if self.log.last_term() == self.term() {
             self.follow_commit(commit.min(self.log.last()));

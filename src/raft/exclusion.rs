@@ -2,9 +2,9 @@
 //! Not in the paper.
 //!
 //! A node that starts with an empty directory cannot know whether its cluster is new or the volume
-//! with its log is not mounted. Its peers can: each has recorded the incarnations of its peers'
-//! directories, and refuses a member with a different incarnation
-//! (`src/flow/network/admission/peers.rs`). Two rules build on that.
+//! with its log is not mounted. The node's peers can know: each peer has recorded the incarnations
+//! of the other members' directories, and refuses a member with a different incarnation
+//! (`src/flow/network/admission/peers.rs`). Two rules build on this refusal.
 //!
 //! **Exclusion.** A node that a peer has refused for its incarnation may have made promises, in
 //! another directory, that the present directory does not record. The node takes no part from then
@@ -24,9 +24,9 @@
 //! log of any group depends on. So instead of staying excluded the node can forget its members, and
 //! wait until a leader adds it as a new member ([`Core::wait_to_join`]).
 //!
-//! One case remains: a majority of empty directories that can reach none of the other members for
-//! that long elects a leader and acknowledges writes. These nodes find out when they reach the
-//! first of the other members.
+//! One case remains: a majority of empty directories that can reach none of the other members
+//! during the whole wait elects a leader and acknowledges writes. These nodes detect the mistake as
+//! soon as they reach another member.
 //!
 //! Tests: `tests/exclusion.rs`.
 
@@ -92,7 +92,7 @@ impl Core {
         self.reset_election_timer();
     }
 
-    /// Marks the node as excluded and discards what the node knew from a leader.
+    /// Marks the node as excluded and discards the state that the node learned from a leader.
     pub(super) fn stop_participating(&mut self) {
         self.exclusion.is_excluded = true;
         self.quiescence = Quiescence::default();
@@ -111,7 +111,7 @@ impl Core {
         state.untried_term == Some(self.term()) && (now_us < state.undecided_until_us || waits())
     }
 
-    /// Until when a listed node answers without showing whether it has history.
+    /// Sets the time until which a listed node answers without showing whether it has history.
     pub(crate) fn set_undecided(&mut self, until_us: u64) {
         self.exclusion.undecided_until_us = until_us;
     }

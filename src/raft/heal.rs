@@ -21,15 +21,15 @@
 //!
 //! 1. The node asks every other voter, not only a majority, for its term, and repeats the request.
 //! 2. A peer that got this node's vote or acknowledgement in some term was in that term, and terms
-//!    never fall. So the highest term reported is at least as high as any in which this node
+//!    never fall. So the highest term reported is at least as high as any term in which this node
 //!    promised something.
 //! 3. The node adopts that term with a vote for itself. So the node votes for no other node in that
 //!    term or an earlier term.
 //!
 //! A voter that is healing too is no candidate: its own request counts as its reply, without a
 //! term. But the voters that do report a term must have a member in every quorum. Then a leader
-//! *elected* in any term is among the reporting voters or got a vote from one of them, and a mere
-//! candidate reports its term itself. Otherwise the node keeps waiting: more is lost than the other
+//! *elected* in any term is a reporting voter or got a vote from a reporting voter, and a mere
+//! candidate reports its own term. Otherwise the node keeps waiting: more is lost than the other
 //! members can reconstruct.
 //!
 //! A reply from term 0 does not count. Such a reply comes from a member with an empty directory,
@@ -55,8 +55,8 @@
 //!   candidate that gets the vote has an entry of a later term, and with that entry everything that
 //!   was committed before that term.
 //! - *Acknowledgements that are not counted yet*: a leader may have an acknowledgement in `matched`
-//!   and complete the quorum later, when its own disk is done. The vote floor makes that harmless;
-//!   the next section is about the time after the floor has ended.
+//!   and complete the quorum later, when its own disk is done. The vote floor makes such a late
+//!   count harmless; the next section is about the time after the floor has ended.
 //! - *Leases*: after a start a node grants no vote for an election timeout, whatever its directory
 //!   contains (`lease.rs`). By then a lease that the previous process granted has expired.
 //! - *Confirmations of reads*: a reply says that the sender had not voted in a later term before.
@@ -182,7 +182,7 @@ impl Healing {
     }
 }
 
-/// Exclusive upper bound of request ids: frames have 63 bits for them.
+/// Exclusive upper bound of request ids: frames have 63 bits for an id.
 const MAX_REQUEST_ID: u64 = 1 << 63;
 
 impl Core {
@@ -328,7 +328,7 @@ impl Core {
         }
     }
 
-    /// Ends healing if the commit index, which has moved, or `upto` allows that.
+    /// Ends healing if the new commit index, or `upto`, shows that the node has caught up.
     pub(super) fn check_healed(&mut self) {
         let Some(&Healing {
             loss,

@@ -1,5 +1,5 @@
-//! Leadership transfer (thesis §3.10): a leader lets a peer of its choice replace it, without an
-//! election timeout in between.
+//! Leadership transfer (thesis §3.10): a leader hands over to a chosen peer, without an election
+//! timeout in between.
 //!
 //! 1. The leader ends its lease, takes no proposals any more, and asks all peers to pause their
 //!    proposals ([`Message::Pause`]).
@@ -20,8 +20,8 @@
 //!
 //! If the caller names no successor, the voters that are fit to lead come first (`successor.rs`),
 //! then the voters with the highest priority. The leader waits for such a voter for half of the
-//! time. Among equals that have the log, the leader takes the voter that can serve soonest: by the
-//! round trip of steps 1 and 2, and the delay of its state machine.
+//! time. Among equal voters that have the log, the leader takes the voter that can serve soonest,
+//! judged by the round trip of steps 1 and 2 and the delay of the voter's state machine.
 //!
 //! # Leases
 //!
@@ -71,8 +71,8 @@ pub(super) struct Transfer {
     forwarding: Vec<Id>,
     /// The node that was asked to campaign.
     successor: Option<Id>,
-    /// A caller has asked for the transfer, so the next leader's host leaves the leadership where
-    /// it is.
+    /// A caller has asked for the transfer, so the next leader's host does not move the leadership
+    /// again.
     by_request: bool,
 }
 
@@ -164,7 +164,8 @@ impl Core {
         true
     }
 
-    /// The transfer that has just begun is not the library's own idea.
+    /// Marks the transfer that has just begun as requested by a caller, not initiated by the
+    /// library.
     pub(crate) fn mark_transfer_as_requested(&mut self) {
         self.open_transfer_mut()
             .expect("the transfer has begun")
@@ -176,7 +177,7 @@ impl Core {
         self.transfers.requested_term = self.term();
     }
 
-    /// Whether this node leads because a caller wanted it.
+    /// Whether this node leads at a caller's request.
     pub(crate) fn leads_by_request(&self) -> bool {
         self.is_leader() && self.transfers.requested_term == self.term()
     }
@@ -185,13 +186,13 @@ impl Core {
         self.open_transfer().is_some()
     }
 
-    /// The node that is to lead, during a transfer; `None` in it for any voter.
+    /// During a transfer, the node that is to lead; the inner `None` stands for any voter.
     pub(crate) fn transfer_target(&self) -> Option<Option<Id>> {
         self.open_transfer().map(|transfer| transfer.to)
     }
 
-    /// Whether a leader appends what followers have forwarded: during a transfer only until the
-    /// next leader campaigns.
+    /// Whether a leader appends forwarded proposals: during a transfer only until the next leader
+    /// campaigns.
     pub(crate) fn takes_forwarded(&self) -> bool {
         let transfer = self.open_transfer();
         self.is_leader() && transfer.is_none_or(|transfer| transfer.successor.is_none())
@@ -287,7 +288,7 @@ impl Core {
         }
     }
 
-    /// Repeats what may have been lost. Called with every heartbeat.
+    /// Repeats the messages of the transfer, which may have been lost. Called with every heartbeat.
     pub(super) fn repeat_transfer(&mut self) {
         if self.is_transferring() {
             self.broadcast_pause();
@@ -356,8 +357,8 @@ impl Core {
         self.transfers.pause.is_some_and(|pause| !is_over(pause))
     }
 
-    /// Whether a transfer is in progress, or was just now. What the earlier leader has refused can
-    /// then be asked of the next leader.
+    /// Whether a transfer is in progress, or was just now. A request that the earlier leader has
+    /// refused can then be sent to the next leader.
     pub(crate) fn is_changing_leader(&self) -> bool {
         self.transfers
             .pause
@@ -395,7 +396,7 @@ impl Core {
         }
     }
 
-    /// The leader asks this node to replace it.
+    /// The leader asks this node to take over.
     pub(super) fn on_timeout_now(
         &mut self,
         from: Id,

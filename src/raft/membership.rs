@@ -11,8 +11,8 @@
 //!
 //! A voter of the membership in force, *or of any membership since the last that is known to be
 //! committed*. A candidate counts its own vote only where it is a voter. Otherwise a group could be
-//! stuck permanently: if 1 of two voters removes itself and only its own log has that entry, 2
-//! cannot win against the longer log of 1, and 1 would no longer try
+//! stuck permanently: if voter 1 of two removes itself and only its own log has that entry, voter 2
+//! cannot win against the longer log, and voter 1 would no longer try
 //! (`testdata/leaving_node_campaigns.txt`).
 //!
 //! # Nodes that are heard
@@ -26,16 +26,16 @@
 //! A member is a node with its directory. A node that comes back without the directory has
 //! forgotten its votes and its log, and is another member, although the id is the same. Such a node
 //! may be added again. Then the node receives the log from the beginning, with memberships in which
-//! its id means the earlier node, perhaps as the only voter. By such a membership the node must not
-//! elect itself. So the caller, who knows the directories, gives the earlier node another name
-//! ([`Membership::with_namesake`], `testdata/history_elects_nobody.txt`).
+//! the node's id means the earlier node, perhaps as the only voter. By such a membership the node
+//! must not elect itself. So the caller, who knows the directories, gives the earlier node another
+//! name ([`Membership::with_namesake`], `testdata/history_elects_nobody.txt`).
 //!
 //! # How a node learns of its removal
 //!
 //! A leader sends its log to a former member until the member knows of its removal, or for ten
-//! election timeouts. A node that has missed the entry campaigns, and is told by every member that
-//! it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters that the node knows
-//! were removed too, the node asks for ever, which disturbs nobody.
+//! election timeouts. A node that has missed the entry campaigns, and learns of the removal from
+//! every member that it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters
+//! that the node knows were removed too, the node asks for ever, which disturbs nobody.
 
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
@@ -46,7 +46,8 @@ use crate::raft::{Core, Id, MAX_INDEX, Membership, Message};
 /// member, so that the node learns of its removal.
 const FAREWELL_TIMEOUTS: u64 = 10;
 
-/// The memberships since the last that is known to be committed, each with the index of its entry.
+/// The last membership that is known to be committed and all later memberships, each with the index
+/// of its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Memberships {
     all: Vec<(u64, Membership)>,
@@ -149,7 +150,7 @@ impl Core {
         !self.was_told_of_removal() && self.memberships.may_campaign(self.id())
     }
 
-    /// Whether a peer has said that entries which this node lacks have removed it.
+    /// Whether a peer has reported this node's removal by entries that this node lacks.
     pub(super) fn was_told_of_removal(&self) -> bool {
         self.memberships.removed_by > self.commit()
     }
@@ -207,16 +208,16 @@ impl Core {
         self.update_follower_role();
     }
 
-    /// As a leader: stops sending to former members that know of their removal, or have had the
-    /// time to learn of it.
+    /// As a leader: stops sending to former members that know of their removal, or have had enough
+    /// time to find out.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
         let must_learn = |it: &Progress| now_us < it.leaves_us && !it.knows_commit_of(removal);
         (self.peers).retain(|peer| peer.is_member() || peer.progress().is_some_and(must_learn));
     }
 
-    /// A node campaigns. If the node was removed, it does not know that. A follower tells the node
-    /// too, because the node may not know the leader.
+    /// Tells a campaigning node of its removal, if it was removed: its campaign shows that it does
+    /// not know. Followers answer too, because the node may not know the leader.
     pub(super) fn inform_former_member(&mut self, id: Id) {
         let (membership, current) = self.membership();
         if membership > 0 && membership <= self.commit() && !current.has(id) {

@@ -31,11 +31,11 @@ pub(crate) enum Output {
     /// Replace the whole log with the snapshot that was just received. The snapshot ends with entry
     /// `index` of `term`, and is committed.
     Install { write: u64, index: u64, term: u64 },
-    /// The node has everything again that it had lost, once all earlier writes are durable. Record
-    /// that on disk.
+    /// The node has recovered all lost data, once all earlier writes are durable. Record the
+    /// recovery on disk.
     Healed { write: u64 },
     /// The node lacks entries that it had acknowledged, up to `upto` and of terms up to `term`.
-    /// Record that on disk.
+    /// Record the loss on disk.
     Lost { write: u64, upto: u64, term: u64 },
     /// A follower lacks entries that it had acknowledged to this leader. The acknowledgements do
     /// not count any more.

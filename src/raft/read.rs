@@ -1,4 +1,5 @@
-//! Read index: which index a linearizable read must see, without a log entry for it (thesis §6.4).
+//! Read index: finds the index that a linearizable read must see, without a log entry for the read
+//! (thesis §6.4).
 //!
 //! A *confirmation* is an exchange of heartbeats which shows that a quorum still follows the
 //! leader. The leader notes its commit index and begins a confirmation. A read may be answered once
@@ -10,9 +11,10 @@
 //! together.
 //!
 //! Confirmations overlap, and so do the requests of a follower: a read does not wait for the round
-//! trip of an earlier read. Both keep a distance ([`next_due_us`]), so the number of messages does
-//! not grow with the load. For each node and confirmation the leader keeps one request, since the
-//! reply to a later request answers the earlier requests too.
+//! trip of an earlier read. Successive confirmations, like successive requests, keep a distance
+//! ([`next_due_us`]), so the number of messages does not grow with the load. For each node and
+//! confirmation the leader keeps one request, since the reply to a later request answers the
+//! earlier requests too.
 //!
 //! A follower's request shows that the follower was still in the leader's term after its reads had
 //! arrived. If follower and leader are a quorum, no later leader was elected before the reads, and
@@ -54,7 +56,7 @@ fn next_due_us(count: usize, oldest_us: u64, newest_us: u64) -> u64 {
     newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / CONFIRMATIONS_PER_TRIP)
 }
 
-/// Where the index of a read goes.
+/// The recipient of a read's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
     /// This node.
@@ -138,7 +140,7 @@ pub(crate) struct Reads {
     forwarded: LazyDeque<(u64, u64)>,
     /// When the latest of these requests was sent or repeated.
     asked_us: u64,
-    /// The request id of the next request to the leader, until that is due.
+    /// The request id of the next request to the leader, until the request is due.
     next_forward: Option<u64>,
     /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
     commit_bound: Option<(u64, u64)>,
@@ -200,9 +202,9 @@ impl Core {
         }
     }
 
-    /// The index that a read must see if the read may miss what was committed within the last
-    /// `max_age_us`; `None` if no index that recent is known. `now_us` must have been read from the
-    /// clock after the read arrived.
+    /// The index that a read must see if the read may miss the commits of the last `max_age_us`;
+    /// `None` if no such recent index is known. `now_us` must have been read from the clock after
+    /// the read arrived.
     pub(crate) fn bounded_staleness_index(&self, now_us: u64, max_age_us: u64) -> Option<u64> {
         let (when_us, index) = self.reads.commit_bound?;
         (now_us <= when_us.saturating_add(max_age_us)).then_some(index)
@@ -213,7 +215,7 @@ impl Core {
         self.reads.commit_bound
     }
 
-    /// Sends the request for the waiting reads, if that is due.
+    /// Sends the request for the waiting reads, if the request is due.
     fn forward_reads(&mut self) {
         let Some(leader) = self.leader() else {
             return self.fail_forwarded_reads();
@@ -307,8 +309,8 @@ impl Core {
         }
     }
 
-    /// Takes the request of a peer whose promises do not count, even if they counted earlier on the
-    /// same connection.
+    /// Takes the request of a peer whose promises do not count, even if the promises counted
+    /// earlier on the same connection.
     pub(crate) fn read_with_confirmation(
         &mut self,
         now_us: u64,
@@ -373,7 +375,7 @@ impl Core {
         }
     }
 
-    /// Begins a confirmation for the waiting reads, if that is due.
+    /// Begins a confirmation for the waiting reads, if a confirmation is due.
     pub(super) fn begin_confirmation(&mut self) {
         if self.now_us < self.confirmation_deadline() {
             return;

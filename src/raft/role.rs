@@ -1,4 +1,4 @@
-//! The node's term, vote and role, and every change of them (thesis §3.3).
+//! The node's term, vote and role, and all changes to them (thesis §3.3).
 //!
 //! A candidate's votes and a leader's state are parts of the role, and end with the role.
 //!

@@ -26,8 +26,7 @@ impl Core {
     }
 
     /// Whether a log that ends with this term and index may get the vote. A candidate that lacks
-    /// what is known to be committed could be elected only if a disk has lost what it had
-    /// acknowledged.
+    /// entries known to be committed could be elected only if a disk has lost acknowledged entries.
     fn is_up_to_date(&self, last: (u64, u64)) -> bool {
         last >= self.vote_floor() && last.1 >= self.commit.known_at_start()
     }
@@ -92,8 +91,8 @@ impl Core {
         }
         if pre {
             let granted = term > self.term() && self.is_up_to_date(last);
-            // A grant names the requested term. A refusal names this node's own, for a candidate
-            // that is behind.
+            // A grant names the requested term. A refusal names this node's own term, for a
+            // candidate that is behind.
             let term = if granted { term } else { self.term() };
             self.reply_to_vote(from, term, pre, granted);
             if granted {
