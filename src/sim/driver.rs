@@ -19,6 +19,7 @@ use crate::runtime::group::shutdown::Ending;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
 use crate::runtime::worker::{Inbox, Worker};
+use crate::sim::invariants::standstill::Spins;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
@@ -210,8 +211,7 @@ pub(crate) struct SimDriver {
     inbox: Inbox<DrivenGroup>,
     descriptor: Descriptor,
     pub(crate) embedder: Embedder,
-    /// Consecutive polls without progress, after which the embedder could not sleep.
-    pub(crate) spins: u32,
+    pub(crate) spins: Spins,
     /// Bits of the groups whose own flush has ended, until the worker reaps.
     pub(crate) flushed: u32,
 }
@@ -225,7 +225,7 @@ impl SimDriver {
             inbox,
             descriptor,
             embedder: Embedder::Polls,
-            spins: 0,
+            spins: Spins::default(),
             flushed: 0,
         }
     }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::raft::Id;
 use crate::sim::clients::Clients;
-use crate::sim::invariants::leadership::Leadership;
-use crate::sim::invariants::logs::EntryRegistry;
-use crate::sim::invariants::members::KnownMembers;
+use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::machine::reference::SharedReference;
 use crate::sim::machine::true_time::Service;
 use crate::sim::operator::Operator;
@@ -20,9 +18,7 @@ pub(crate) struct SimGroup {
     pub(crate) clients: Clients,
     /// `None`: the members never change.
     pub(crate) operator: Option<Operator>,
-    pub(crate) leadership: Leadership,
-    pub(crate) registry: EntryRegistry,
-    pub(crate) members: KnownMembers,
+    pub(crate) raft: RaftChecks,
     pub(crate) service: Service,
     /// The number of reads that were sent to deposed leaders, by the term of the new one.
     pub(crate) probes: BTreeMap<u64, u32>,
@@ -40,9 +36,7 @@ impl SimGroup {
             clients: Clients::new(rng, reference.clone(), plan, workload),
             operator: operator.map(|plan| Operator::new(plan, group)),
             reference,
-            leadership: Leadership::default(),
-            registry: EntryRegistry::default(),
-            members: KnownMembers::new(plan.founders),
+            raft: RaftChecks::new(plan.founders),
             service: Service::default(),
             probes: BTreeMap::new(),
             subscriber: MovingSubscriber::at(1),
@@ -57,16 +51,16 @@ impl SimGroup {
             let count = voters.iter().filter(|id| counts(id.0)).count();
             !is_concerned || voters.is_empty() || 2 * count > voters.len()
         };
-        let members = &self.members;
+        let members = &self.raft.members;
         let mut sent = self.sent_voters();
-        let mut known = members.possible(&self.leadership);
+        let mut known = members.possible(&self.raft.leadership);
         known.all(|one| has_majority(&one.voters) && has_majority(&one.outgoing))
             && sent.all(has_majority)
     }
 
     /// The voters in lists that the operator has sent, and that may still come into force.
     fn sent_voters(&self) -> impl Iterator<Item = &[Id]> {
-        let (index, _) = self.members.committed(&self.leadership);
+        let (index, _) = self.raft.members.committed(&self.raft.leadership);
         let sent = self.operator.iter().flat_map(|operator| &operator.sent);
         let current = sent.filter(move |(expected, _)| *expected >= index);
         current.map(|(_, voters)| voters.as_slice())
@@ -74,7 +68,7 @@ impl SimGroup {
 
     /// Whether a node is a member now, or may be soon.
     pub(crate) fn may_be_member(&self, id: u64) -> bool {
-        let mut known = self.members.possible(&self.leadership);
+        let mut known = self.raft.members.possible(&self.raft.leadership);
         known.any(|one| one.has(Id(id)))
             || self.sent_voters().any(|voters| voters.contains(&Id(id)))
     }

@@ -30,6 +30,7 @@ mod connections;
 mod counts;
 mod coverage;
 mod driver;
+mod event_loop;
 mod fault_schedule;
 mod file;
 mod group;

@@ -13,6 +13,7 @@ use crate::error::ProposeError;
 use crate::node::Consistency;
 use crate::raft::Message;
 use crate::sim::TestCluster;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::network::SentPromise;
 use crate::sim::node::Process;
 use crate::sim::node::task::Task;

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::raft::Id;
 use crate::request::own_thread::{Current, Entered};
 use crate::sim::MAX_GROUPS;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::Violation;
 use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, Workload};
@@ -227,7 +228,7 @@ impl TestCluster {
                     .filter(|_| !is_cut[at.host])
             };
             let leads = |id: &u64| {
-                let role = world.nodes[Replica::of(group, *id)].last_role.0;
+                let role = world.nodes[Replica::of(group, *id)].seen.role.0;
                 let Some(process) = connected(*id).filter(|_| role == Role::Leader) else {
                     return false;
                 };
@@ -238,7 +239,7 @@ impl TestCluster {
                         && connected(voter).and_then(|it| it.shared.leader())
                             == Some(NodeId::from_wide(*id))
                 };
-                let voters = &process.stages.consensus.core().membership().1.voters;
+                let voters = &process.core().membership().1.voters;
                 let has_seats = !process.shared.life_cycle.flags().is_tentative;
                 has_seats && 2 * voters.iter().filter(follows).count() > voters.len()
             };
@@ -598,7 +599,7 @@ mod tests {
             cluster.disconnect(paused);
             cluster.run_for(Duration::from_secs(60));
             let at = cluster.replica(paused);
-            let process = cluster.world.nodes[at].process.as_mut().expect("it runs");
+            let process = cluster.world.nodes[at].running_mut();
             process.stages.consensus.miss_time(60_000_000);
             if is_leader_lost {
                 cluster.kill(first);

@@ -117,7 +117,7 @@ fn a_node_ends_if_the_notes_before_a_checkpoint_cannot_be_flushed() {
         // The flush is one of the next operations of the disk, so each node tries another.
         for host in 0..3 {
             let node = &mut world.nodes[on(host)];
-            let _pending = node.process.as_ref().expect("it runs").node.snapshot();
+            let _pending = node.running().node.snapshot();
             node.armed.error = true;
             node.disk
                 .fail_at(node.disk.steps() + host as u64, Fault::Io);
@@ -157,7 +157,7 @@ fn cluster_with(is_driven: bool) -> World<'static> {
     for (_, mut world) in worlds_of_three() {
         (world.hosts.iter_mut()).for_each(|host| host.is_driven = is_driven);
         world.run(2_000_000, u64::MAX).expect("a sound seed");
-        if all_run(&world) && world.groups[0].leadership.committed() > 5 {
+        if all_run(&world) && world.groups[0].raft.leadership.committed() > 5 {
             return world;
         }
     }
@@ -196,19 +196,15 @@ fn two_leaders_of_one_term_are_found() {
 #[test]
 fn a_commit_needs_a_quorum_of_durable_logs_and_the_leaders_own_term() {
     let world = running_cluster();
-    let model = &world.nodes[on(0)].model;
+    let model = &world.nodes[on(0)].seen.log;
     let (last, empty) = (model.last(), LogModel::default());
     let term = model.term(last).expect("it has entries");
     let commit = |leader_durable, follower_durable, term| {
-        let log = |model, durable| LogCopy {
-            model,
-            durable,
-            lost_log: None,
-        };
+        let log = |id, model, durable| LogCopy { id, model, durable };
         let logs = [
-            log(model, leader_durable),
-            log(model, follower_durable),
-            log(&empty, 0),
+            log(1, model, leader_durable),
+            log(2, model, follower_durable),
+            log(3, &empty, 0),
         ];
         let members = Membership::of_voters([1, 2, 3].map(Id).into());
         check_of(Leadership::default().on_commit((0, term), last, &logs, &[&members]))
@@ -222,36 +218,44 @@ fn a_commit_needs_a_quorum_of_durable_logs_and_the_leaders_own_term() {
 #[test]
 fn a_leader_without_committed_entries_and_their_truncation_are_found() {
     let world = running_cluster();
-    let committed = world.groups[0].leadership.committed();
+    let committed = world.groups[0].raft.leadership.committed();
     let leadership = (100, committed + 1);
     let complete = |log| {
         check_of(
             world.groups[0]
+                .raft
                 .leadership
                 .check_completeness(0, leadership, committed, log),
         )
     };
-    let has_it = |node: &&SimNode| node.model.last() >= committed;
+    let has_it = |node: &&SimNode| node.seen.log.last() >= committed;
     let mut nodes = world.nodes.of_group(0);
     let whole = nodes.find(has_it).expect("it is committed");
-    assert_eq!(complete(&whole.model), "nothing");
+    assert_eq!(complete(&whole.seen.log), "nothing");
     assert_eq!(complete(&LogModel::default()), "leader completeness");
-    let term = whole.model.term(1).expect("it has entries");
+    let term = whole.seen.log.term(1).expect("it has entries");
     assert_eq!(
         check_of(
             world.groups[0]
+                .raft
                 .leadership
                 .check_truncation(0, (1, term + 1))
         ),
         "nothing"
     );
     assert_eq!(
-        check_of(world.groups[0].leadership.check_truncation(0, (1, term))),
+        check_of(
+            world.groups[0]
+                .raft
+                .leadership
+                .check_truncation(0, (1, term))
+        ),
         "committed entries are never truncated"
     );
     assert_eq!(
         check_of(
             world.groups[0]
+                .raft
                 .leadership
                 .check_follower_commit(0, committed + 1)
         ),
@@ -263,7 +267,7 @@ fn a_leader_without_committed_entries_and_their_truncation_are_found() {
 fn watermarks_that_go_back_and_full_tables_are_found() {
     let mut world = running_cluster();
     let config = world.nodes[on(0)].config.clone();
-    let process = world.nodes[on(0)].process.as_mut().expect("it runs");
+    let process = world.nodes[on(0)].running_mut();
     assert_eq!(check_of(bounds::memory(1, process, &config)), "nothing");
     let pending = process.node.propose(b"one more").expect("there is room");
     let mut small = config;
@@ -298,7 +302,7 @@ fn an_embedder_that_sleeps_too_long_is_found() {
     assert_eq!(check(&mut world), "nothing");
     let driver = world.hosts[0].driver_mut().expect("it is driven");
     driver.embedder = Embedder::Sleeps { until_us: u64::MAX };
-    let process = world.nodes[on(0)].process.as_ref().expect("it runs");
+    let process = world.nodes[on(0)].running();
     let _pending = process.node.propose(b"work").expect("there is room");
     assert_eq!(check(&mut world), "a driven host loses no wake-up");
 }
@@ -316,7 +320,7 @@ fn two_wiped_nodes_of_three_elect_no_leader() {
         if !all_run(&world)
             || !known
             || is_excluded(&world, 2)
-            || world.groups[0].leadership.committed() < 5
+            || world.groups[0].raft.leadership.committed() < 5
         {
             continue;
         }
@@ -331,7 +335,7 @@ fn two_wiped_nodes_of_three_elect_no_leader() {
         let outcome = world.run(later, u64::MAX);
         assert_eq!(check_of(outcome), "nothing", "seed {seed}");
         for (at, node) in world.nodes.of_group(0).enumerate() {
-            let status = node.process.as_ref().expect("it runs").node.status();
+            let status = node.running().node.status();
             assert_eq!(status.leader, None, "seed {seed}: {status}");
             let excluded = status.excluded.is_some();
             assert_eq!(excluded, at < 2, "seed {seed}: {status}");
@@ -344,7 +348,7 @@ fn two_wiped_nodes_of_three_elect_no_leader() {
 fn a_node_that_takes_no_input_leaves_nothing_on_its_connections() {
     let mut world = running_cluster();
     world.end_faults().expect("nothing fails");
-    let is_follower = |at: &usize| world.nodes[on(*at)].last_role.0 == Role::Follower;
+    let is_follower = |at: &usize| world.nodes[on(*at)].seen.role.0 == Role::Follower;
     let stuck = (0..3).find(is_follower).expect("two of them");
     let until_us = world.now_us + 20_000_000;
     world.hosts[stuck].stalled = Some((Task::Consensus.bit(), until_us));
@@ -364,7 +368,7 @@ fn a_node_that_takes_no_input_leaves_nothing_on_its_connections() {
 fn no_refusal_excludes_a_node_with_a_seat() {
     for (by, is_own) in [(99, true), (2, false), (2, true)] {
         let mut world = running_cluster();
-        let process = world.nodes[on(0)].process.as_mut().expect("it runs");
+        let process = world.nodes[on(0)].running_mut();
         let network = &mut process.stages.network;
         let own = network.announcement().incarnation;
         let theirs = if is_own { own } else { own + 1 };
@@ -424,7 +428,7 @@ fn quiescent_cluster() -> (World<'static>, Replica, Replica) {
         assert!(world.now_us < 60_000_000, "the group does not quiesce");
         run_for_timeouts(&mut world, 1);
     }
-    let leads = |host: &usize| world.nodes[on(*host)].last_role.0 == Role::Leader;
+    let leads = |host: &usize| world.nodes[on(*host)].seen.role.0 == Role::Leader;
     let leader = (0..3).find(leads).expect("one of them");
     (world, on(leader), on((leader + 1) % 3))
 }
@@ -490,7 +494,7 @@ impl Link for Nowhere {
 fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes_on_alone() {
     let mut world = running_cluster();
     world.end_faults().expect("nothing fails");
-    let leads = |at: &usize| world.nodes[on(*at)].last_role.0 == Role::Leader;
+    let leads = |at: &usize| world.nodes[on(*at)].seen.role.0 == Role::Leader;
     let leader = (0..3).find(leads).expect("one of them");
     let alone = (leader + 1) % 3;
     for at in (0..3).filter(|&at| at != alone) {
@@ -501,7 +505,7 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         .run(world.now_us + 20_000_000, u64::MAX)
         .expect("it waits for the others");
     world.nodes[on(alone)].disk.hold_flushes(false);
-    let process = world.nodes[on(alone)].process.as_mut().expect("it runs");
+    let process = world.nodes[on(alone)].running_mut();
     let now_us = process.clock.now_us();
     assert_eq!(process.node.status().leader, None);
 
@@ -570,7 +574,7 @@ fn a_cluster_without_a_quorum_fails_the_liveness_check() {
 #[test]
 fn a_wrong_answer_and_a_second_answer_are_found() {
     let mut world = running_cluster();
-    let process = world.nodes[on(0)].process.as_ref().expect("it runs");
+    let process = world.nodes[on(0)].running();
     let (op, refused) = world.groups[0].clients.send_command(0, process);
     assert_eq!(refused, None);
     let untrue = crate::Reply {

@@ -8,6 +8,7 @@ use crate::request::pending::Pending;
 use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};
 use crate::sim::capacity::{CONDITION_US, ELECTION_US, LEADER, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::Process;
 use crate::sim::nodes::Replica;

@@ -1,7 +1,13 @@
 //! The promises of progress, and the checks and measures that scenarios share.
 
 use crate::sim::capacity::{LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
+use crate::sim::invariants::raft::RaftChecks;
+use crate::sim::invariants::seen::SeenNode;
 use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::network::SimNetwork;
+use crate::sim::node::Process;
+use crate::sim::node::task::Task;
 use crate::sim::world::trace;
 
 /// While a majority is connected, and its disks and links carry the load, commands are committed.
@@ -14,6 +20,41 @@ pub(super) const SENDS_ONCE: &str = "data is sent once";
 pub(super) const CHOOSES_WELL: &str = "a chosen step keeps the writes going";
 /// Status and readiness are good only while the work that they stand for succeeds.
 pub(super) const TELLS_TRUTH: &str = "a node is fit while it works";
+
+/// The checks of Raft's invariants for a group, which has one history.
+pub(super) struct CheckedGroup {
+    checks: RaftChecks,
+    /// By host.
+    nodes: Vec<SeenNode>,
+}
+
+impl CheckedGroup {
+    pub(super) fn new(hosts: usize) -> Self {
+        Self {
+            checks: RaftChecks::new(hosts),
+            nodes: vec![SeenNode::default(); hosts],
+        }
+    }
+
+    pub(super) fn on_start(&mut self, host: usize, process: &Process) -> CheckResult {
+        self.checks.on_start(host, &mut self.nodes[host], process)
+    }
+
+    pub(super) fn after_poll(
+        &mut self,
+        (host, process): (usize, &Process),
+        poll: (Task, usize),
+        network: &SimNetwork,
+    ) -> CheckResult {
+        let (before, rest) = self.nodes.split_at_mut(host);
+        let (node, after) = rest.split_first_mut().expect("each host has a node");
+        let others = before.iter().chain(&*after).map(SeenNode::copy);
+        (self
+            .checks
+            .after_poll(poll, (node, process), others, network))
+        .map(drop)
+    }
+}
 
 impl Testbed<'_> {
     /// Writes a measurement into the trace, and fails a check unless it `holds`.

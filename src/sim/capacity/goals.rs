@@ -5,6 +5,7 @@ use crate::sim::capacity::actions::Fault;
 use crate::sim::capacity::checks::{COMMITS, RECOVERS, SENDS_ONCE};
 use crate::sim::capacity::clients::{Pace, Request, UNKNOWN};
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::network::Traffic;
 use crate::sim::nodes::Replica;

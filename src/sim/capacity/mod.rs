@@ -8,7 +8,7 @@
 //! | file | what |
 //! |---|---|
 //! | `plan.rs` | the scenarios, and the parameters that a seed draws |
-//! | `server.rs`, `machine.rs` | a server with its disk, and its state machine |
+//! | `server.rs`, `parts.rs`, `machine.rs` | a server with its disk, and its state machine |
 //! | `clients.rs` | the load, and its answers |
 //! | `actions.rs` | the steps that scenarios consist of |
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
@@ -26,6 +26,7 @@ mod fitness;
 mod goals;
 mod machine;
 mod many_groups;
+mod parts;
 mod plan;
 mod promises;
 mod server;
@@ -40,11 +41,12 @@ use storage::Memory;
 pub(super) use self::many_groups::expected as expected_with_many_groups;
 use crate::request::own_thread::HostNumber;
 use crate::runtime::build::net_settings;
+use crate::sim::capacity::checks::CheckedGroup;
 use crate::sim::capacity::clients::Clients;
 use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, SPACE_SCENARIOS, Scenario, scenario_of};
 use crate::sim::capacity::server::{Running, Server};
 use crate::sim::counts::Counts;
-use crate::sim::invariants::raft::RaftChecks;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::standstill::Standstill;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
@@ -66,6 +68,8 @@ const LEADER: usize = 0;
 struct Testbed<'a> {
     plan: Plan,
     now_us: u64,
+    /// The time of the last polls, if the time has advanced since.
+    unpolled_since_us: Option<u64>,
     /// When the last fault has begun.
     fault_us: u64,
     /// The highest commit index of each group when the last fault ended.
@@ -74,7 +78,7 @@ struct Testbed<'a> {
     most_steps: u64,
     standstill: Standstill,
     /// By group.
-    raft: Vec<RaftChecks>,
+    raft: Vec<CheckedGroup>,
     number: HostNumber,
     servers: Vec<Server>,
     network: SimNetwork,
@@ -157,11 +161,14 @@ impl<'a> Testbed<'a> {
         Self {
             plan,
             now_us: 0,
+            unpolled_since_us: None,
             fault_us: 0,
             missed_commits: Vec::new(),
             steps: 0,
             standstill: Standstill::default(),
-            raft: (0..plan.groups).map(|_| RaftChecks::default()).collect(),
+            raft: (0..plan.groups)
+                .map(|_| CheckedGroup::new(plan.hosts))
+                .collect(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
             servers: (0..plan.hosts).map(server).collect(),
@@ -201,17 +208,6 @@ impl<'a> Testbed<'a> {
         self.check_repeats()
     }
 
-    fn run_for(&mut self, time_us: u64) -> CheckResult {
-        let until_us = self.now_us + time_us;
-        while self.now_us < until_us {
-            let processes = self.servers.iter().filter_map(|it| it.running.as_ref());
-            let next_us = processes.map(Running::deadline_us).fold(until_us, u64::min);
-            let next_us = next_us.min(self.network.state().next_us());
-            self.advance_to(next_us.min(self.clients.next_us()).max(self.now_us + 1))?;
-        }
-        Ok(())
-    }
-
     /// Runs until a condition holds, for `limit_us` at most. Returns whether it holds.
     fn run_until(
         &mut self,
@@ -226,41 +222,6 @@ impl<'a> Testbed<'a> {
             self.run_for(CONDITION_US)?;
         }
         Ok(true)
-    }
-
-    fn advance_to(&mut self, now_us: u64) -> CheckResult {
-        if self.steps >= self.most_steps {
-            return violation("the steps are over", self.steps);
-        }
-        let is_new_second = self.now_us / SECOND_US < now_us / SECOND_US;
-        self.now_us = now_us;
-        let mut network = self.network.state();
-        network.tick(now_us);
-        network.link_events.clear(); // Only `world` traces these.
-        drop(network);
-        for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
-            // A host that is short of CPU time is ahead until its turn has ended.
-            running.clock.set(now_us.max(running.clock.true_us()));
-        }
-        self.run_clients();
-        for host in 0..self.plan.hosts {
-            let mut network = self.network.state();
-            let is_woken = network.take_writable(host) || network.has_input(host);
-            drop(network);
-            let running = self.servers[host].running.as_ref();
-            if running.is_some_and(|running| running.threads.is_some()) {
-                self.run_threads(host, is_woken)?;
-            } else if running.is_some_and(|running| is_woken || running.deadline_us() <= now_us) {
-                self.run_server(host)?;
-            }
-        }
-        if is_new_second {
-            if self.trace.listens() {
-                self.trace_second();
-            }
-            self.check_fitness()?;
-        }
-        Ok(())
     }
 
     /// Writes a line with the answers, and with the queues and the first group of each server.
@@ -285,5 +246,60 @@ impl<'a> Testbed<'a> {
             }
         }
         trace!(self, "{line}");
+    }
+}
+
+impl EventLoop for Testbed<'_> {
+    fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    /// Polls each server once at each time, until it has nothing to do.
+    fn poll_next(&mut self) -> Result<bool, Violation> {
+        let (Some(since_us), now_us) = (self.unpolled_since_us.take(), self.now_us) else {
+            return Ok(false);
+        };
+        for host in 0..self.plan.hosts {
+            let mut network = self.network.state();
+            let is_woken = network.take_writable(host) || network.has_input(host);
+            drop(network);
+            let running = self.servers[host].running.as_ref();
+            if running.is_some_and(|running| running.threads.is_some()) {
+                self.run_threads(host, is_woken)?;
+            } else if running.is_some_and(|running| is_woken || running.deadline_us() <= now_us) {
+                self.run_server(host)?;
+            }
+        }
+        if since_us / SECOND_US < now_us / SECOND_US {
+            if self.trace.listens() {
+                self.trace_second();
+            }
+            self.check_fitness()?;
+        }
+        Ok(true)
+    }
+
+    fn next_us(&self) -> u64 {
+        let processes = self.servers.iter().filter_map(|it| it.running.as_ref());
+        let next_us = self.network.state().next_us().min(self.clients.next_us());
+        processes.map(Running::deadline_us).fold(next_us, u64::min)
+    }
+
+    fn advance_to(&mut self, now_us: u64) -> CheckResult {
+        if self.steps >= self.most_steps {
+            return violation("the steps are over", self.steps);
+        }
+        self.unpolled_since_us = Some(self.now_us);
+        self.now_us = now_us;
+        let mut network = self.network.state();
+        network.tick(now_us);
+        network.link_events.clear(); // Only `world` traces these.
+        drop(network);
+        for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
+            // A host that is short of CPU time is ahead until its turn has ended.
+            running.clock.set(now_us.max(running.clock.true_us()));
+        }
+        self.run_clients();
+        Ok(())
     }
 }

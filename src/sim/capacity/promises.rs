@@ -6,6 +6,7 @@ use crate::sim::capacity::actions::{FAULTS, Fault, LIGHT_INTERVAL_US};
 use crate::sim::capacity::checks::{CHOOSES_WELL, COMMITS, RECOVERS};
 use crate::sim::capacity::fitness::ADMIT_US;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;

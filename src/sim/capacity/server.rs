@@ -8,8 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use ringbuf::Waker;
 use storage::Memory;
 use storage::journal::Journaled;
+use storage::medium::OnComplete;
 
 use crate::config::start::StartOptions;
 use crate::error::Fault;
@@ -20,10 +22,12 @@ use crate::sim::capacity::Testbed;
 use crate::sim::capacity::bulk_time::{BulkTime, Waits};
 use crate::sim::capacity::machine::Ballast;
 use crate::sim::capacity::many_groups::threads::HostThreads;
+use crate::sim::capacity::parts::Parts;
 use crate::sim::capacity::plan::{Scenario, Volume};
 use crate::sim::connections::SimConnections;
+use crate::sim::invariants::standstill::Spins;
 use crate::sim::invariants::wakes::{Threads, state_of_task};
-use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::node::job::LongJob;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task, UNDRIVEN};
@@ -31,9 +35,6 @@ use crate::sim::node::{Process, ProcessConfig, disk};
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;
 use crate::status::Role;
-
-/// Turns without progress after which a node that cannot sleep counts as spinning.
-const MAX_SPINS: u32 = 1_000;
 
 /// The disk of a server. Flushes of several groups overlap, and share the bandwidth.
 #[derive(Debug)]
@@ -167,7 +168,7 @@ impl Nodes {
             job: None,
             wake_us: 0,
             busy_until_us: [0; TASKS.len()],
-            spins: 0,
+            spins: Spins::default(),
             role: (Role::Follower, 0),
             leaderships: 0,
         });
@@ -214,8 +215,7 @@ pub(super) struct ScheduledNode {
     wake_us: u64,
     /// By task.
     pub(super) busy_until_us: [u64; TASKS.len()],
-    /// Consecutive turns without progress, after which the node could not sleep.
-    spins: u32,
+    spins: Spins,
     /// Role and term after the last turn.
     pub(super) role: (Role, u64),
     /// How often the node has begun to lead.
@@ -343,63 +343,92 @@ impl Testbed<'_> {
             connections: SimConnections::new(host, self.network.clone()),
             threads: None,
         };
+        let first = Replica { host, group: 0 };
         if let Scenario::ManyGroups(shared) = self.plan.scenario {
-            return self.start_threads(host, running, shared);
+            let volume = &self.servers[host].directories[0];
+            let threads = HostThreads::start(volume, shared, &running.clock);
+            running.threads = Some(threads.map_err(|error| failed(first, error))?);
         }
-        let (server, threads) = (
-            &mut self.servers[host],
-            Threads::new(self.plan.groups, false),
-        );
-        let budgets = self.plan.config(Replica { host, group: 0 }).host.budgets();
-        for (group, directory) in server.directories.iter().enumerate() {
-            let at = Replica { host, group };
-            let config = self.plan.config(at);
-            directory.hold_flushes(true);
-            let bulk_time = self.plan.volume.map(|_| {
-                Arc::new(BulkTime {
-                    clock: running.clock.clone(),
-                    flush_us: server.disk.flush_us,
-                    bytes_per_second: server.disk.bytes_per_second,
-                    waited_us: AtomicU64::new(0),
-                })
-            });
-            let timed = bulk_time.clone().map(|time| directory.with_time(time));
-            let dir = timed.unwrap_or_else(|| directory.clone());
-            // The write-backs of a journal for short flushes are jobs in the budget.
-            let dir = if self.plan.scenario == Scenario::WaitingQuorum {
-                disk::with_own_journal(&dir, 1).map_err(|error| failed(at, error))?
-            } else {
-                Journaled::new(dir, None)
+        let budgets = self.plan.config(first).host.budgets();
+        let own_threads = Threads::new(self.plan.groups, false);
+        for at in self.plan.nodes_of(&[host]) {
+            let state = Ballast {
+                bytes: 0,
+                command_us: self.servers[host].command_us.clone(),
+                clock: running.clock.clone(),
             };
+            let parts = match &running.threads {
+                Some(threads) => threads.parts_of(at, state, self.plan.scenario),
+                None => self.own_parts(at, state, &own_threads)?,
+            };
+            let (config, append) = (self.plan.config(at), parts.wakers.append.clone());
+            let is_driven = running.threads.is_some();
             let started = Process::start(ProcessConfig {
                 config: &config,
                 options: StartOptions::new(),
                 cluster: disk::CLUSTER,
                 created_us: 0,
                 rings: RingSizes::of(&config.group),
-                dir,
-                on_complete: None,
-                machine: Box::new(Ballast {
-                    bytes: 0,
-                    command_us: server.command_us.clone(),
-                    clock: running.clock.clone(),
-                }),
+                dir: parts.dir,
+                on_complete: is_driven.then(|| Arc::new(move || append.wake()) as OnComplete),
+                machine: parts.machine,
                 clock: running.clock.clone(),
                 nonce: self.rng.next(),
                 host: self.number,
                 budgets: budgets.clone(),
-                wakers: threads.wakers(at.number()),
-                disk: ringbuf::Waker::none(),
-                is_driven: false,
+                wakers: parts.wakers,
+                disk: parts.disk,
+                is_driven,
             });
-            let (process, _) = started.map_err(|error| failed(at, error))?;
-            self.raft[group].on_start(host, &process)?;
+            let (mut process, _) = started.map_err(|error| failed(at, error))?;
+            self.raft[at.group].on_start(host, &process)?;
             running.connections.open(&process.stages.network);
-            let waits = bulk_time.map(|time| time as Arc<dyn Waits>);
-            running.nodes.add(process, directory.clone(), waits);
+            if let Some(threads) = &mut running.threads {
+                threads.add(at.group, &mut process);
+            }
+            running.nodes.add(process, parts.directory, parts.bulk_time);
         }
-        server.running = Some(running);
+        if let Some(threads) = &running.threads {
+            threads.finish_start();
+        }
+        self.servers[host].running = Some(running);
         Ok(())
+    }
+
+    /// The parts of a node that has threads and a directory of its own.
+    fn own_parts(
+        &self,
+        at: Replica,
+        state: Ballast,
+        threads: &Threads,
+    ) -> Result<Parts, Violation> {
+        let server = &self.servers[at.host];
+        let directory = server.directories[at.group].clone();
+        directory.hold_flushes(true);
+        let bulk_time = self.plan.volume.map(|_| {
+            Arc::new(BulkTime {
+                clock: state.clock.clone(),
+                flush_us: server.disk.flush_us,
+                bytes_per_second: server.disk.bytes_per_second,
+                waited_us: AtomicU64::new(0),
+            })
+        });
+        let timed = bulk_time.clone().map(|time| directory.with_time(time));
+        let dir = timed.unwrap_or_else(|| directory.clone());
+        // The write-backs of a journal for short flushes are jobs in the budget.
+        let dir = if self.plan.scenario == Scenario::WaitingQuorum {
+            disk::with_own_journal(&dir, 1).map_err(|error| failed(at, error))?
+        } else {
+            Journaled::new(dir, None)
+        };
+        Ok(Parts {
+            directory,
+            dir,
+            bulk_time: bulk_time.map(|time| time as Arc<dyn Waits>),
+            machine: Box::new(state),
+            wakers: threads.wakers(at.number()),
+            disk: Waker::none(),
+        })
     }
 
     /// Ends the process of a server. If `silently`, its peers notice only by a timeout.
@@ -449,7 +478,8 @@ impl Testbed<'_> {
                 let work = polled.map_err(|fault| failed(at, fault))?;
                 let poller = || format!("{task:?} of {at}");
                 self.standstill.check(now_us, work, poller)?;
-                self.raft[at.group].after_poll((at.host, task), &node.process, &self.network)?;
+                let raft = &mut self.raft[at.group];
+                raft.after_poll((at.host, &node.process), (task, work), &self.network)?;
                 if work > 0 {
                     total += work as u64;
                     runnable |= task.wakes() & tasks;
@@ -466,9 +496,10 @@ impl Testbed<'_> {
         }
         let wake_us = node.deadline_us(tasks, &server.disk);
         let spins = total == 0 && wake_us <= now_us;
-        node.spins = if spins { node.spins + 1 } else { 0 };
-        if node.spins > MAX_SPINS {
-            return violation("no spinning", format!("n{} makes no progress", at.id()));
+        if spins {
+            node.spins.count(format_args!("{at} cannot sleep"))?;
+        } else {
+            node.spins.reset();
         }
         running
             .nodes

@@ -13,6 +13,7 @@ use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};
 use crate::sim::capacity::plan::Volume;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;

@@ -26,29 +26,16 @@ pub(crate) struct NewCommit {
     pub(crate) before_own_flush: bool,
 }
 
-/// A node's log as it counts towards a commit.
+/// A log as it counts towards a commit. A node may have several: after its disk has lost data, the
+/// node votes by its former log until it has healed.
 pub(crate) struct LogCopy<'a> {
+    pub(crate) id: u64,
     pub(crate) model: &'a LogModel,
     pub(crate) durable: u64,
-    /// The log before its disk lost data. The node votes by that log until it has healed, so it
-    /// still counts.
-    pub(crate) lost_log: Option<(&'a LogModel, u64)>,
-}
-
-impl LogCopy<'_> {
-    /// Whether it counts towards a commit of the entry at `index`.
-    fn holds(&self, index: u64, term: u64) -> bool {
-        let holds = |model: &LogModel, durable| durable >= index && model.term(index) == Some(term);
-        holds(self.model, self.durable)
-            || self
-                .lost_log
-                .is_some_and(|(model, durable)| holds(model, durable))
-    }
 }
 
 impl Leadership {
     /// The leaders have committed entries of these terms.
-    #[cfg(test)]
     pub(super) fn of_committed(terms: &[u64]) -> Self {
         Self {
             committed: terms.to_vec(),
@@ -142,7 +129,8 @@ impl Leadership {
     }
 
     /// `leader` reports that everything up to `index` is committed. Requires a quorum of durable
-    /// logs, by one of `memberships`: those that were in force on the leader when it counted.
+    /// logs, by one of `memberships`: those that were in force on the leader when it counted. The
+    /// first log is the leader's.
     pub(crate) fn on_commit(
         &mut self,
         (leader, term): (usize, u64),
@@ -152,10 +140,10 @@ impl Leadership {
     ) -> Result<NewCommit, Violation> {
         let mut commit = NewCommit::default();
         if index <= self.committed() {
-            self.check_agreement(leader, index, logs[leader].model)?;
+            self.check_agreement(leader, index, logs[0].model)?;
             return Ok(commit);
         }
-        let model = logs[leader].model;
+        let model = logs[0].model;
         let fail = |what: String| {
             violation(
                 "committed on a quorum",
@@ -169,12 +157,14 @@ impl Leadership {
         if of_term != term {
             fail(format!("the entry is of term {of_term}"))?;
         }
-        let holds: Vec<bool> = logs.iter().map(|log| log.holds(index, of_term)).collect();
-        let has_quorum = |members: &&Membership| is_quorum(members, |id| holds[id as usize - 1]);
+        let holds =
+            |log: &&LogCopy<'_>| log.durable >= index && log.model.term(index) == Some(of_term);
+        let holders = Vec::from_iter(logs.iter().filter(holds).map(|log| log.id));
+        let has_quorum = |members: &&Membership| is_quorum(members, |id| holders.contains(&id));
         if !memberships.iter().any(has_quorum) {
-            let durable: Vec<_> = logs.iter().map(|log| log.durable).collect();
+            let durable = Vec::from_iter(logs.iter().map(|log| (log.id, log.durable)));
             fail(format!(
-                "by node, it is durable: {holds:?}, which is no quorum of {memberships:?}; the nodes are durable up to {durable:?}"
+                "it is durable on the nodes {holders:?}, which are no quorum of {memberships:?}; the nodes are durable up to {durable:?}"
             ))?;
         }
         self.check_agreement(leader, self.committed(), model)?;
@@ -184,7 +174,7 @@ impl Leadership {
             self.committed.push(of);
             self.by.push(term);
         }
-        commit.before_own_flush = logs[leader].durable < index;
+        commit.before_own_flush = logs[0].durable < index;
         Ok(commit)
     }
 

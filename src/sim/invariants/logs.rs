@@ -227,6 +227,19 @@ impl LogModel {
 }
 
 impl EntryRegistry {
+    /// The entries up to this index and term are given, and their content is not known.
+    pub(super) fn after((index, term): (u64, u64)) -> Self {
+        let entry = EntryRecord {
+            term,
+            crc: 0,
+            prev_term: term,
+        };
+        Self {
+            first: vec![entry; index as usize],
+            ..Self::default()
+        }
+    }
+
     /// The members in entries that were written since the last call.
     pub(crate) fn take_new_members(&mut self) -> Vec<(u64, Membership)> {
         std::mem::take(&mut self.new_members)

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use crate::event::public_index;
 use crate::flow::members::{ids_of, seat_of};
 use crate::life_cycle::Seat;
-use crate::raft::{Id, Membership};
+use crate::raft::Membership;
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::LogModel;
@@ -45,9 +45,9 @@ pub(crate) enum ChangeKind {
 }
 
 impl KnownMembers {
-    pub(crate) fn new(founders: usize) -> Self {
+    pub(crate) fn new(founding: Membership) -> Self {
         Self {
-            founding: Membership::of_voters((1..=founders as u64).map(Id).collect()),
+            founding,
             by_entry: BTreeMap::new(),
             reset: None,
         }
@@ -221,6 +221,7 @@ pub(crate) fn is_same(one: &Membership, other: &Membership) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::Id;
 
     fn voters(ids: &[u64]) -> Membership {
         Membership::of_voters(ids.iter().copied().map(Id).collect())
@@ -240,7 +241,7 @@ mod tests {
         changes: &[(EntryId, Membership)],
         committed: usize,
     ) -> Option<ChangeKind> {
-        let mut known = KnownMembers::new(3);
+        let mut known = KnownMembers::new(voters(&[1, 2, 3]));
         for (at, members) in changes {
             let stored = storage::Membership::default();
             known.by_entry.insert(*at, (members.clone(), stored));

@@ -6,7 +6,7 @@
 //! | `leadership` | election safety; leader completeness; commits need a quorum of durable logs and the leader's own term |
 //! | `members` | members change one step at a time; quorums are those of the members in force |
 //! | `promises` | no vote, acknowledgement or term is sent before it is durable |
-//! | `raft` | those of `logs`, `leadership` and `promises` together, for the runs with capacities |
+//! | `raft` | the four files above together, as every simulator checks them |
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |
 //! | `events` | the events of a node tell whom it follows, and its committed members |
 //! | `quiesce` | a quiescent group has no timer; no follower stays quiescent without its leader |
@@ -25,6 +25,7 @@ pub(crate) mod members;
 pub(crate) mod promises;
 pub(crate) mod quiesce;
 pub(crate) mod raft;
+pub(crate) mod seen;
 pub(crate) mod standstill;
 pub(crate) mod wakes;
 

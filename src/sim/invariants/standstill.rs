@@ -5,8 +5,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt;
 
-use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::invariants::{CheckResult, Violation, violation};
 
 /// The most polls at one instant; far more than the replay of a long log on 100 groups takes.
 const MAX_POLLS: u32 = 1_000_000;
@@ -14,6 +15,28 @@ const MAX_POLLS: u32 = 1_000_000;
 const SAMPLED_POLLS: u32 = 1_000;
 /// It names so many of these pollers.
 const SHOWN_POLLERS: usize = 4;
+
+/// Turns without progress after which a node that cannot sleep counts as spinning.
+const MAX_SPINS: u32 = 1_000;
+
+/// Counts the consecutive turns without progress after which a node or a driver could not sleep.
+#[derive(Debug, Default)]
+pub(crate) struct Spins(u32);
+
+impl Spins {
+    /// Counts such a turn, and returns their number. `why` says what keeps whom awake.
+    pub(crate) fn count(&mut self, why: fmt::Arguments<'_>) -> Result<u32, Violation> {
+        self.0 += 1;
+        if self.0 > MAX_SPINS {
+            violation("no spinning", format!("{why}, but makes no progress"))?;
+        }
+        Ok(self.0)
+    }
+
+    pub(crate) fn reset(&mut self) {
+        self.0 = 0;
+    }
+}
 
 /// Counts the polls since simulated time has last advanced.
 #[derive(Debug, Default)]

@@ -24,6 +24,7 @@ use crate::flow::shared::Shared;
 use crate::flow::wakers::Wakers;
 use crate::node::Node;
 use crate::node::subscription::Subscription;
+use crate::raft::Core;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::own_thread::HostNumber;
 use crate::request::token::Reply;
@@ -38,13 +39,14 @@ use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
 use crate::sim::invariants::quiesce::SeenQuiescence;
+use crate::sim::invariants::seen::SeenNode;
+use crate::sim::invariants::standstill::Spins;
 use crate::sim::invariants::wakes::Chosen;
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
 use crate::state_machine::StateMachine;
-use crate::status::Role;
 use crate::util::clock::Clock;
 use crate::util::rate_limit::Budgets;
 
@@ -153,26 +155,13 @@ pub(crate) type Started = (Process, Recovered);
 impl Process {
     pub(crate) fn start(start: ProcessConfig<'_>) -> Result<Started, StartFailure> {
         let ProcessConfig {
-            config,
-            options,
-            cluster,
-            created_us,
-            rings,
-            dir,
-            on_complete,
-            mut machine,
-            clock,
-            nonce,
-            host,
-            budgets,
-            wakers,
-            disk,
-            is_driven,
+            config, cluster, ..
         } = start;
-        let mut of_log = disk::options(config, created_us);
-        of_log.on_complete = on_complete;
+        let (options, mut machine) = (start.options, start.machine);
+        let mut of_log = disk::options(config, start.created_us);
+        of_log.on_complete = start.on_complete;
         let (group, node) = (config.group.id, config.host.id.0.into());
-        let open = |cluster| Log::open(dir.clone(), of_log.clone(), cluster, group, node);
+        let open = |cluster| Log::open(start.dir.clone(), of_log.clone(), cluster, group, node);
         let (log, recovered) = origin::open_log(config, &options, cluster, open)?;
         let housekeeping = machine.housekeeping();
         let member = MemberStart::read(config, &options, cluster, &log, &recovered, housekeeping)?;
@@ -184,19 +173,19 @@ impl Process {
             log,
             recovered: &recovered,
             member,
-            nonce,
-            wakers,
-            host,
-            budgets,
-            clock: Clock::Simulated(clock.clone()),
+            nonce: start.nonce,
+            wakers: start.wakers,
+            host: start.host,
+            budgets: start.budgets,
+            clock: Clock::Simulated(start.clock.clone()),
             rejected: Arc::default(),
         };
         let Group {
             handles,
             stages,
             background,
-        } = Group::new(context, rings, machine, state);
-        let (stages, borrower) = Stages::with_loan(stages, disk);
+        } = Group::new(context, start.rings, machine, state);
+        let (stages, borrower) = Stages::with_loan(stages, start.disk);
         let (shared, ending) = (handles.shared.clone(), handles.ending.clone());
         let node = Node::new(handles, config, None);
         let queue = node
@@ -206,7 +195,7 @@ impl Process {
             events: Subscriber::new(stages.consensus.core()),
             quiescence: SeenQuiescence::default(),
             subscription: None,
-            is_driven,
+            is_driven: start.is_driven,
             stages,
             background,
             borrower: Some(borrower),
@@ -215,7 +204,7 @@ impl Process {
             shared,
             ending,
             reader,
-            clock,
+            clock: start.clock,
             answers: Answers::default(),
             flush_done_us: None,
             committed: 0,
@@ -320,8 +309,48 @@ impl Process {
         }
     }
 
+    /// The last durable entry of the log, which may be lent.
     pub(crate) fn durable(&self) -> u64 {
+        if self.stages.append.is_lent() {
+            return self.shared.watermarks.durable.get();
+        }
         self.stages.append.log().durable()
+    }
+
+    /// The first entry of the log, which may be lent.
+    pub(crate) fn first(&self) -> u64 {
+        if self.stages.append.is_lent() {
+            return self.shared.watermarks.first.get();
+        }
+        self.stages.append.log().first()
+    }
+
+    pub(crate) fn core(&self) -> &Core {
+        self.stages.consensus.core()
+    }
+
+    /// Lets a flush that has begun end at `done_us()`. After a flush, `disk` holds the next one.
+    pub(crate) fn schedule_flush(
+        &mut self,
+        is_flushing: bool,
+        disk: &Memory,
+        done_us: impl FnOnce() -> u64,
+    ) {
+        if is_flushing {
+            self.flush_done_us.get_or_insert_with(done_us);
+        } else if self.flush_done_us.take().is_some() {
+            disk.hold_flushes(true);
+        }
+    }
+
+    /// Lets `disk` complete the flush if its time has come, and returns whether it has.
+    pub(crate) fn release_flush(&mut self, disk: &Memory, now_us: u64) -> bool {
+        let is_due = self.flush_done_us.is_some_and(|done_us| done_us <= now_us);
+        if is_due {
+            disk.hold_flushes(false);
+            self.flush_done_us = Some(u64::MAX);
+        }
+        is_due
     }
 }
 
@@ -382,7 +411,7 @@ pub(crate) struct SimNode {
     pub(crate) generation: u16,
     /// Number of starts so far.
     pub(crate) starts: u64,
-    pub(crate) model: LogModel,
+    pub(crate) seen: SeenNode,
     /// The state that was durable when the last process ended.
     pub(crate) last_durable: Option<DurableState>,
     /// While down: the time of the next start. `u64::MAX`: it has never run, until an operator
@@ -417,13 +446,7 @@ pub(crate) struct SimNode {
     /// `RECEIVE` is its host's.
     pub(crate) runnable: u16,
     pub(crate) wake_us: u64,
-    /// Consecutive polls without progress although the stages report work.
-    pub(crate) spins: u32,
-    /// Role and term at the last check.
-    pub(crate) last_role: (Role, u64),
-    /// A new leader whose log is not checked yet: term, its first index, and the commit index at
-    /// its election.
-    pub(crate) unchecked_leader: Option<(u64, u64, u64)>,
+    pub(crate) spins: Spins,
     /// The entry with the members in its log, at the last check.
     pub(crate) members_index: u64,
     /// The log of the directory that was wiped or damaged, and how far it was durable.
@@ -444,15 +467,20 @@ impl SimNode {
         }
     }
 
-    /// The node's log as it counts towards a commit.
-    pub(crate) fn copy(&self) -> LogCopy<'_> {
-        LogCopy {
-            model: &self.model,
-            durable: self.durable(),
-            lost_log: self
-                .lost_log
-                .as_ref()
-                .map(|(model, durable)| (model, *durable)),
-        }
+    /// The node's logs as they count towards a commit.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = LogCopy<'_>> {
+        let id = self.config.host.id.0.into();
+        let lost = self.lost_log.iter().map(|(log, durable)| (log, *durable));
+        let logs = lost.chain([(&self.seen.log, self.durable())]);
+        logs.map(move |(model, durable)| LogCopy { id, model, durable })
+    }
+
+    /// The process of a node that runs.
+    pub(crate) fn running(&self) -> &Process {
+        self.process.as_ref().expect("it runs")
+    }
+
+    pub(crate) fn running_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("it runs")
     }
 }

@@ -8,6 +8,7 @@
 //! | check | exempt, and why |
 //! |---|---|
 //! | *promises are durable* (`invariants/promises.rs`) | none |
+//! | Raft's other invariants, for each history (`raft.rs`) | the entries up to the one that begins the history; a history that is rolled back, until the site is right again |
 //! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
@@ -45,6 +46,7 @@ use storage::Membership;
 use crate::error::Fault;
 use crate::event::public_index;
 use crate::session::Request;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::site::histories::{History, as_list};
 use crate::sim::site::ledger::State;
@@ -76,13 +78,13 @@ impl Site<'_> {
         }
         let history = self.servers[at].dir.history;
         let running = self.servers[at].running.as_mut().expect("it runs");
-        let core = running.process.stages.consensus.core();
+        let core = running.process.core();
         if let (Some(own), true, term) = (history, core.is_leader(), core.term()) {
             self.note_leader(at, own, term);
         }
         let running = self.servers[at].running.as_mut().expect("it runs");
         let members = shared.report.members.get();
-        let is_committed = members.index <= running.process.stages.consensus.core().commit();
+        let is_committed = members.index <= running.process.core().commit();
         if let Some(of) = history.map(|own| &mut self.histories[own])
             && is_committed
             && members.founding == of.key.1
@@ -264,7 +266,7 @@ impl Site<'_> {
         let server = &mut self.servers[at];
         let before = std::mem::replace(&mut server.dir.members, members.clone());
         let process = &server.running.as_ref().expect("it runs").process;
-        let core = process.stages.consensus.core();
+        let core = process.core();
         let is_own = core.is_leader() && members.index >= core.term_start();
         if members == before {
             self.note_places(at); // It may have moved.
@@ -419,7 +421,7 @@ impl Site<'_> {
             if wrong.is_none() {
                 self.check_agreement()?;
                 self.check_alarms()?;
-                self.end_rollback();
+                self.end_rollback()?;
                 self.fulfil_desired_lists();
                 let copies = self.servers.iter_mut().flat_map(|it| &mut it.copies);
                 copies.for_each(|copy| copy.is_unmounted = false);

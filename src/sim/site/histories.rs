@@ -24,6 +24,8 @@ pub(super) enum Begin {
 pub(super) struct History {
     /// `State::origin`, and the founding number of the group.
     pub(super) key: (u64, u64),
+    /// The founding number in the log, which a skipped command does not change.
+    pub(super) logged_founding: u64,
     pub(super) begin: Begin,
     /// The history has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
@@ -93,6 +95,7 @@ impl Site<'_> {
         }
         self.histories.push(History {
             key,
+            logged_founding: logged,
             begin,
             is_beside: at >= OWN,
             hashes: BTreeMap::new(),
@@ -247,6 +250,7 @@ impl Site<'_> {
     }
 
     pub(super) fn roll_back(&mut self, history: usize, safe_count: u64, why: &'static str) {
+        self.end_checks(history);
         let of = &mut self.histories[history];
         of.safe_count = of.safe_count.min(safe_count);
         if !std::mem::replace(&mut of.is_rolled_back, true) {
@@ -260,17 +264,17 @@ impl Site<'_> {
 
     /// The wanted servers serve one state, and no other runs their history. So what they
     /// acknowledge from now on has to last, until one of the other directories starts.
-    pub(super) fn end_rollback(&mut self) {
+    pub(super) fn end_rollback(&mut self) -> CheckResult {
         let history = self.servers[self.wanted[0]].dir.history;
         let is_alone = (0..self.servers.len()).all(|at| {
             let server = &self.servers[at];
             self.wanted.contains(&at) == (server.is_on() && server.dir.history == history)
         });
         let Some(of) = history.map(|it| &mut self.histories[it]) else {
-            return;
+            return Ok(());
         };
         if !is_alone || of.safe_count == u64::MAX {
-            return;
+            return Ok(());
         }
         let safe_count = std::mem::replace(&mut of.safe_count, u64::MAX);
         of.hashes.retain(|count, _| *count <= safe_count);
@@ -288,6 +292,7 @@ impl Site<'_> {
             }
         }
         self.counts.add("path: checks resumed after a rollback");
+        self.resume_checks()
     }
 }
 

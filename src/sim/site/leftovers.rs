@@ -5,6 +5,7 @@ use storage::inspect::{ReadOnly, Skippable, inspect_in, skippable};
 use storage::medium::memory::Loss;
 
 use crate::admin::member_change::MemberChange;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::site::server::Directory;
 use crate::sim::site::{BESIDE, ELECTION_US, OWN, Site};

@@ -14,6 +14,7 @@
 //! | `clients.rs` | commands and reads |
 //! | `moves.rs`, `leftovers.rs`, `advice.rs`, `remedies.rs` | how the operator errs, and puts things right |
 //! | `histories.rs`, `checks.rs`, `meetings.rs` | which histories there are; the checks, and what each one exempts |
+//! | `raft.rs` | Raft's invariants, for each history |
 
 mod advice;
 mod checks;
@@ -23,6 +24,7 @@ mod ledger;
 mod leftovers;
 mod meetings;
 mod moves;
+mod raft;
 mod remedies;
 mod server;
 #[cfg(test)]
@@ -37,15 +39,17 @@ use storage::Membership;
 use crate::config::Config;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::logs::term_in;
 use crate::sim::invariants::standstill::Standstill;
-use crate::sim::invariants::{CheckResult, promises, violation};
+use crate::sim::invariants::{CheckResult, Violation, promises, violation};
 use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
 use crate::sim::rng::Rng;
 use crate::sim::site::clients::Clients;
 use crate::sim::site::histories::History;
 use crate::sim::site::ledger::State;
+use crate::sim::site::raft::CheckedHistory;
 use crate::sim::site::server::{Directory, Server};
 use crate::sim::trace::{Listener, Trace};
 use crate::sim::world::trace;
@@ -60,11 +64,10 @@ const ELECTION_US: u64 = 150_000;
 /// `HostConfig::connection_timeout`
 const STALL_US: u64 = 600_000;
 const DAY_US: i64 = 86_400_000_000;
-/// Turns without progress after which a node that cannot sleep counts as spinning.
-const MAX_SPINS: u32 = 1_000;
 
 /// The paths that a long run must have reached.
-const PATHS: [&str; 28] = [
+const PATHS: [&str; 29] = [
+    "path: commit checked",
     "operator: an old machine boots",
     "path: settled majority checked",
     "path: checks resumed after a rollback",
@@ -169,6 +172,8 @@ struct Site<'a> {
     clients: Clients,
     /// In the order in which they have first applied something.
     histories: Vec<History>,
+    /// In the order in which their checks of Raft's invariants have begun.
+    checked: Vec<CheckedHistory>,
     /// Server and incarnation of every directory that has run.
     directories: BTreeSet<(usize, u64)>,
     /// The incarnations of those whose node has stopped for its digest.
@@ -247,6 +252,7 @@ impl<'a> Site<'a> {
             number: HostNumber::next(),
             clients: Clients::default(),
             histories: Vec::new(),
+            checked: Vec::new(),
             directories: BTreeSet::new(),
             diverged: BTreeSet::new(),
             served: Vec::new(),
@@ -285,7 +291,7 @@ impl<'a> Site<'a> {
     }
 
     /// Ends the faults, checks the site, and mostly puts it right. Returns whether it is right.
-    fn settle(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, super::Violation> {
+    fn settle(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, Violation> {
         self.calm_down()?;
         let wrong = self.check_calm_site()?;
         match wrong {
@@ -320,20 +326,6 @@ impl<'a> Site<'a> {
         self.run_for(pause_us)
     }
 
-    fn run_for(&mut self, time_us: u64) -> CheckResult {
-        let until_us = self.now_us + time_us;
-        loop {
-            while let Some((at, bit)) = self.pick() {
-                self.step(at, bit)?;
-            }
-            if self.now_us >= until_us {
-                return Ok(());
-            }
-            let next_us = self.next_us().min(until_us).max(self.now_us + 1);
-            self.advance_to(next_us)?;
-        }
-    }
-
     /// Picks a server with work, and one of its tasks.
     fn pick(&mut self) -> Option<(usize, u16)> {
         let (count, random) = (self.servers.len(), self.rng.next());
@@ -365,6 +357,12 @@ impl<'a> Site<'a> {
             Some(task) => format!("{task:?} of s{at}"),
             None => format!("the clients of s{at}"),
         })?;
+        if work > 0 {
+            self.observe(at)?;
+        }
+        if let Some(task) = task {
+            self.check_raft(at, (task, work))?;
+        }
         let running = self.servers[at].running.as_mut().expect("it runs");
         if work == 0 {
             running.runnable &= !bit;
@@ -374,16 +372,17 @@ impl<'a> Site<'a> {
             };
         }
         running.runnable |= task.map_or(CLIENT, Task::wakes);
-        running.spins = 0;
+        running.spins.reset();
         let event = self.now_us << 24 ^ (work as u64) << 16 ^ u64::from(bit) << 4 ^ at as u64;
         self.trace.note(event);
-        self.observe(at)
+        Ok(())
     }
 
+    /// Promises hold in any history, and before the first one.
     fn check_promises(&self, at: usize) -> CheckResult {
-        let process = &self.servers[at].running.as_ref().expect("it runs").process;
+        let process = self.servers[at].process();
         // The core knows the term of an entry that a snapshot has replaced.
-        let of_core = |index| Some(process.stages.consensus.core().term_upto(index));
+        let of_core = |index| Some(process.core().term_upto(index));
         let term_of = |index| term_in(&process.reader, index).or_else(|| of_core(index));
         promises::check_sent(&self.network, process, term_of)
     }
@@ -393,78 +392,14 @@ impl<'a> Site<'a> {
         let server = &mut self.servers[at];
         let running = server.running.as_mut().expect("it runs");
         let (deadline_us, process) = (running.deadline_us(), &mut running.process);
-        match (process.stages.append.flushing(), process.flush_done_us) {
-            (true, None) => {
-                process.flush_done_us = Some(self.now_us + self.rng.around(self.plan.flush_us));
-            }
-            (false, Some(_)) => {
-                process.flush_done_us = None;
-                server.dir.disk.hold_flushes(true);
-            }
-            _ => {}
-        }
+        let done_us = || self.now_us + self.rng.around(self.plan.flush_us);
+        process.schedule_flush(process.stages.append.flushing(), &server.dir.disk, done_us);
         if process.has_work() {
             running.runnable = ALL_TASKS;
         }
         running.wake_us = deadline_us;
-        running.spins += u32::from(running.runnable != 0 || deadline_us <= self.now_us);
-        if running.spins > MAX_SPINS {
-            violation("no spinning", format!("s{at} makes no progress"))
-        } else {
-            Ok(())
-        }
-    }
-
-    fn next_us(&self) -> u64 {
-        let mut network = self.network.state();
-        let others = [network.next_us(), self.clients.next_us, self.fault_us];
-        let servers = self.servers.iter().enumerate();
-        let servers = servers.map(|(at, server)| match &server.running {
-            Some(_) if network.has_input(at) => self.now_us,
-            Some(running) => {
-                let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
-                running.wake_us.min(flush_us)
-            }
-            None => server.start_us,
-        });
-        servers.chain(others).min().expect("there are some")
-    }
-
-    fn advance_to(&mut self, now_us: u64) -> CheckResult {
-        self.now_us = now_us;
-        let mut network = self.network.state();
-        network.tick(now_us);
-        network.link_events.clear(); // Only `world` traces these.
-        drop(network);
-        for at in 0..self.servers.len() {
-            let server = &mut self.servers[at];
-            let Some(running) = &mut server.running else {
-                if server.start_us <= now_us {
-                    self.start(at)?;
-                }
-                continue;
-            };
-            let process = &mut running.process;
-            process.clock.set(now_us);
-            if process.flush_done_us.is_some_and(|done| done <= now_us) {
-                server.dir.disk.hold_flushes(false);
-                process.flush_done_us = Some(u64::MAX);
-                running.runnable |= Task::FinishFlush.bit();
-            }
-            if running.wake_us <= now_us {
-                running.runnable = ALL_TASKS;
-            } else if self.network.state().has_input(at) {
-                running.runnable |= RECEIVE;
-            }
-        }
-        if self.clients.next_us <= now_us {
-            self.on_client_time();
-        }
-        if self.fault_us <= now_us {
-            self.fault_us = now_us + self.rng.around(500_000);
-            if self.plan.has_faults && !self.is_calm {
-                self.inject_fault()?;
-            }
+        if running.runnable != 0 || deadline_us <= self.now_us {
+            running.spins.count(format_args!("s{at} cannot sleep"))?;
         }
         Ok(())
     }
@@ -532,6 +467,71 @@ impl<'a> Site<'a> {
             );
             trace!(self, "{line}");
         }
+    }
+}
+
+impl EventLoop for Site<'_> {
+    fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    fn poll_next(&mut self) -> Result<bool, Violation> {
+        let Some((at, bit)) = self.pick() else {
+            return Ok(false);
+        };
+        self.step(at, bit).map(|()| true)
+    }
+
+    fn next_us(&self) -> u64 {
+        let mut network = self.network.state();
+        let others = [network.next_us(), self.clients.next_us, self.fault_us];
+        let servers = self.servers.iter().enumerate();
+        let servers = servers.map(|(at, server)| match &server.running {
+            Some(_) if network.has_input(at) => self.now_us,
+            Some(running) => {
+                let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
+                running.wake_us.min(flush_us)
+            }
+            None => server.start_us,
+        });
+        servers.chain(others).min().expect("there are some")
+    }
+
+    fn advance_to(&mut self, now_us: u64) -> CheckResult {
+        self.now_us = now_us;
+        let mut network = self.network.state();
+        network.tick(now_us);
+        network.link_events.clear(); // Only `world` traces these.
+        drop(network);
+        for at in 0..self.servers.len() {
+            let server = &mut self.servers[at];
+            let Some(running) = &mut server.running else {
+                if server.start_us <= now_us {
+                    self.start(at)?;
+                }
+                continue;
+            };
+            let process = &mut running.process;
+            process.clock.set(now_us);
+            if process.release_flush(&server.dir.disk, now_us) {
+                running.runnable |= Task::FinishFlush.bit();
+            }
+            if running.wake_us <= now_us {
+                running.runnable = ALL_TASKS;
+            } else if self.network.state().has_input(at) {
+                running.runnable |= RECEIVE;
+            }
+        }
+        if self.clients.next_us <= now_us {
+            self.on_client_time();
+        }
+        if self.fault_us <= now_us {
+            self.fault_us = now_us + self.rng.around(500_000);
+            if self.plan.has_faults && !self.is_calm {
+                self.inject_fault()?;
+            }
+        }
+        Ok(())
     }
 }
 

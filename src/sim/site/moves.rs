@@ -8,6 +8,7 @@ use std::task::{Context, Waker};
 use storage::medium::memory::Loss;
 
 use crate::admin::member_change::MemberChange;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::server::Directory;

@@ -15,6 +15,8 @@ use crate::runtime::group::origin::HostCluster;
 use crate::runtime::group::rings::RingSizes;
 use crate::session::{SessionLimits, Sessions};
 use crate::sim::connections::SimConnections;
+use crate::sim::invariants::seen::SeenNode;
+use crate::sim::invariants::standstill::Spins;
 use crate::sim::invariants::wakes::Threads;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
@@ -46,6 +48,9 @@ pub(super) struct Directory {
     pub(super) history: Option<usize>,
     /// The history of which it has applied something first.
     pub(super) first_history: Option<usize>,
+    /// The last history in which Raft's invariants were checked for its log, and what they saw.
+    pub(super) checked: Option<usize>,
+    pub(super) seen: SeenNode,
     /// The highest count of a state that it has had.
     pub(super) applied: u64,
     /// A rollback may have undone its states after this count.
@@ -76,6 +81,8 @@ impl Directory {
             incarnation: 0,
             history: None,
             first_history: None,
+            checked: None,
+            seen: SeenNode::default(),
             applied: 0,
             safe_count: u64::MAX,
             is_unmounted: false,
@@ -102,8 +109,9 @@ pub(super) struct Running {
     /// Bits of the tasks that may have work. None: it sleeps until `wake_us` at the latest.
     pub(super) runnable: u16,
     pub(super) wake_us: u64,
-    /// How often in a row it could not sleep, without any progress.
-    pub(super) spins: u32,
+    pub(super) spins: Spins,
+    /// The checks of Raft's invariants have read the log of this process.
+    pub(super) is_followed: bool,
 }
 
 impl Running {
@@ -149,6 +157,11 @@ impl Server {
         self.running.is_some() || self.start_us != u64::MAX
     }
 
+    /// The process of a server that runs.
+    pub(super) fn process(&self) -> &Process {
+        &self.running.as_ref().expect("it runs").process
+    }
+
     pub(super) fn line(&self) -> Member {
         Member::voter(self.id, &self.address)
     }
@@ -158,7 +171,7 @@ impl Server {
         let Some(Running { process, .. }) = &self.running else {
             return;
         };
-        let (core, durable) = (process.stages.consensus.core(), process.durable_state());
+        let (core, durable) = (process.core(), process.durable_state());
         let position = |term, index| Position {
             term,
             entry: (core.term_upto(index), index),
@@ -274,7 +287,8 @@ impl Site<'_> {
             was_excluded_before,
             runnable: ALL_TASKS,
             wake_us: u64::MAX,
-            spins: 0,
+            spins: Spins::default(),
+            is_followed: false,
         });
         let group = &mut running.process.stages.network;
         running.connections.open(group);
@@ -290,7 +304,8 @@ impl Site<'_> {
         );
         self.counts.add("node starts");
         self.note_list(at);
-        self.observe(at)
+        self.observe(at)?;
+        self.follow_history(at).map(drop)
     }
 
     /// Returns the process and the last entry of its log.
@@ -408,6 +423,7 @@ impl Site<'_> {
         self.observe(at)?;
         self.take_answers(at)?;
         self.servers[at].look();
+        self.keep_log(at);
         self.servers[at].running = None;
         trace!(self, "s{at} ends");
         Ok(())

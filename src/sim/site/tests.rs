@@ -2,6 +2,7 @@
 
 use storage::medium::memory::Fault;
 
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
 use crate::sim::site::{ELECTION_US, OWN, Plan, Site};
@@ -397,5 +398,49 @@ fn exchange_founders(seed: u64) -> CheckResult {
             "seed {seed}"
         );
     }
+    Ok(())
+}
+
+/// A site of three servers that have elected a leader. Returns that server too.
+fn serving_site() -> Result<(Site<'static>, usize), Violation> {
+    let mut site = site_of_three(|_| true);
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.run_for(3_000_000)?;
+    let leader = (0..3).find(|at| site.servers[*at].process().core().is_leader());
+    Ok((site, leader.expect("all three run")))
+}
+
+/// Lets the newest checks believe that a server beside the site has led all later terms, and
+/// restarts the leader. Returns the check that fails.
+fn elect_a_second_leader(site: &mut Site<'_>, leader: usize) -> Result<&'static str, Violation> {
+    let term = site.servers[leader].process().core().term();
+    let history = site.checked.last_mut().expect("a group was founded");
+    let checks = history.checks.as_mut().expect("nothing was rolled back");
+    assert!(checks.leadership.committed() > checks.inherited());
+    for later in term + 1..term + 20 {
+        checks.leadership.on_election(OWN, later)?;
+    }
+    let restarted = site.restart_all(&[leader], &site.wanted_list());
+    let outcome = restarted.and_then(|()| site.run_for(3_000_000));
+    Ok(outcome.err().map_or("nothing", |violation| violation.check))
+}
+
+#[test]
+fn two_leaders_of_one_term_are_found() -> CheckResult {
+    let (mut site, leader) = serving_site()?;
+    assert_eq!(elect_a_second_leader(&mut site, leader)?, "election safety");
+    Ok(())
+}
+
+#[test]
+fn the_checks_follow_a_reset_into_its_history() -> CheckResult {
+    let (mut site, _) = serving_site()?;
+    site.stop(1)?;
+    site.stop(2)?;
+    site.run_for(10 * ELECTION_US)?;
+    site.reset_on(0, 0)?;
+    site.run_for(10 * ELECTION_US)?;
+    assert_eq!(site.checked.len(), 2);
+    assert_eq!(elect_a_second_leader(&mut site, 0)?, "election safety");
     Ok(())
 }

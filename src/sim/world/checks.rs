@@ -1,14 +1,11 @@
-//! The checks after each poll.
-//!
-//! Each task has its own checks, which keeps them cheap. A write updates the model of the node's
-//! log; a commit is compared with all logs at that moment; a message is compared with the sender's
-//! disk when it is sent.
+//! The checks after each poll: Raft's invariants (`invariants/raft.rs`), and those that only this
+//! simulator has.
 
 use storage::Dir;
 
 use crate::raft::Id;
-use crate::sim::invariants::leadership::LogCopy;
-use crate::sim::invariants::{CheckResult, bounds, promises, violation};
+use crate::sim::invariants::raft::Findings;
+use crate::sim::invariants::{CheckResult, Violation, bounds, promises, violation};
 use crate::sim::node::task::Task;
 use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Replica;
@@ -27,23 +24,22 @@ impl World<'_> {
         self.note_faults_of_feed(at);
         let was_full = self.nodes[at].armed.full;
         let number = at.id();
+        let findings = self.check_raft(at, task, work)?;
         match task {
             _ if self.nodes[at].is_left_behind => self.check_left_behind(at, task)?,
             Task::FinishFlush | Task::Flush => self.schedule_flush(at),
             Task::Write if work > 0 => {
-                self.follow_log(at)?;
+                self.on_write(at, &findings)?;
                 self.check_healed(at);
             }
             Task::Background if work > 0 => self.check_repaired(at),
             Task::Consensus if work > 0 => {
-                self.follow_reset(at)?;
                 self.check_generations(at)?;
                 self.check_known_peers(at)?;
-                self.check_leadership(at, before)?;
+                self.on_decisions(at, &findings, before)?;
                 self.check_events(at)?;
             }
             Task::Transfer if work > 0 => self.note_known_peers(at),
-            Task::Send if work > 0 => self.check_promises(at)?,
             Task::Apply if work > 0 => {
                 self.check_reference(at.group)?;
                 self.check_timers_of_leader(at)?;
@@ -75,21 +71,38 @@ impl World<'_> {
         bounds::memory(number, process, &self.plan.config)
     }
 
-    /// Updates the model of the node's log and checks what changed.
+    fn check_raft(&mut self, at: Replica, task: Task, work: usize) -> Result<Findings, Violation> {
+        if self.nodes[at].is_left_behind {
+            return Ok(Findings::default());
+        }
+        match task {
+            Task::Consensus if work > 0 => self.follow_reset(at)?,
+            Task::Send => self.trace_promises(at),
+            _ => {}
+        }
+        let mut seen = std::mem::take(&mut self.nodes[at].seen);
+        let node = (&mut seen, self.nodes[at].running());
+        let others = self.nodes.of_group(at.group).flat_map(SimNode::copies);
+        let raft = &mut self.groups[at.group].raft;
+        let findings = raft.after_poll((task, work), node, others, &self.network);
+        self.nodes[at].seen = seen;
+        findings
+    }
+
+    /// Checks what a node has written at the end of its process.
     pub(crate) fn follow_log(&mut self, at: Replica) -> CheckResult {
-        let is_alone = !self.shares_journal();
-        let (node, group) = (&mut self.nodes[at], &mut self.groups[at.group]);
+        let (node, raft) = (&mut self.nodes[at], &mut self.groups[at.group].raft);
         if node.is_left_behind {
             return Ok(());
         }
-        let process = node.process.as_ref().expect("it runs");
-        let base = process.stages.append.log().first() - 1;
-        let followed = node.model.follow(
-            &process.reader,
-            base,
-            &|index| group.leadership.term(index),
-            &mut group.registry,
-        )?;
+        let findings = raft.follow_log(&mut node.seen, node.process.as_ref().expect("it runs"))?;
+        self.on_write(at, &findings)
+    }
+
+    /// Counts the rare paths of a write, and checks the members that the node goes by.
+    fn on_write(&mut self, at: Replica, findings: &Findings) -> CheckResult {
+        let (is_alone, process) = (!self.shares_journal(), self.nodes[at].running());
+        let followed = findings.followed.expect("the log was written");
         if process.stages.append.flushing() {
             self.counts.add("path: log written during a flush");
         }
@@ -102,7 +115,7 @@ impl World<'_> {
         }
         if followed.replaced {
             self.counts.add("path: snapshot replaced a log");
-            trace!(self, at => "replaces its log by a snapshot up to {base}");
+            trace!(self, at => "replaces its log by a snapshot up to {}", process.first() - 1);
         }
         if let Some(cut) = followed.cut {
             self.counts.add("path: conflicting entries truncated");
@@ -110,19 +123,17 @@ impl World<'_> {
                 self.counts.add("path: log truncated during a flush");
             }
             trace!(self, at => "truncates its log from {} on", cut.0);
-            let leadership = &self.groups[at.group].leadership;
-            leadership.check_truncation(at.host, cut)?;
         }
-        let last = self.nodes[at].model.last();
+        let last = self.nodes[at].seen.log.last();
         trace!(self, at => "has written up to {last}");
-        self.check_members(at, followed.replaced)?;
-        self.check_completeness(at)
+        self.on_new_members(at, &findings.changes);
+        self.check_members(at, followed.replaced)
     }
 
     /// Notes which peers the node has stored.
     pub(crate) fn note_known_peers(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
-        let process = node.process.as_ref().expect("it runs");
+        let process = node.running();
         let known = process.background.transfer.known_peers();
         let bits = known.iter().map(|(id, _)| 1 << (id - 1));
         node.known_peers = bits.fold(0, |known, peer| known | peer);
@@ -132,8 +143,8 @@ impl World<'_> {
     /// wiped one.
     fn check_known_peers(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
-        let process = node.process.as_ref().expect("it runs");
-        let mut heard = process.stages.consensus.core().connected();
+        let process = node.running();
+        let mut heard = process.core().connected();
         match heard.find(|id| node.known_peers >> (id.0 - 1) & 1 == 0) {
             None => Ok(()),
             Some(peer) => violation(
@@ -144,7 +155,7 @@ impl World<'_> {
     }
 
     fn check_events(&mut self, at: Replica) -> CheckResult {
-        let process = self.nodes[at].process.as_mut().expect("it runs");
+        let process = self.nodes[at].running_mut();
         let core = process.stages.consensus.core();
         process.events.check(at.id(), &process.shared, core)
     }
@@ -190,89 +201,46 @@ impl World<'_> {
         }
     }
 
-    /// Checks elections and commits after a poll of the consensus stage.
-    pub(crate) fn check_leadership(
+    /// Counts the rare paths of elections and commits, and checks the leases.
+    fn on_decisions(
         &mut self,
         at: Replica,
+        findings: &Findings,
         (flushing, term_before): (bool, u64),
     ) -> CheckResult {
-        let process = self.nodes[at].process.as_mut().expect("it runs");
-        let (role, term) = (process.shared.role(), process.shared.term());
-        let committed = if process.shared.life_cycle.flags().is_tentative {
-            // The other stages learn of no commit before that of the seats.
-            process.stages.consensus.core().commit()
-        } else {
-            process.shared.watermarks.committed.get()
-        };
-        let moved = committed > process.committed;
-        let start = process.stages.consensus.core().term_start();
+        let (role, term) = self.nodes[at].seen.role;
+        let process = self.nodes[at].running_mut();
         if !process.shared.intake.is_open() {
             self.counts.add("path: batch paced");
         }
         if process.stages.consensus.is_backpressured() {
             self.counts.add("path: input held back by a full ring");
         }
-        let before = std::mem::replace(&mut self.nodes[at].last_role, (role, term));
-        if before != (role, term) {
+        if let Some(before) = findings.former_role {
             trace!(self, at => "is {role} of term {term}");
-            self.check_may_campaign(at, role)?;
+            if role == Role::Leader && !process.core().membership().1.is_voter(Id(at.id())) {
+                self.counts.add("path: leaving node elected");
+            }
             self.note_role_change(before, (role, term));
             if term > term_before && flushing {
                 self.counts.add("path: new term adopted during a flush");
             }
         }
-        let leadership = &mut self.groups[at.group].leadership;
-        if role == Role::Leader && leadership.on_election(at.host, term)? {
-            let committed_before = leadership.committed_before(term);
-            self.counts.add("leaders elected");
-            self.note_priorities(at);
+        if findings.is_elected {
+            self.note_election(at);
             self.check_leases(at, term)?;
-            let other = self.find(at.group, |other, node| {
-                other != at && node.last_role.0 == Role::Leader && node.process.is_some()
-            });
-            if other.is_some() {
-                self.counts
-                    .add("path: two leaders of different terms at once");
-            }
-            // The poll may report the election so late that a later leader has already committed
-            // more.
-            self.nodes[at].unchecked_leader = Some((term, start, committed_before));
         }
-        self.check_completeness(at)?;
         if role == Role::Leader {
             self.note_full_windows(at);
         }
-        if !moved {
+        let Some(committed) = findings.committed else {
             return Ok(());
-        }
-        trace!(self, at => "commits {committed}");
-        let group = &mut self.groups[at.group];
-        let term = match before {
-            _ if role == Role::Leader => term,
-            // It committed as a leader and stepped down in the same poll.
-            (Role::Leader, led) if committed > group.leadership.committed() => led,
-            _ => return group.leadership.check_follower_commit(at.host, committed),
         };
-        let logs = self.nodes.of_group(at.group).map(SimNode::copy);
-        let logs: Vec<LogCopy<'_>> = logs.collect();
-        // The poll may have appended other members after it had counted, or before.
-        let members = &group.members;
-        let node = &self.nodes[at];
-        let core = node
-            .process
-            .as_ref()
-            .expect("it runs")
-            .stages
-            .consensus
-            .core();
-        let in_force = [
-            members.in_force(&node.model, committed).1,
-            core.membership().1,
-        ];
-        let commit = group
-            .leadership
-            .on_commit((at.host, term), committed, &logs, &in_force)?;
-        group.clients.commits(committed);
+        trace!(self, at => "commits {committed}");
+        let Some(commit) = findings.commit else {
+            return Ok(());
+        };
+        self.groups[at.group].clients.commits(committed);
         if commit.earlier_terms {
             self.counts
                 .add("path: entries of an earlier term committed by a new leader");
@@ -284,10 +252,11 @@ impl World<'_> {
         self.probe_deposed_leader(at)
     }
 
-    /// Counts what priorities cause.
-    fn note_priorities(&mut self, at: Replica) {
-        let process = self.nodes[at].process.as_ref().expect("it leads");
-        let members = process.stages.consensus.core().membership().1;
+    /// Counts an election, and what priorities cause.
+    fn note_election(&mut self, at: Replica) {
+        self.counts.add("leaders elected");
+        let process = self.nodes[at].running();
+        let members = process.core().membership().1;
         let priority = |id| members.priorities.iter().find(|(one, _)| *one == id);
         let own = priority(Id(at.id())).map(|(_, own)| *own);
         if own == Some(0) {
@@ -295,8 +264,12 @@ impl World<'_> {
         }
         // It leads only until the new leader is heard.
         let before = self.find(at.group, |other, node| {
-            other != at && node.last_role.0 == Role::Leader && node.process.is_some()
+            other != at && node.seen.role.0 == Role::Leader && node.process.is_some()
         });
+        if before.is_some() {
+            self.counts
+                .add("path: two leaders of different terms at once");
+        }
         let other = before.and_then(|before| priority(Id(before.id())));
         if other.is_some_and(|(_, other)| own > Some(*other)) {
             self.counts.add("path: preferred voter took over");
@@ -311,7 +284,7 @@ impl World<'_> {
                 continue;
             };
             let own_us = process.clock.now_us();
-            let lease = process.stages.consensus.core().lease_index(own_us);
+            let lease = process.core().lease_index(own_us);
             let held = process.shared.term();
             // A late report of an election may come after a newer leader's.
             if lease.is_none() || held >= term {
@@ -325,22 +298,6 @@ impl World<'_> {
                     other + 1
                 ),
             )?;
-        }
-        Ok(())
-    }
-
-    /// Checks a new leader's log once everything before its own term has been written.
-    pub(crate) fn check_completeness(&mut self, at: Replica) -> CheckResult {
-        let node = &mut self.nodes[at];
-        match node.unchecked_leader {
-            Some(_) if node.last_role.0 != Role::Leader => node.unchecked_leader = None,
-            Some((term, start, committed)) if node.model.last() + 1 >= start => {
-                node.unchecked_leader = None;
-                let log = &node.model;
-                let leadership = &self.groups[at.group].leadership;
-                return leadership.check_completeness(at.host, (term, start), committed, log);
-            }
-            _ => {}
         }
         Ok(())
     }
@@ -364,8 +321,8 @@ impl World<'_> {
                 .group
                 .max_append_bytes
                 .min(config.group.max_inflight_bytes / 2)) as u64;
-        let process = self.nodes[at].process.as_ref().expect("it runs");
-        let core = process.stages.consensus.core();
+        let process = self.nodes[at].running();
+        let core = process.core();
         if core.followers().any(|peer| peer.inflight_bytes >= most) {
             self.counts.add("path: peer's in-flight window full");
         }
@@ -374,14 +331,17 @@ impl World<'_> {
         }
     }
 
-    /// Compares the messages that the node has just sent with its disk.
+    /// Compares the messages that the node has sent in a poll that failed with its disk.
     pub(crate) fn check_promises(&mut self, at: Replica) -> CheckResult {
+        self.trace_promises(at);
+        let node = &self.nodes[at];
+        promises::check_sent(&self.network, node.running(), |it| node.seen.log.term(it))
+    }
+
+    fn trace_promises(&mut self, at: Replica) {
         for promise in &self.network.state().sent_promises {
             trace!(self, at => "sends n{}: {}", promise.to + 1, promise.message);
         }
-        let node = &self.nodes[at];
-        let process = node.process.as_ref().expect("it runs");
-        promises::check_sent(&self.network, process, |index| node.model.term(index))
     }
 
     /// Traces changes of connections.

@@ -12,7 +12,7 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
 use crate::sim::nodes::Replica;
-use crate::sim::world::{MAX_SPINS, World, trace};
+use crate::sim::world::{World, trace};
 use crate::util::clock::micros;
 use crate::util::panic::text;
 
@@ -33,7 +33,9 @@ impl World<'_> {
         self.standstill.check(self.now_us, work, poller)?;
         let polls_again = work > 0 && self.order.chance(200_000);
         let driver = self.driver(host);
-        driver.spins *= u32::from(work == 0);
+        if work > 0 {
+            driver.spins.reset();
+        }
         driver.embedder = if polls_again {
             Embedder::Polls
         } else {
@@ -52,22 +54,16 @@ impl World<'_> {
         let driver = self.driver(host);
         if !timeout.is_zero() {
             let until_us = now_us + micros(timeout);
-            (driver.embedder, driver.spins) = (Embedder::Sleeps { until_us }, 0);
+            driver.embedder = Embedder::Sleeps { until_us };
+            driver.spins.reset();
             self.counts.add("driver: embedder slept");
             return Ok(has_input);
         }
-        driver.spins += 1;
         driver.embedder = Embedder::Busy {
             until_us: now_us + 1,
         };
-        if driver.spins > MAX_SPINS {
-            let what = "may not sleep, and makes no progress";
-            violation(
-                "no spinning",
-                format!("the driver of host {} {what}", host + 1),
-            )?;
-        }
-        Ok(driver.spins <= FREE_SPINS || has_input)
+        let why = format_args!("the driver of host {} may not sleep", host + 1);
+        Ok(driver.spins.count(why)? <= FREE_SPINS || has_input)
     }
 
     fn driver(&mut self, host: usize) -> &mut SimDriver {
@@ -131,7 +127,7 @@ impl World<'_> {
         let Some(Embedder::Sleeps { until_us }) = embedder else {
             return Ok(());
         };
-        let stages = &mut self.nodes[at].process.as_mut().expect("it runs").stages;
+        let stages = &mut self.nodes[at].running_mut().stages;
         let what = match stages.deadline_us() {
             _ if stages.has_work() => "has work".to_owned(),
             due_us if due_us < until_us => format!("is due {} us earlier", until_us - due_us),
@@ -186,7 +182,7 @@ impl DrivenHost for Lent<'_, '_> {
                 }
                 if let Some(work @ 1..) = world.poll(at, task)? {
                     world.trace.note((work as u64) << 8 ^ task as u64);
-                    world.nodes[at].spins = 0;
+                    world.nodes[at].spins.reset();
                     world.schedule(at, task.wakes());
                     done += work;
                 }

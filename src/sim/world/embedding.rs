@@ -87,14 +87,7 @@ impl World<'_> {
     /// No member hears a replica of an earlier generation.
     pub(super) fn check_generations(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
-        let mut heard = node
-            .process
-            .as_ref()
-            .expect("it runs")
-            .stages
-            .consensus
-            .core()
-            .connected();
+        let mut heard = node.running().core().connected();
         match heard.find(|id| self.nodes[Replica::of(at.group, id.0)].generation < node.generation)
         {
             None => Ok(()),

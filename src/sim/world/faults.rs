@@ -54,7 +54,7 @@ impl World<'_> {
         let fault = self.faults.rng.pick(&self.plan.faults);
         let group = self.faults.pick_group(self.groups.len());
         let host = self.faults.rng.below(self.hosts.len() as u64) as usize;
-        let leader = self.find(group, |_, node| node.last_role.0 == Role::Leader);
+        let leader = self.find(group, |_, node| node.seen.role.0 == Role::Leader);
         let at = leader
             .filter(|_| self.faults.rng.chance(400_000))
             .unwrap_or(Replica { group, host });
@@ -274,7 +274,7 @@ impl World<'_> {
             {
                 Ok(self.corrupt_applied_record(at))
             }
-            FaultKind::Wipe if self.groups[at.group].members.were_reset() => Ok(false),
+            FaultKind::Wipe if self.groups[at.group].raft.members.were_reset() => Ok(false),
             FaultKind::Wipe if self.may_damage(at) && self.is_known_to_all_peers(at) => {
                 let rejoins = some_rejoins || self.faults.rng.chance(500_000);
                 let is_founder = !self.nodes[at].joins() && self.plan.founders >= 3;
@@ -404,7 +404,10 @@ impl World<'_> {
         let group = &self.groups[at.group];
         let holds_seat = |id| {
             let directory = self.nodes[Replica::of(at.group, id)].rejoined_with;
-            !group.members.lacks_seat(&group.leadership, id, directory)
+            !group
+                .raft
+                .members
+                .lacks_seat(&group.raft.leadership, id, directory)
         };
         let remains = |id| id != at.id() && self.is_intact(at.group, id) && holds_seat(id);
         node.damaged.is_none()
@@ -449,9 +452,9 @@ impl World<'_> {
     /// is a wiped directory recognized as another one.
     pub(crate) fn is_known_to_all_peers(&self, at: Replica) -> bool {
         let group = &self.groups[at.group];
-        let members = &group.members;
+        let members = &group.raft.members;
         let counts_it = |host: usize, peer: &SimNode| {
-            let (_, known) = members.in_force(&peer.model, peer.model.last());
+            let (_, known) = members.in_force(&peer.seen.log, peer.seen.log.last());
             group.may_be_member(host as u64 + 1) || peer.starts > 0 && known.has(Id(at.id()))
         };
         let nodes = self.nodes.of_group(at.group).enumerate();
@@ -472,7 +475,7 @@ impl World<'_> {
         self.end_node(at)?;
         let disk = Memory::new(self.faults.rng.next());
         let node = &mut self.nodes[at];
-        node.lost_log = Some((node.model.clone(), node.durable()));
+        node.lost_log = Some((node.seen.log.clone(), node.durable()));
         (node.known_peers, node.disk, node.armed) = (0, disk, Default::default());
         node.rejoined_with = None;
         node.damaged = Some(if rejoin {
@@ -485,7 +488,7 @@ impl World<'_> {
         }
         if rejoin {
             node.config.group.rejoin_with_empty_dir = true;
-            (node.model, node.last_durable) = (LogModel::default(), None);
+            (node.seen.log, node.last_durable) = (LogModel::default(), None);
             self.counts.add("path: wiped node rejoined");
         }
         Ok(())
@@ -546,7 +549,7 @@ impl World<'_> {
     pub(crate) fn corrupt_applied_record(&mut self, at: Replica) -> bool {
         let node = &mut self.nodes[at];
         let rng = &mut self.faults.rng;
-        let process = node.process.as_ref().expect("it runs");
+        let process = node.running();
         let first = process.shared.watermarks.first.get();
         let certain = process.shared.watermarks.certain();
         // Not the last record: recovery uses it to decide whether the log is continuous.

@@ -19,10 +19,7 @@ impl World<'_> {
         if !group.workload.has_subscribers || self.rng.chance(700_000) {
             return Ok(());
         }
-        let (process, subscriber) = (
-            node.process.as_ref().expect("it runs"),
-            &mut group.subscriber,
-        );
+        let (process, subscriber) = (node.running(), &mut group.subscriber);
         // A new node learns of a reset from its log.
         if subscriber.outdated_by > Some(process.shared.report.members.get().index) {
             return Ok(());
@@ -84,10 +81,7 @@ impl World<'_> {
 
     fn check_refusal(&mut self, at: Replica, error: &SubscribeError) -> CheckResult {
         let (node, group) = (&self.nodes[at], &mut self.groups[at.group]);
-        let (process, subscriber) = (
-            node.process.as_ref().expect("it runs"),
-            &mut group.subscriber,
-        );
+        let (process, subscriber) = (node.running(), &mut group.subscriber);
         let (status, next) = (process.node.status(), subscriber.next.0);
         let is_damaged = node.was_damaged || node.damaged.is_some();
         let has_no_power = node.armed.power || self.hosts[at.host].disk.armed.power;

@@ -74,7 +74,7 @@ impl World<'_> {
     /// operator stops the former member, as `docs/operating.md` says, and the empty node has to
     /// join then.
     fn stop_former_member(&mut self, group: usize) -> CheckResult {
-        let is_empty = |node: &SimNode| node.joins() && node.model.last() == 0;
+        let is_empty = |node: &SimNode| node.joins() && node.seen.log.last() == 0;
         let former = self.find(group, |_, node| {
             node.is_left_behind && node.process.is_some()
         });
@@ -102,7 +102,7 @@ impl World<'_> {
         }) else {
             return Ok(());
         };
-        let process = self.nodes[excluded].process.as_ref().expect("it runs");
+        let process = self.nodes[excluded].running();
         let committed = process.node.status().committed;
         if self.groups[group].reference.lock().is_written(committed) {
             let facts = format!("{excluded:?} has a client's command up to entry {committed}");
@@ -142,7 +142,7 @@ impl World<'_> {
             return self.try_again(leader);
         }
         if last.is_none_or(|op| !self.is_done(group, op)) {
-            let process = self.nodes[leader].process.as_ref().expect("it leads");
+            let process = self.nodes[leader].running();
             let clients = &mut self.groups[group].clients;
             let (op, refused) = clients.send_command(leader.host, process);
             self.schedule(leader, ALL_TASKS);
@@ -171,7 +171,7 @@ impl World<'_> {
             })
             .find(takes_part)
             .expect("the leader qualifies");
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         self.groups[group].clients.try_again(at.host, process);
         self.schedule(at, ALL_TASKS);
     }
@@ -184,7 +184,7 @@ impl World<'_> {
     /// The committed members of a group.
     fn members(&self, group: usize) -> &Membership {
         let group = &self.groups[group];
-        group.members.committed(&group.leadership).1
+        group.raft.members.committed(&group.raft.leadership).1
     }
 
     /// The members of a group with an intact disk of their own. They must take part; the others
@@ -200,11 +200,11 @@ impl World<'_> {
 
     /// The leader of a group, if all intact nodes agree on it.
     fn leader(&self, group: usize) -> Option<Replica> {
-        let leads = |node: &SimNode| node.process.is_some() && node.last_role.0 == Role::Leader;
+        let leads = |node: &SimNode| node.process.is_some() && node.seen.role.0 == Role::Leader;
         let nodes = self.nodes.of_group(group).enumerate();
         let (host, _) = nodes
             .filter(|(_, node)| leads(node))
-            .max_by_key(|(_, node)| node.last_role.1)?;
+            .max_by_key(|(_, node)| node.seen.role.1)?;
         let leader = Replica { group, host };
         let follows = |node: &SimNode| {
             let known = node.process.as_ref().and_then(|own| own.shared.leader());
@@ -222,7 +222,7 @@ impl World<'_> {
         let running = (0..self.groups.len()).flat_map(|group| self.nodes.of_group(group));
         let pauses = running.filter_map(|node| {
             let process = node.process.as_ref()?;
-            let until_us = process.stages.consensus.core().may_yield_from_us();
+            let until_us = process.core().may_yield_from_us();
             Some(until_us.saturating_sub(process.clock.now_us()))
         });
         let fail_back_us = self.plan.config.group.fail_back.as_micros() as u64;
@@ -256,7 +256,7 @@ impl World<'_> {
         let members = self.members(group);
         let core_of = |node: &SimNode| {
             let process = node.process.as_ref()?;
-            Some(process.stages.consensus.core().membership().1.clone())
+            Some(process.core().membership().1.clone())
         };
         let learns = |node: &SimNode| {
             let process = node.process.as_ref();
@@ -286,14 +286,14 @@ impl World<'_> {
     fn is_settled(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.
-        let committed = self.groups[group].leadership.committed();
+        let committed = self.groups[group].raft.leadership.committed();
         let has_applied = |node: &SimNode| {
             let process = node.process.as_ref();
             process.is_some_and(|own| {
                 own.shared.watermarks.applied.get() == committed && own.shared.fitness().is_ok()
             })
         };
-        let must_rejoin = self.groups[group].members.is_as_founded();
+        let must_rejoin = self.groups[group].raft.members.is_as_founded();
         clients.open() + clients.unresolved() == 0
             && self.leader(group).is_some_and(|leader| {
                 self.are_members_settled(group, leader) && self.is_preferred(group, leader)

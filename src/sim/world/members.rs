@@ -1,23 +1,21 @@
 //! Checks the members that nodes write and go by.
 
 use crate::flow::members::Own;
-use crate::raft::{Id, Membership};
-use crate::sim::invariants::members::{ChangeKind, is_same};
+use crate::raft::Id;
+use crate::sim::invariants::members::{ChangeKind, EntryId, is_same};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
 use crate::sim::plan::FaultKind;
 use crate::sim::world::World;
-use crate::status::Role;
 
 impl World<'_> {
-    /// Checks the members that a node has written, and that its core knows the same ones.
+    /// Checks that the core of a node knows the members that the node has written.
     /// `replaced`: a snapshot has replaced the log.
     pub(crate) fn check_members(&mut self, at: Replica, replaced: bool) -> CheckResult {
-        self.check_new_members(at)?;
         let node = &mut self.nodes[at];
-        let members = &self.groups[at.group].members;
-        let last = node.model.last();
-        let (index, right) = members.in_force(&node.model, last);
+        let members = &self.groups[at.group].raft.members;
+        let last = node.seen.log.last();
+        let (index, right) = members.in_force(&node.seen.log, last);
         let before = std::mem::replace(&mut node.members_index, index);
         if index < before {
             self.counts.add("path: uncommitted members truncated");
@@ -27,9 +25,9 @@ impl World<'_> {
         }
         let right = right.clone();
         self.aim_at_gap(at, index, index > before);
-        let (node, members) = (&mut self.nodes[at], &self.groups[at.group].members);
+        let (node, members) = (&mut self.nodes[at], &self.groups[at.group].raft.members);
         let process = node.process.as_mut().expect("it runs");
-        let core = process.stages.consensus.core();
+        let core = process.core();
         let is_behind = core.last_index() != last;
         // A node that joined does not know the members that founded the group.
         let (found_at, found) = core.membership();
@@ -40,14 +38,14 @@ impl World<'_> {
             incarnation: announced.incarnation,
             has_joined: announced.has_joined,
         };
-        let term = node.model.term(index);
+        let term = node.seen.log.term(index);
         let stored = term.and_then(|term| members.of_entry(index, term));
         let right = &stored.map_or(right, |stored| own.ids_of(stored));
         let agrees = found_at == index && (index == 0 || is_same(found, right));
         if agrees || is_behind || process.stages.append.has_entries() {
             return Ok(());
         }
-        let found = process.stages.consensus.core().membership();
+        let found = process.core().membership();
         violation(
             "members are those of the log",
             format!(
@@ -66,7 +64,7 @@ impl World<'_> {
         if !is_on_disk || self.fault_free || !self.plan.faults.contains(&FaultKind::PowerCut) {
             return;
         }
-        let process = node.process.as_ref().expect("it runs");
+        let process = node.running();
         let durable = process.stages.append.log().durable();
         if durable < index && index <= node.machine_disk.applied() {
             self.faults.aim_power_cut(at);
@@ -75,19 +73,16 @@ impl World<'_> {
         }
     }
 
-    /// Checks members that a leader has written.
-    pub(super) fn check_new_members(&mut self, at: Replica) -> CheckResult {
-        let new = self.groups[at.group].registry.take_new_members();
-        for (term, stored) in new {
-            let group = &mut self.groups[at.group];
-            let entry = group.members.learn(term, stored);
+    /// Counts the changes of the members that a leader has written.
+    pub(super) fn on_new_members(&mut self, at: Replica, changes: &[(EntryId, ChangeKind)]) {
+        let group = &self.groups[at.group];
+        let (members, log) = (&group.raft.members, &self.nodes[at].seen.log);
+        for (entry, kind) in changes {
             group.reference.lock().expect_skipped();
-            let (members, log) = (&group.members, &self.nodes[at].model);
-            let kind = members.check_change(log, &group.leadership, entry)?;
             let (_, before) = members.in_force(log, entry.0 - 1);
             let (_, now) = members.in_force(log, entry.0);
             let mut added = now.members().filter(|id| !before.has(*id));
-            if added.any(|id| self.nodes[Replica::of(at.group, id.0)].model.last() > 0) {
+            if added.any(|id| self.nodes[Replica::of(at.group, id.0)].seen.log.last() > 0) {
                 self.counts.add("path: removed node returned");
             }
             self.counts.add(match kind {
@@ -104,34 +99,5 @@ impl World<'_> {
                 ChangeKind::Reset => "path: only member appended",
             });
         }
-        Ok(())
-    }
-
-    /// Only a voter campaigns: of the members in force, or of any since the last ones that it knows
-    /// to be committed.
-    pub(crate) fn check_may_campaign(&mut self, at: Replica, role: Role) -> CheckResult {
-        let group = &self.groups[at.group];
-        if group.operator.is_none() || !matches!(role, Role::Candidate | Role::Leader) {
-            return Ok(());
-        }
-        let node = &mut self.nodes[at];
-        let process = node.process.as_mut().expect("it runs");
-        let has_more = process.stages.append.has_entries();
-        let in_force = process.stages.consensus.core().membership().1;
-        if role == Role::Leader && !in_force.is_voter(Id(at.id())) {
-            self.counts.add("path: leaving node elected");
-        }
-        let known = group.members.since(&node.model, process.committed);
-        let mut known = known.chain([in_force]);
-        if has_more || known.any(|members: &Membership| members.is_voter(Id(at.id()))) {
-            return Ok(());
-        }
-        violation(
-            "only voters campaign",
-            format!(
-                "node {} is {role}, but votes in no members that it knows",
-                at.id()
-            ),
-        )
     }
 }

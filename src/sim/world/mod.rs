@@ -1,5 +1,4 @@
-//! The scheduler: polls one task of one node after another, and skips the time in which nothing can
-//! happen.
+//! The scheduler: polls one task of one node after another.
 //!
 //! A host runs a node of each group. Its nodes share a clock, the threads, the journal and the
 //! connections, so a crash, a pause or a descheduled thread affects all of them.
@@ -28,6 +27,7 @@ use crate::flow::shared::Stop;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
 use crate::sim::driver::SimDriver;
+use crate::sim::event_loop::EventLoop;
 use crate::sim::fault_schedule::FaultSchedule;
 use crate::sim::group::SimGroup;
 use crate::sim::host::SimHost;
@@ -43,9 +43,6 @@ use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 use crate::sim::trace::{Listener, Trace};
 use crate::sim::{MAX_GROUPS, Options};
-
-/// Polls without progress after which a node that reports work counts as spinning.
-const MAX_SPINS: u32 = 1_000;
 
 pub(crate) struct World<'a> {
     pub(crate) plan: RunPlan,
@@ -134,20 +131,6 @@ impl<'a> World<'a> {
             if self.turn(until_us)? {
                 return Ok(true);
             }
-        }
-        Ok(false)
-    }
-
-    /// Polls one task, or skips the time in which nothing happens. Returns whether nothing is left
-    /// to do before `until_us`.
-    pub(crate) fn turn(&mut self, until_us: u64) -> Result<bool, Violation> {
-        if self.faults.is_due() {
-            self.inject_fault()?;
-        }
-        match self.pick() {
-            Some((at, bit)) => self.step(at, bit)?,
-            None if self.now_us >= until_us => return Ok(true),
-            None => self.skip_idle_time(until_us)?,
         }
         Ok(false)
     }
@@ -267,7 +250,7 @@ impl<'a> World<'a> {
         if bit == RECEIVE {
             self.hosts[at.host].receives &= work > 0;
         } else if work > 0 {
-            self.nodes[at].spins = 0;
+            self.nodes[at].spins.reset();
             let woken = match bit {
                 _ if self.plan.polls_all => ALL_TASKS,
                 CLIENT => CLIENT,
@@ -343,7 +326,7 @@ impl<'a> World<'a> {
                 Ok(Some(work))
             }
             Err(fault) => {
-                let process = self.nodes[at].process.as_ref().expect("it runs");
+                let process = self.nodes[at].running();
                 if task == Task::Apply && process.shared.fault().is_some() {
                     self.counts.add("path: group failed in a poll of apply");
                 }
@@ -355,7 +338,7 @@ impl<'a> World<'a> {
 
     /// Passes on what the core of a node has done since the last call.
     fn report_transitions(&mut self, at: Replica) {
-        let process = self.nodes[at].process.as_mut().expect("it runs");
+        let process = self.nodes[at].running_mut();
         let transitions = process.stages.consensus.core_mut().take_transitions();
         self.trace.transitions(self.now_us, at, &transitions);
     }
@@ -407,7 +390,7 @@ impl<'a> World<'a> {
         }
         trace!(self, at => "has received something");
         self.check_after_poll(at, Task::Receive, 1, (false, 0))?;
-        self.nodes[at].spins = 0;
+        self.nodes[at].spins.reset();
         let woken = if self.plan.polls_all {
             ALL_TASKS
         } else {
@@ -423,14 +406,8 @@ impl<'a> World<'a> {
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
         let is_flushing = process.stages.append.flushing() && node.disk.is_flushing();
-        match (is_flushing, process.flush_done_us) {
-            (true, None) => process.flush_done_us = Some(self.now_us + speed.draw(&mut self.rng)),
-            (false, Some(_)) => {
-                process.flush_done_us = None;
-                node.disk.hold_flushes(true);
-            }
-            _ => {}
-        }
+        let done_us = || self.now_us + speed.draw(&mut self.rng);
+        process.schedule_flush(is_flushing, &node.disk, done_us);
     }
 
     /// All tasks were polled without progress: the node sleeps, unless it reports work.
@@ -453,13 +430,7 @@ impl<'a> World<'a> {
         self.check_embedder_may_sleep(at)?;
         let node = &mut self.nodes[at];
         if has_work {
-            node.spins += 1;
-            if node.spins > MAX_SPINS {
-                violation(
-                    "no spinning",
-                    format!("node {} reports work but makes no progress", at.id()),
-                )?;
-            }
+            node.spins.count(format_args!("{at} reports work"))?;
             self.schedule(at, ALL_TASKS);
         }
         self.schedule_flush(at);
@@ -470,11 +441,7 @@ impl<'a> World<'a> {
         let process = node.process.as_mut().expect("it runs");
         let deadline_us = process.deadline_us();
         if deadline_us <= now_us {
-            node.spins += 1;
-            if node.spins > MAX_SPINS {
-                let what = "wakes for a deadline that has passed, and makes no progress";
-                violation("no spinning", format!("node {} {what}", at.id()))?;
-            }
+            node.spins.count(format_args!("{at} is overdue"))?;
         }
         node.wake_us = deadline_us.max(now_us + 1);
         if let Some(until) = node.drains_until_us {
@@ -482,62 +449,6 @@ impl<'a> World<'a> {
             node.wake_us = node.wake_us.min(process.clock.true_time_of(until));
             if gone {
                 self.on_shutdown(at)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// No node has work: continues at the next event.
-    fn skip_idle_time(&mut self, until_us: u64) -> CheckResult {
-        let mut next = self.network.state().next_us().min(self.faults.next_us());
-        for (at, host) in self.hosts.iter().enumerate() {
-            if let Some(until) = host.paused_until_us {
-                next = next.min(until);
-                continue;
-            }
-            next = next.min(host.stalled.map_or(u64::MAX, |(_, until)| until));
-            let journal = host.process.as_ref().and_then(|it| it.journal.as_ref());
-            next = next.min(journal.map_or(u64::MAX, SimJournal::next_us));
-            if let Some(process) = &host.process
-                && host.schedulable() & RECEIVE != 0
-            {
-                next = next.min(process.clock.true_time_of(process.deadline_us()));
-            }
-            for node in self.nodes.on_host(at) {
-                next = next.min(match &node.process {
-                    Some(process) => node.wake_us.min(process.flush_done_us.unwrap_or(u64::MAX)),
-                    None if node.retired || host.leaves => u64::MAX,
-                    None => node.start_us,
-                });
-            }
-        }
-        for group in &self.groups {
-            next = next.min(group.clients.next_us());
-            next = next.min(group.operator.as_ref().map_or(u64::MAX, |it| it.next_us));
-        }
-        self.advance_to(next.min(until_us).max(self.now_us + 1))
-    }
-
-    /// Sets the time to `now_us` and handles what is due.
-    pub(crate) fn advance_to(&mut self, now_us: u64) -> CheckResult {
-        self.now_us = now_us;
-        for group in &mut self.groups {
-            group.clients.set_time(now_us);
-        }
-        self.network.state().tick(now_us);
-        for host in 0..self.hosts.len() {
-            self.wake(host)?;
-        }
-        if self.faults.next_us() <= now_us {
-            self.on_fault_time()?;
-        }
-        for group in 0..self.groups.len() {
-            if self.groups[group].clients.next_us() <= now_us {
-                self.on_client_time(group)?;
-            }
-            let operator = self.groups[group].operator.as_ref();
-            if operator.is_some_and(|operator| operator.next_us <= now_us) {
-                self.on_operator_time(group)?;
             }
         }
         Ok(())
@@ -591,9 +502,7 @@ impl<'a> World<'a> {
             }
             return Ok(());
         };
-        if process.flush_done_us.is_some_and(|done| done <= now_us) {
-            node.disk.hold_flushes(false);
-            process.flush_done_us = Some(u64::MAX);
+        if process.release_flush(&node.disk, now_us) {
             match self.hosts[at.host].driver_mut() {
                 Some(driver) => driver.flushed |= 1 << at.group,
                 None => node.runnable |= Task::FinishFlush.bit(),
@@ -628,6 +537,76 @@ impl<'a> World<'a> {
     ) -> Option<Replica> {
         let replicas = (0..self.hosts.len()).map(|host| Replica { group, host });
         replicas.into_iter().find(|&at| is_it(at, &self.nodes[at]))
+    }
+}
+
+impl EventLoop for World<'_> {
+    fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    fn poll_next(&mut self) -> Result<bool, Violation> {
+        if self.faults.is_due() {
+            self.inject_fault()?;
+        }
+        let Some((at, bit)) = self.pick() else {
+            return Ok(false);
+        };
+        self.step(at, bit).map(|()| true)
+    }
+
+    fn next_us(&self) -> u64 {
+        let mut next = self.network.state().next_us().min(self.faults.next_us());
+        for (at, host) in self.hosts.iter().enumerate() {
+            if let Some(until) = host.paused_until_us {
+                next = next.min(until);
+                continue;
+            }
+            next = next.min(host.stalled.map_or(u64::MAX, |(_, until)| until));
+            let journal = host.process.as_ref().and_then(|it| it.journal.as_ref());
+            next = next.min(journal.map_or(u64::MAX, SimJournal::next_us));
+            if let Some(process) = &host.process
+                && host.schedulable() & RECEIVE != 0
+            {
+                next = next.min(process.clock.true_time_of(process.deadline_us()));
+            }
+            for node in self.nodes.on_host(at) {
+                next = next.min(match &node.process {
+                    Some(process) => node.wake_us.min(process.flush_done_us.unwrap_or(u64::MAX)),
+                    None if node.retired || host.leaves => u64::MAX,
+                    None => node.start_us,
+                });
+            }
+        }
+        for group in &self.groups {
+            next = next.min(group.clients.next_us());
+            next = next.min(group.operator.as_ref().map_or(u64::MAX, |it| it.next_us));
+        }
+        next
+    }
+
+    fn advance_to(&mut self, now_us: u64) -> CheckResult {
+        self.now_us = now_us;
+        for group in &mut self.groups {
+            group.clients.set_time(now_us);
+        }
+        self.network.state().tick(now_us);
+        for host in 0..self.hosts.len() {
+            self.wake(host)?;
+        }
+        if self.faults.next_us() <= now_us {
+            self.on_fault_time()?;
+        }
+        for group in 0..self.groups.len() {
+            if self.groups[group].clients.next_us() <= now_us {
+                self.on_client_time(group)?;
+            }
+            let operator = self.groups[group].operator.as_ref();
+            if operator.is_some_and(|operator| operator.next_us <= now_us) {
+                self.on_operator_time(group)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -81,7 +81,7 @@ impl World<'_> {
 
     fn draw_goals(&mut self, group: usize, action: Action) -> Option<Vec<(NodeId, Goal)>> {
         let state = &self.groups[group];
-        let members = state.members.committed(&state.leadership).1;
+        let members = state.raft.members.committed(&state.raft.leadership).1;
         let all: Vec<u64> = members.members().map(|id| id.0).collect();
         let voters: Vec<u64> = members.voters.iter().map(|id| id.0).collect();
         let learners: Vec<u64> = members.learners.iter().map(|id| id.0).collect();
@@ -151,7 +151,7 @@ impl World<'_> {
         if !self.runs(at) {
             return Ok(());
         }
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         let members = process.node.members();
         if members.list.is_empty() || members.changing {
             return Ok(()); // The node is no member yet, or a change is in progress.
@@ -185,7 +185,7 @@ impl World<'_> {
 
     fn send_change(&mut self, at: Replica, target: Vec<Member>, expected: u64) {
         trace!(self, at => "is asked for the members {target:?} after those of entry {expected}");
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         let pending = match process.node.change_members(&target, expected) {
             Ok(pending) => pending,
             Err(error) => return self.counts.add(name(&error)),
@@ -219,7 +219,7 @@ impl World<'_> {
         let to = NodeId(1 + rng.below(count) as u32);
         let to = (to.0 != at.id() as u32 && rng.chance(600_000)).then_some(to);
         trace!(self, at => "is asked to transfer its leadership to {to:?}");
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         match process.node.transfer_leadership(to) {
             Ok(pending) => {
                 let answer = Mailbox::of(pending);
@@ -254,7 +254,7 @@ impl World<'_> {
         group: usize,
     ) -> Result<Option<Vec<(NodeId, Goal)>>, Violation> {
         let is_former = |at: Replica, node: &SimNode| {
-            let may_found = !self.groups[group].members.were_reset()
+            let may_found = !self.groups[group].raft.members.were_reset()
                 && self.plan.founders > at.host
                 && !self.may_lose_founder(at);
             node.starts > 0 && !self.groups[group].may_be_member(at.id()) && !may_found
@@ -304,8 +304,8 @@ impl World<'_> {
 
     fn newest_leader(&self, group: usize) -> Option<Replica> {
         let nodes = self.nodes.of_group(group).enumerate();
-        let leaders = nodes.filter(|(_, node)| node.last_role.0 == Role::Leader);
-        let newest = leaders.max_by_key(|(_, node)| node.last_role.1);
+        let leaders = nodes.filter(|(_, node)| node.seen.role.0 == Role::Leader);
+        let newest = leaders.max_by_key(|(_, node)| node.seen.role.1);
         newest.map(|(host, _)| Replica { group, host })
     }
 }
@@ -391,7 +391,7 @@ impl World<'_> {
             }
         };
         self.counts.add("operator: leadership transferred");
-        let right = self.groups[group].leadership.leader_of(leader.term);
+        let right = self.groups[group].raft.leadership.leader_of(leader.term);
         if right.is_some_and(|host| host as u32 + 1 == leader.id.0) {
             return Ok(());
         }
@@ -410,7 +410,7 @@ impl World<'_> {
         index: u64,
     ) -> CheckResult {
         let group = &self.groups[group];
-        let (members, leadership) = (&group.members, &group.leadership);
+        let (members, leadership) = (&group.raft.members, &group.raft.leadership);
         let stored = members.of_committed(leadership, index);
         let found = stored.map(|stored| {
             let stored = stored.members().iter();

@@ -12,7 +12,7 @@ impl World<'_> {
     /// Counts how often groups quiesce, and checks that a node has no timer then.
     pub(crate) fn check_quiescence(&mut self, at: Replica) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
-        let process = self.nodes[at].process.as_mut().expect("it runs");
+        let process = self.nodes[at].running_mut();
         let core = process.stages.consensus.core();
         let is_quiescent = core.is_quiescent();
         if is_quiescent == std::mem::replace(&mut process.quiescence.is_quiescent, is_quiescent) {
@@ -78,7 +78,7 @@ impl World<'_> {
     /// term any more.
     fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
         let process = self.nodes[at].process.as_ref()?;
-        let core = process.stages.consensus.core();
+        let core = process.core();
         let is_follower = core.is_quiescent() && !core.is_leader();
         if !is_follower || !self.runs(at) || self.hosts[at.host].stalled.is_some() {
             return None;

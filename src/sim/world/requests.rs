@@ -28,7 +28,7 @@ impl World<'_> {
             });
             answers.push((answer.tag, outcome));
         });
-        let leads = self.nodes[at].last_role.0 == Role::Leader;
+        let leads = self.nodes[at].seen.role.0 == Role::Leader;
         let count = answers.len();
         for (op, outcome) in answers {
             trace!(self, at => "answers operation {op}: {outcome:?}");
@@ -65,7 +65,7 @@ impl World<'_> {
         for _ in 0..count {
             self.start_operation(at)?;
         }
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         for outcome in self.groups[group].clients.propose_gathered(process)? {
             self.count_refusal(outcome);
         }
@@ -76,9 +76,9 @@ impl World<'_> {
     /// stepped down yet, writes through the new one and reads from the old one: a stale answer
     /// would violate linearizability.
     pub(crate) fn probe_deposed_leader(&mut self, newer: Replica) -> CheckResult {
-        let (role, term) = self.nodes[newer].last_role;
+        let (role, term) = self.nodes[newer].seen.role;
         let older = self.find(newer.group, |at, node| {
-            self.runs(at) && node.last_role.0 == Role::Leader && node.last_role.1 < term
+            self.runs(at) && node.seen.role.0 == Role::Leader && node.seen.role.1 < term
         });
         let Some(older) = older.filter(|_| role == Role::Leader && !self.fault_free) else {
             return Ok(());
@@ -102,14 +102,9 @@ impl World<'_> {
 
     fn start_operation_of(&mut self, at: Replica, kind: OperationKind) -> CheckResult {
         self.schedule(at, Task::Consensus.bit() | Task::Apply.bit());
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         let own_us = process.clock.now_us();
-        let has_lease = process
-            .stages
-            .consensus
-            .core()
-            .lease_index(own_us)
-            .is_some();
+        let has_lease = process.core().lease_index(own_us).is_some();
         let clients = &mut self.groups[at.group].clients;
         let outcome = clients.start(at.host, process, &self.plan, kind);
         if has_lease && clients.last_was_lease_read() {

@@ -40,7 +40,7 @@ impl World<'_> {
             && state.workload.hosted.is_none()
             && !state.workload.own_disk
             && !state.workload.has_checkpoints;
-        let members = state.members.committed(&state.leadership).1;
+        let members = state.raft.members.committed(&state.raft.leadership).1;
         let (all, voters) = (members.members(), members.voters.len());
         let mut left: Vec<Replica> = all.map(|id| Replica::of(group, id.0)).collect();
         let loses = self.operator(group).rng.chance(LOSES_PPM);
@@ -61,7 +61,7 @@ impl World<'_> {
         // Of those that are left, the one with the most recent log (`Node::unsafe_reset_members`).
         let last = |at: &Replica| {
             let node = &self.nodes[*at];
-            (node.model.term(node.durable()), node.durable())
+            (node.seen.log.term(node.durable()), node.durable())
         };
         let Some(best) = left.iter().copied().max_by_key(last) else {
             return Ok(());
@@ -91,7 +91,7 @@ impl World<'_> {
         if !self.runs(at) || !self.is_intact(at.group, at.id()) {
             return false;
         }
-        let process = self.nodes[at].process.as_mut().expect("it runs");
+        let process = self.nodes[at].running_mut();
         let now_us = process.clock.now_us();
         let core = process.stages.consensus.core_mut();
         // While it hears a leader, it does not say what else is in the way.
@@ -102,12 +102,12 @@ impl World<'_> {
 
     /// How many committed entries a node has on its disk.
     fn committed_on(&self, at: Replica) -> Index {
-        let (node, leadership) = (&self.nodes[at], &self.groups[at.group].leadership);
+        let (node, leadership) = (&self.nodes[at], &self.groups[at.group].raft.leadership);
         let mut last = node
             .durable()
-            .min(node.model.last())
+            .min(node.seen.log.last())
             .min(leadership.committed());
-        while node.model.term(last) != leadership.term(last) {
+        while node.seen.log.term(last) != leadership.term(last) {
             last -= 1;
         }
         last
@@ -120,7 +120,7 @@ impl World<'_> {
     pub(super) fn continue_reset(&mut self, group: usize, survivor: Survivor) -> CheckResult {
         let Survivor { host, entry, .. } = survivor;
         let at = Replica { group, host };
-        let committed = self.groups[group].leadership.committed();
+        let committed = self.groups[group].raft.leadership.committed();
         if entry.is_some_and(|entry| entry <= committed) {
             self.counts.add("operator: members reset");
             self.operator(group).survivor = None;
@@ -130,15 +130,15 @@ impl World<'_> {
         if !self.runs(at) {
             return Ok(());
         }
-        let process = self.nodes[at].process.as_ref().expect("it runs");
-        let (in_force, members) = process.stages.consensus.core().membership();
+        let process = self.nodes[at].running();
+        let (in_force, members) = process.core().membership();
         if entry.is_some() && Some(in_force) == entry && members.voters == [Id(at.id())] {
             return Ok(()); // It has to be elected.
         }
         if self.has_sound_disks(at.host) && self.operator(group).rng.chance(300_000) {
             return self.reset_while_stopped(at);
         }
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         if let Ok(pending) = process.node.unsafe_reset_members() {
             trace!(self, at => "is asked to go on alone");
             let answer = Mailbox::of(pending);
@@ -171,9 +171,10 @@ impl World<'_> {
         let term = term_in(&reader, entry).expect("it was just written");
         self.begin_history(at, (entry, term), &terms)?;
         let (node, group) = (&mut self.nodes[at], &mut self.groups[at.group]);
-        let committed = |index| group.leadership.term(index);
-        let registry = &mut group.registry;
-        node.model
+        let committed = |index| group.raft.leadership.term(index);
+        let registry = &mut group.raft.registry;
+        node.seen
+            .log
             .follow(&reader, log.first() - 1, &committed, registry)?;
         node.last_durable = Some(DurableState {
             durable: log.durable(),
@@ -181,7 +182,9 @@ impl World<'_> {
         });
         drop(log);
         self.counts.add("path: stopped node reset");
-        self.check_new_members(at)
+        let changes = group.raft.check_changes(&node.seen.log)?;
+        self.on_new_members(at, &changes);
+        Ok(())
     }
 
     /// Notices when a running node goes on alone.
@@ -191,7 +194,7 @@ impl World<'_> {
         let Some(survivor) = survivor.filter(|survivor| survivor.host == at.host) else {
             return Ok(());
         };
-        let process = self.nodes[at].process.as_ref().expect("it runs");
+        let process = self.nodes[at].running();
         let consensus = &process.stages.consensus;
         let is_resetting = consensus.is_resetting();
         let was_resetting = std::mem::replace(&mut survivor.is_resetting, is_resetting);
@@ -211,11 +214,11 @@ impl World<'_> {
     /// `None`: it is compacted. All checks go on with its log.
     fn begin_history(&mut self, at: Replica, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
         let group = &mut self.groups[at.group];
-        let committed = group.leadership.committed();
+        let committed = group.raft.leadership.committed();
         let mut kept = committed.min(terms.len() as u64);
         let agrees = |index: u64| {
             let term = terms[index as usize - 1];
-            term.is_none() || term == group.leadership.term(index)
+            term.is_none() || term == group.raft.leadership.term(index)
         };
         while kept > 0 && !agrees(kept) {
             kept -= 1;
@@ -244,14 +247,14 @@ impl World<'_> {
         group.subscriber.begin_history(entry.0);
         group.reference.lock().begin_history(kept, entry);
         group.service = Service::default();
-        group.leadership.begin_history(kept, entry.1);
-        group.registry.forget_from(entry.1);
+        group.raft.leadership.begin_history(kept, entry.1);
+        group.raft.registry.forget_from(entry.1);
         let is_in_log = |(index, term): EntryId| match terms.get(index as usize - 1) {
             Some(Some(of)) => *of == term,
-            Some(None) => group.leadership.term(index) == Some(term),
+            Some(None) => group.raft.leadership.term(index) == Some(term),
             None => false,
         };
-        group.members.begin_history(entry, is_in_log);
+        group.raft.members.begin_history(entry, is_in_log);
         for host in (0..self.hosts.len()).filter(|host| *host != at.host) {
             let node = &mut self.nodes[Replica { host, ..at }];
             node.is_left_behind |= node.has_been_member();

@@ -14,6 +14,8 @@ use crate::flow::shared::Stop;
 use crate::sim::coverage;
 use crate::sim::host::SimHost;
 use crate::sim::invariants::logs::{DurableState, LogModel, term_in};
+use crate::sim::invariants::seen::SeenNode;
+use crate::sim::invariants::standstill::Spins;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::journal::SimJournal;
 use crate::sim::machine::recorder::{MachineDisk, RecordingMachine};
@@ -27,7 +29,6 @@ use crate::sim::plan::{RunPlan, lower_limits};
 use crate::sim::rng::Rng;
 use crate::sim::world::{World, trace};
 use crate::state_machine::StateMachine;
-use crate::status::Role;
 use crate::types::NodeId;
 
 /// How a process ends.
@@ -83,7 +84,8 @@ impl World<'_> {
         if machine_applied > recovered.last_index {
             self.counts.add("path: state machine ahead of its log");
             let group = &self.groups[at.group];
-            let (changed, _) = (group.members).committed_at(&group.leadership, machine_applied);
+            let (changed, _) =
+                (group.raft.members).committed_at(&group.raft.leadership, machine_applied);
             if changed > recovered.last_index {
                 self.counts
                     .add("path: members changed in the gap before a state on disk");
@@ -101,7 +103,7 @@ impl World<'_> {
         }
         self.run_process(at, process, model);
         if self.trace.reports_transitions() {
-            let process = self.nodes[at].process.as_mut().expect("it runs");
+            let process = self.nodes[at].running_mut();
             process.stages.consensus.core_mut().record_transitions();
         }
         self.note_known_peers(at);
@@ -193,7 +195,7 @@ impl World<'_> {
     fn check_stored_commit(&self, at: Replica, process: &Process) -> CheckResult {
         let log = process.stages.append.log();
         let index = log.committed();
-        let committed = self.groups[at.group].leadership.term(index);
+        let committed = self.groups[at.group].raft.leadership.term(index);
         let own = term_in(&process.reader, index);
         if committed.is_some() && (index < log.first() || own == committed) {
             return Ok(());
@@ -214,8 +216,8 @@ impl World<'_> {
         let Some((id, meta)) = &recovered.snapshot else {
             return Ok(());
         };
-        let members = &group.members;
-        let (index, right) = members.committed_at(&group.leadership, id.index);
+        let members = &group.raft.members;
+        let (index, right) = members.committed_at(&group.raft.leadership, id.index);
         let found = &meta.membership;
         if found.index == index && (index == 0 || ids_of(found) == *right) {
             return Ok(());
@@ -260,7 +262,7 @@ impl World<'_> {
         }
         self.counts.add("path: node started healing");
         // Until it is healed, the node counts towards commits with the log that it had.
-        let model = &node.model;
+        let model = &node.seen.log;
         node.lost_log
             .get_or_insert_with(|| (model.clone(), last_durable.durable));
         Ok(nothing)
@@ -280,9 +282,12 @@ impl World<'_> {
             &process.reader,
             recovered.first_index - 1,
             recovered.vote,
-            &node.model,
+            &node.seen.log,
             expected,
-            (&|index| group.leadership.term(index), &group.registry),
+            (
+                &|index| group.raft.leadership.term(index),
+                &group.raft.registry,
+            ),
         );
         let (lost, how) = match (found, node.damaged) {
             (Ok(model), _) => return Ok(Some((process, model))),
@@ -319,14 +324,14 @@ impl World<'_> {
         if node.backup.take().is_some() {
             node.damaged = None; // Recovery has read everything, and no durable record is missing.
         }
-        node.model = model;
+        node.seen.log = model;
+        node.seen.begin_process(at.host, at.id());
         node.process = Some(process);
         node.starts += 1;
         node.repaired = 0;
         node.wake_us = self.now_us;
-        node.spins = 0;
+        node.spins.reset();
         node.drains_until_us = None;
-        node.last_role = (Role::Follower, 0);
         self.schedule(at, ALL_TASKS);
     }
 
@@ -393,7 +398,7 @@ impl World<'_> {
         trace!(self, at => "stops: {fault}");
         // Part of the last write may have reached the disk. A log that was about to be replaced by
         // a snapshot has neither its old entries nor its new end; the next start checks that.
-        let process = self.nodes[at].process.as_ref().expect("it ran");
+        let process = self.nodes[at].running();
         let replaced_to = process.shared.watermarks.restore.get();
         if process.stages.append.log().first() > replaced_to {
             self.follow_log(at)?;
@@ -490,7 +495,7 @@ impl World<'_> {
 
     /// The clean shutdown of a process is complete.
     pub(crate) fn on_shutdown(&mut self, at: Replica) -> CheckResult {
-        let process = self.nodes[at].process.as_mut().expect("it runs");
+        let process = self.nodes[at].running_mut();
         if let Err(fault) = process.close() {
             return self.on_fault(at, fault);
         }
@@ -609,8 +614,7 @@ impl World<'_> {
             node.start_us = restart_us;
         }
         node.runnable = 0;
-        node.last_role = (Role::Follower, 0);
-        node.unchecked_leader = None;
+        node.seen.end_process();
         self.groups[at.group].clients.node_ended(at.host);
     }
 
@@ -654,7 +658,7 @@ impl SimNode {
 
     /// The node's term and leader, while it runs and has one.
     pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
-        let core = self.process.as_ref()?.stages.consensus.core();
+        let core = self.process.as_ref()?.core();
         core.leader().map(|leader| (core.term(), leader.0))
     }
 
@@ -684,7 +688,7 @@ impl SimNode {
             process: None,
             generation: 0,
             starts: 0,
-            model: LogModel::default(),
+            seen: SeenNode::default(),
             last_durable: None,
             start_us: 0,
             armed: ArmedFaults::default(),
@@ -702,9 +706,7 @@ impl SimNode {
             drains_until_us: None,
             runnable: 0,
             wake_us: 0,
-            spins: 0,
-            last_role: (Role::Follower, 0),
-            unchecked_leader: None,
+            spins: Spins::default(),
             members_index: 0,
             known_peers: 0,
             repaired: 0,

@@ -29,7 +29,7 @@ impl World<'_> {
     pub(super) fn set_clock_wrong(&mut self, host: usize) -> bool {
         let leads = |at: Replica| {
             let process = self.nodes[at].process.as_ref();
-            process.is_some_and(|process| process.stages.consensus.core().is_leader())
+            process.is_some_and(|process| process.core().is_leader())
         };
         let leads_all = self.nodes.replicas(host).all(leads);
         let Some(process) = self.hosts[host].process.as_ref().filter(|_| leads_all) else {
@@ -48,13 +48,7 @@ impl World<'_> {
     /// Notes the entries that a leader has appended in its last poll.
     pub(super) fn note_true_time(&self, at: Replica) {
         let node = &self.nodes[at];
-        let core = node
-            .process
-            .as_ref()
-            .expect("it runs")
-            .stages
-            .consensus
-            .core();
+        let core = node.running().core();
         if core.is_leader() && !node.is_left_behind {
             let times = &mut self.groups[at.group].reference.lock().true_times;
             times.errors = self.clock_errors();
@@ -64,8 +58,8 @@ impl World<'_> {
 
     /// No timer stays pending while a leader serves.
     pub(super) fn check_timers_of_leader(&mut self, at: Replica) -> CheckResult {
-        let process = self.nodes[at].process.as_ref().expect("it runs");
-        let (core, shared) = (process.stages.consensus.core(), &process.shared);
+        let process = self.nodes[at].running();
+        let (core, shared) = (process.core(), &process.shared);
         let group = &mut self.groups[at.group];
         if !group.workload.has_timers || !core.is_leader() || shared.is_stopping() {
             return Ok(());

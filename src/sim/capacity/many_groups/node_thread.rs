@@ -6,6 +6,7 @@
 use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::sim::capacity::bulk_time::Waits;
+use crate::sim::capacity::checks::CheckedGroup;
 use crate::sim::capacity::clients::Clients;
 use crate::sim::capacity::many_groups::stall::Observation;
 use crate::sim::capacity::many_groups::threads::HostThreads;
@@ -13,7 +14,6 @@ use crate::sim::capacity::server::Nodes;
 use crate::sim::connections::SimConnections;
 use crate::sim::driver::DrivenHost;
 use crate::sim::invariants::CheckResult;
-use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::SimStages;
@@ -34,7 +34,7 @@ pub(super) struct NodeThread<'a> {
     pub(super) host: usize,
     pub(super) network: &'a SimNetwork,
     /// By group.
-    pub(super) raft: &'a mut [RaftChecks],
+    pub(super) raft: &'a mut [CheckedGroup],
     /// The first failed check.
     pub(super) outcome: CheckResult,
 }
@@ -63,16 +63,17 @@ impl DrivenHost for NodeThread<'_> {
         let mut work = 0;
         let process = &mut self.nodes.all[group].process;
         for &task in tasks {
-            match process.poll(task, self.connections) {
-                Ok(done) => work += done,
+            let done = match process.poll(task, self.connections) {
+                Ok(done) => done,
                 Err(fault) => {
                     process.shared.fail(fault);
                     break;
                 }
-            }
+            };
+            work += done;
             if self.outcome.is_ok() {
-                self.outcome =
-                    self.raft[group].after_poll((self.host, task), process, self.network);
+                let raft = &mut self.raft[group];
+                self.outcome = raft.after_poll((self.host, process), (task, done), self.network);
             }
         }
         self.watch_for_stall(group);

@@ -1,89 +1,19 @@
-//! Starts a server whose groups share their threads, and runs those threads.
+//! Runs the threads of a server whose groups share them.
 
-use std::sync::Arc;
-
-use storage::journal::Journaled;
-
-use crate::config::start::StartOptions;
-use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
 use crate::sim::capacity::bulk_time::Waits;
-use crate::sim::capacity::machine::Ballast;
-use crate::sim::capacity::many_groups::database::Database;
 use crate::sim::capacity::many_groups::node_thread::NodeThread;
-use crate::sim::capacity::many_groups::plan::{SharedPlan, SharedScenario};
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::threads::HostThreads;
 use crate::sim::capacity::server::{Running, failed};
 use crate::sim::driver::lend;
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::task::Task;
-use crate::sim::node::{Process, ProcessConfig, disk};
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;
-use crate::state_machine::StateMachine;
 use crate::util::clock::micros;
 
 impl Testbed<'_> {
-    /// Opens all groups of a server, which takes no time. Its disk and its CPU are fast.
-    pub(in crate::sim::capacity) fn start_threads(
-        &mut self,
-        host: usize,
-        mut running: Running,
-        shared: SharedPlan,
-    ) -> CheckResult {
-        let (server, first) = (&mut self.servers[host], Replica { host, group: 0 });
-        let threads = HostThreads::start(&server.directories[0], shared, &running.clock)
-            .map_err(|error| failed(first, error))?;
-        let budgets = self.plan.config(first).host.budgets();
-        for at in self.plan.nodes_of(&[host]) {
-            let (config, wakers) = (self.plan.config(at), threads.wakers(at.group));
-            let state = Ballast {
-                bytes: 0,
-                command_us: server.command_us.clone(),
-                clock: running.clock.clone(),
-            };
-            let machine: Box<dyn StateMachine> = match shared.scenario {
-                SharedScenario::HoldBesideDatabases => {
-                    let directory = threads.root.folder(&format!("state-{}", at.number()));
-                    Box::new(Database { state, directory })
-                }
-                _ => Box::new(state),
-            };
-            let directory = threads.root.folder(&format!("group-{}", at.number()));
-            let append = wakers.append.clone();
-            let started = Process::start(ProcessConfig {
-                config: &config,
-                options: StartOptions::new(),
-                cluster: disk::CLUSTER,
-                created_us: 0,
-                rings: RingSizes::of(&config.group),
-                dir: Journaled::new(directory.clone(), Some(threads.journal.journal().clone())),
-                on_complete: Some(Arc::new(move || append.wake())),
-                machine,
-                clock: running.clock.clone(),
-                nonce: self.rng.next(),
-                host: self.number,
-                budgets: budgets.clone(),
-                wakers,
-                disk: threads.disk.waker(at.group),
-                is_driven: true,
-            });
-            let (mut process, _) = started.map_err(|error| failed(at, error))?;
-            self.raft[at.group].on_start(host, &process)?;
-            running.connections.open(&process.stages.network);
-            threads.driver.add(at.group, &process.shared);
-            threads.disk.add(at.group, &mut process);
-            running
-                .nodes
-                .add(process, directory, Some(threads.queue.clone()));
-        }
-        threads.queue.set_speed(QueueSpeed::FAST);
-        running.threads = Some(threads);
-        server.running = Some(running);
-        Ok(())
-    }
-
     fn running(&mut self, host: usize) -> &mut Running {
         self.servers[host].running.as_mut().expect("it runs")
     }

@@ -9,6 +9,7 @@ use crate::sim::capacity::many_groups::plan::Cause;
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::shortage::SHORT;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;

@@ -9,17 +9,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
 use ringbuf::{ReadySet, Sleeper};
-use storage::journal::{SteppedJournal, ThreadWaits, replay};
+use storage::journal::{Journaled, SteppedJournal, ThreadWaits, replay};
 use storage::medium::OnComplete;
 use storage::{Memory, StorageError};
 
 use crate::flow::wakers::Wakers;
-use crate::sim::capacity::many_groups::plan::SharedPlan;
+use crate::sim::capacity::machine::Ballast;
+use crate::sim::capacity::many_groups::database::Database;
+use crate::sim::capacity::many_groups::plan::{SharedPlan, SharedScenario};
 use crate::sim::capacity::many_groups::pool::{DiskThread, SimPool};
-use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, Work};
+use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, QueueSpeed, Work};
 use crate::sim::capacity::many_groups::stall::StallWatch;
+use crate::sim::capacity::parts::Parts;
+use crate::sim::capacity::plan::Scenario;
 use crate::sim::driver::SimDriver;
+use crate::sim::node::Process;
 use crate::sim::node::clock::NodeClock;
+use crate::sim::nodes::Replica;
+use crate::state_machine::StateMachine;
 use crate::util::clock::micros;
 
 /// All times are true times.
@@ -53,7 +60,7 @@ pub(in crate::sim::capacity) struct HostThreads {
 
 impl HostThreads {
     /// Replays the journal on the volume, and starts the next one.
-    pub(super) fn start(
+    pub(in crate::sim::capacity) fn start(
         volume: &Memory,
         plan: SharedPlan,
         clock: &NodeClock,
@@ -87,7 +94,43 @@ impl HostThreads {
         })
     }
 
-    pub(super) fn wakers(&self, group: usize) -> Wakers {
+    /// The parts of a node that runs on these threads.
+    pub(in crate::sim::capacity) fn parts_of(
+        &self,
+        at: Replica,
+        state: Ballast,
+        scenario: Scenario,
+    ) -> Parts {
+        let machine: Box<dyn StateMachine> = match scenario {
+            Scenario::ManyGroups(plan) if plan.scenario == SharedScenario::HoldBesideDatabases => {
+                let directory = self.root.folder(&format!("state-{}", at.number()));
+                Box::new(Database { state, directory })
+            }
+            _ => Box::new(state),
+        };
+        let directory = self.root.folder(&format!("group-{}", at.number()));
+        Parts {
+            dir: Journaled::new(directory.clone(), Some(self.journal.journal().clone())),
+            directory,
+            bulk_time: Some(self.queue.clone()),
+            machine,
+            wakers: self.wakers(at.group),
+            disk: self.disk.waker(at.group),
+        }
+    }
+
+    /// A group begins to run.
+    pub(in crate::sim::capacity) fn add(&mut self, group: usize, process: &mut Process) {
+        self.driver.add(group, &process.shared);
+        self.disk.add(group, process);
+    }
+
+    /// All groups are open, which has taken no time. The disk is fast from now on.
+    pub(in crate::sim::capacity) fn finish_start(&self) {
+        self.queue.set_speed(QueueSpeed::FAST);
+    }
+
+    fn wakers(&self, group: usize) -> Wakers {
         let node = || self.driver.waker(group);
         let background = || self.woken.waker(group, &self.sleeper);
         Wakers {

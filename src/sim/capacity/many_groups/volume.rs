@@ -7,6 +7,7 @@ use crate::sim::capacity::clients::{Pace, Request};
 use crate::sim::capacity::many_groups::plan::{SEGMENT_BYTES, SharedPlan, SharedScenario};
 use crate::sim::capacity::plan::NEAR;
 use crate::sim::capacity::{LEADER, SECOND_US, Testbed};
+use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::nodes::Replica;
 use crate::sim::world::trace;
