@@ -47,6 +47,8 @@ enum {
     RING_EVENT = 2,
     FOREVER = -1,
     SECOND_NS = 1000000000,
+    // An open loop that waits for its next command sleeps at least this long, as in ringraft.
+    SHORTEST_SLEEP_NS = 100000,
 };
 
 static struct {
@@ -304,8 +306,10 @@ static struct interval lead(struct node *leader, double seconds) {
         }
         int64_t wait_ns = FOREVER;
         if (may_send && is_open_loop && sent < room_end && (done == sent || spacing_ns > 0)) {
-            int64_t next_ns = max(sent * gap_ns + 1, done == sent ? 0 : sent_ns + spacing_ns);
-            wait_ns = max(next_ns - (read_clock_ns(CLOCK_MONOTONIC) - begin_ns), 0);
+            now_ns = read_clock_ns(CLOCK_MONOTONIC) - begin_ns;
+            int64_t until_due_ns = (int64_t)(sent * gap_ns + 1) - now_ns;
+            wait_ns = until_due_ns > 0 ? max(until_due_ns, SHORTEST_SLEEP_NS) : 0;
+            wait_ns = max(wait_ns, done == sent ? 0 : sent_ns + spacing_ns - now_ns);
         }
         step(leader, base + sent, wait_ns);
         now_ns = read_clock_ns(CLOCK_MONOTONIC) - begin_ns;

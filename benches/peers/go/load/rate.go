@@ -15,6 +15,9 @@ import (
 // grace is how long after the end of the window an overdue operation may still start.
 const grace = time.Second
 
+// shortestSleep keeps the load from waking for each operation of a high rate, as in ringraft's.
+const shortestSleep = 100 * time.Microsecond
+
 // planned is an operation of the open loop.
 type planned struct {
 	at       time.Time
@@ -103,7 +106,7 @@ func offer(due chan<- planned, options *Options, length time.Duration, measured 
 		for ; elapsed < offset; elapsed = time.Since(start) {
 			// In an idle process, time.Sleep rounds up to a millisecond. The loop repeats an interrupted
 			// sleep.
-			pause := syscall.NsecToTimespec(int64(offset - elapsed))
+			pause := syscall.NsecToTimespec(int64(max(offset-elapsed, shortestSleep)))
 			_ = syscall.Nanosleep(&pause, nil)
 		}
 		if elapsed > limit {

@@ -28,6 +28,11 @@ final class Client {
     /** How long after the end of the window an overdue command may still start. */
     private static final long GRACE_NS = TimeUnit.SECONDS.toNanos(1);
     private static final long TIMEOUT_NS = TimeUnit.SECONDS.toNanos(30);
+    /**
+     * ringraft's open loop sleeps for at least this long, unless an answer arrives. This one sends nothing for as long,
+     * but has to go on polling: no answer would wake its thread, which may also run agents.
+     */
+    private static final long SHORTEST_SLEEP_NS = TimeUnit.MICROSECONDS.toNanos(100);
 
     private final Options options;
     private final Members members;
@@ -130,8 +135,17 @@ final class Client {
         long first = sent;
         long count = (long) (lengthNs / 1e9 * rate);
         double intervalNs = 1e9 / rate;
+        long wakeAt = start;
+        long answersSeen = answered;
         for (long now = start; sent - first < count && now < start + lengthNs + graceNs; now = System.nanoTime()) {
-            poll(sendDue(now, start, intervalNs, first, count));
+            int work = 0;
+            if (now >= wakeAt || answered > answersSeen) {
+                answersSeen = answered;
+                work = sendDue(now, start, intervalNs, first, count);
+                long next = start + (long) ((sent - first) * intervalNs);
+                wakeAt = next <= now ? now : Math.max(next, now + SHORTEST_SLEEP_NS);
+            }
+            poll(work);
         }
         unsent = count - (sent - first);
         long deadline = System.nanoTime() + TIMEOUT_NS;

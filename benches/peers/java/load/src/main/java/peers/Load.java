@@ -29,6 +29,8 @@ import org.HdrHistogram.ConcurrentHistogram;
 public final class Load {
     /** How long after the end of the window an overdue operation may still start. */
     private static final long GRACE_NS = 1_000_000_000L;
+    /** Keeps the load from waking for each operation of a high rate, as in ringraft's. */
+    private static final long SHORTEST_SLEEP_NS = 100_000;
 
     public final int inflight;
     public final int payload;
@@ -141,7 +143,7 @@ public final class Load {
             long planned = begun + (long) (i * 1e9 / rate);
             long now;
             while ((now = System.nanoTime()) < planned) {
-                LockSupport.parkNanos(planned - now);
+                LockSupport.parkNanos(Math.max(planned - now, SHORTEST_SLEEP_NS));
             }
             if (now > limit || !free.tryAcquire(limit - now, TimeUnit.NANOSECONDS)) {
                 return count - i;
