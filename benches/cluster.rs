@@ -1,5 +1,5 @@
 //! Three durable nodes in this process over loopback: the cost of a command, by payload and number
-//! in flight, by threads, by the call that proposes, and in many groups.
+//! in flight, by threads, by the call that proposes, from tasks, and in many groups.
 //!
 //! Each sample keeps `inflight` commands of `payload` bytes in flight on the leader, with flushes.
 //! Set `BENCH_DATA` to put the data directories on another disk.
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use benches::{Clients, Cluster, Count, Load, Shape, temp_dir};
+use benches::{Clients, Cluster, Count, Load, Shape, TaskLoad, temp_dir};
 use criterion::{Bencher, BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group};
 use ringraft::{CompletionQueue, Driver, Flush, Member, Node, NodeId, Threads};
 use tempfile::TempDir;
@@ -24,8 +24,7 @@ struct Running {
 
 impl Running {
     fn start(shape: &Shape, payload: usize, inflight: usize) -> Self {
-        let parent = std::env::var_os("BENCH_DATA").map(PathBuf::from);
-        let dir = temp_dir(parent.as_deref()).expect("BENCH_DATA names a directory");
+        let dir = data_dir();
         let mut cluster = shape.start(dir.path());
         let load = cluster.load(Clients::writers(inflight, payload));
         Self {
@@ -53,6 +52,11 @@ impl Running {
         drop(self.load);
         self.cluster.shutdown().expect("the nodes stop in order");
     }
+}
+
+fn data_dir() -> TempDir {
+    let parent = std::env::var_os("BENCH_DATA").map(PathBuf::from);
+    temp_dir(parent.as_deref()).expect("BENCH_DATA names a directory")
 }
 
 fn bench(c: &mut Criterion, group: &str, id: BenchmarkId, start: impl Fn() -> Running) {
@@ -101,6 +105,43 @@ fn batches(c: &mut Criterion) {
             running
         });
     }
+}
+
+/// Tokio tasks that each await one command. One iteration is one commit.
+fn tasks(c: &mut Criterion) {
+    let mut group = c.benchmark_group("tasks");
+    group.sample_size(10).throughput(Throughput::Elements(1));
+    for (name, sessions) in [("propose", false), ("shared_session", true)] {
+        for tasks in [1, 4096] {
+            let start = || {
+                let dir = data_dir();
+                let shape = Shape {
+                    sessions,
+                    ..Shape::default()
+                };
+                let cluster = shape.start(dir.path());
+                let load = if sessions {
+                    TaskLoad::in_session(cluster.leader(), tasks, 16)
+                } else {
+                    TaskLoad::new(cluster.leader(), tasks, 16)
+                };
+                (load, cluster, dir)
+            };
+            let mut running = None;
+            group.bench_function(BenchmarkId::new(name, tasks), |b| {
+                let (load, ..) = running.get_or_insert_with(start);
+                b.iter_custom(|iterations| {
+                    let stats = load.run_commands(iterations);
+                    Duration::from_secs_f64(iterations as f64 / stats.writes_per_s())
+                });
+            });
+            if let Some((load, cluster, _dir)) = running {
+                drop(load);
+                cluster.shutdown().expect("the nodes stop in order");
+            }
+        }
+    }
+    group.finish();
 }
 
 /// The calls of one round of `calls_alone`. They fit into the rings, so no stage runs meanwhile.
@@ -220,6 +261,7 @@ criterion_group!(
     commit,
     one_in_flight,
     batches,
+    tasks,
     calls_alone,
     many_groups,
     many_groups_at_a_rate

@@ -9,7 +9,10 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use benches::process::{cpu_seconds, own_kib};
-use benches::{ApplyLag, Clients, Cluster, Count, Load, RemoteLoad, Shape, floor, temp_dir};
+use benches::{
+    ApplyLag, Clients, Cluster, Count, IntervalStats, Load, RemoteLoad, RequestStats, Shape,
+    TaskLoad, floor, temp_dir,
+};
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, ValueEnum};
@@ -65,6 +68,14 @@ struct Args {
     /// Propose each command with a call of its own, and not many with `propose_many_to`.
     #[arg(long)]
     single_calls: bool,
+    /// Run a Tokio task for each of --inflight, which awaits `propose` for one command at a time.
+    /// With --sessions, the tasks share one session.
+    #[arg(long, conflicts_with_all = ["rate", "groups", "driven", "single_calls", "apply_lag",
+        "client"])]
+    tasks: bool,
+    /// With --tasks: the worker threads of Tokio.
+    #[arg(long, default_value_t = 1, value_parser = within(1..=1024), requires = "tasks")]
+    workers: usize,
     /// Length of the measurement in seconds.
     #[arg(long, default_value = "10", value_parser = seconds)]
     seconds: Duration,
@@ -76,6 +87,9 @@ struct Args {
     /// most 30 s. Their journals are then filled. Does nothing without io_uring.
     #[arg(long)]
     until_direct: bool,
+    /// Before the warm-up, write long commands until all nodes reuse their segment files.
+    #[arg(long, conflicts_with = "groups")]
+    until_reused: bool,
     /// Warm up and measure once for each line of the standard input, all on the same cluster.
     #[arg(long, conflicts_with = "driven")]
     on_request: bool,
@@ -171,6 +185,10 @@ impl Args {
                 "--rate needs an --inflight above 0",
             ),
             (
+                self.inflight == 0 && self.tasks,
+                "--tasks needs an --inflight above 0",
+            ),
+            (
                 self.client && !(1..=MAX_WINDOW as usize).contains(&self.inflight),
                 "--client needs an --inflight between 1 and 32768",
             ),
@@ -242,10 +260,32 @@ impl Args {
             (false, false) => cluster.load(clients),
         };
         load.single_calls = self.single_calls;
+        self.prepare_with(&mut load, cluster);
+        load
+    }
+
+    /// Prepares the cluster for tasks or for a client.
+    fn prepare(&self, cluster: &Cluster) {
+        if !self.until_direct && !self.until_reused {
+            return;
+        }
+        let (leader, none) = (cluster.leader(), Clients::writers(0, 0));
+        let mut load = if self.shape().sessions {
+            Load::in_session(leader, none)
+        } else {
+            Load::new(leader, none)
+        };
+        self.prepare_with(&mut load, cluster);
+    }
+
+    fn prepare_with(&self, load: &mut Load, cluster: &Cluster) {
         if self.until_direct {
             load.run_until_flushes_are_direct(&cluster.all());
         }
-        load
+        if self.until_reused {
+            load.run_until_segments_are_reused(cluster.all())
+                .expect("the logs reach --snapshot-every-bytes twice");
+        }
     }
 }
 
@@ -254,6 +294,24 @@ struct FlushFloor {
     alone: Duration,
     /// With as many flushes at the same time as there are nodes.
     of_all: Duration,
+}
+
+/// The counters at the start or the end of a measurement.
+struct Counters {
+    /// Of each node that gets commands.
+    status: Vec<Status>,
+    device_requests: Option<u64>,
+    resident_mib: Option<u64>,
+}
+
+impl Counters {
+    fn read(status: Vec<Status>, dir: &Path) -> Self {
+        Self {
+            status,
+            device_requests: device_requests(dir),
+            resident_mib: resident_mib(),
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -296,6 +354,8 @@ fn main() -> ExitCode {
     };
     if args.client {
         serve_clients(&args, &cluster);
+    } else if args.tasks {
+        run_tasks(&args, &cluster, dir.path(), &floor);
     } else {
         let mut load = args.load(&mut cluster);
         print_reports(&args, || match args.apply_lag {
@@ -327,21 +387,63 @@ fn measure(args: &Args, load: &mut Load, dir: &Path, floor: &FlushFloor) -> serd
     begin_schedule(load);
     load.run(args.warm_up);
     begin_schedule(load);
-    let (before, requests, rss) = (load.status(), device_requests(dir), resident_mib());
+    let start = Counters::read(load.status(), dir);
     let span = load.run(args.seconds);
-    let (seconds, cpu_s) = (span.seconds, span.cpu_seconds);
-    let (unsent, rss_end) = (load.unsent(), resident_mib());
-    let requests = requests.zip(device_requests(dir));
-    let (all_after, done) = (load.status(), span.writes.count());
+    let unsent = load.unsent();
+    let end = Counters::read(load.status(), dir);
     load.finish();
-    let applied: u64 = load.status().iter().map(|it| it.applied).sum();
-    let writes = &load.writes;
+    let mut report = report(args, &span, &load.writes, [start, end], floor);
+    report["unsent"] = unsent.into();
+    report["applied"] = load
+        .status()
+        .iter()
+        .map(|it| it.applied)
+        .sum::<u64>()
+        .into();
+    report
+}
 
+fn run_tasks(args: &Args, cluster: &Cluster, dir: &Path, floor: &FlushFloor) {
+    args.prepare(cluster);
+    let node = if args.follower {
+        cluster.follower()
+    } else {
+        cluster.leader()
+    };
+    let mut load = if args.sessions {
+        TaskLoad::in_session(node, args.inflight, args.payload)
+    } else {
+        TaskLoad::new(node, args.inflight, args.payload)
+    };
+    load.workers = args.workers;
+    print_reports(args, || {
+        load.run(args.warm_up);
+        let start = Counters::read(vec![node.status()], dir);
+        let span = load.run(args.seconds);
+        let end = Counters::read(vec![node.status()], dir);
+        let mut report = report(args, &span, &span.writes, [start, end], floor);
+        report["workers"] = args.workers.into();
+        report["unsent"] = 0.into();
+        report["applied"] = node.status().applied.into();
+        report
+    });
+}
+
+/// `writes` also has the commands that were in flight at the end of `span`.
+fn report(
+    args: &Args,
+    span: &IntervalStats,
+    writes: &RequestStats,
+    [start, end]: [Counters; 2],
+    floor: &FlushFloor,
+) -> serde_json::Value {
+    let (seconds, cpu_s, done) = (span.seconds, span.cpu_seconds, span.writes.count());
+    let requests = start.device_requests.zip(end.device_requests);
     let growth = |of: fn(&Status) -> u64| {
         let sum = |all: &[Status]| all.iter().map(of).sum::<u64>();
-        sum(&all_after) - sum(&before)
+        sum(&end.status) - sum(&start.status)
     };
-    let (after, flushes) = (&all_after[0], growth(|it| it.flush_times.count()) as f64);
+    let (after, flushes) = (&end.status[0], growth(|it| it.flush_times.count()) as f64);
     let us = |quantile| writes.us(quantile);
     let mut report = serde_json::json!({
         "nodes": args.nodes,
@@ -350,10 +452,10 @@ fn measure(args: &Args, load: &mut Load, dir: &Path, floor: &FlushFloor) -> serd
         "rate": args.rate,
         "groups": args.groups,
         "driven": args.driven,
-        "single_calls": args.single_calls || args.sessions,
+        "single_calls": args.single_calls || args.sessions || args.tasks,
+        "tasks": args.tasks,
         "sessions": args.sessions,
         "failed": writes.failed,
-        "unsent": unsent,
         "leader_changes": growth(|it| it.term),
         "seconds": round(seconds),
         "flush_backend": after.flush_backend,
@@ -370,9 +472,8 @@ fn measure(args: &Args, load: &mut Load, dir: &Path, floor: &FlushFloor) -> serd
         "flush_floor_us": round(floor.alone.as_nanos() as f64 / 1e3),
         "flush_floor_all_us": round(floor.of_all.as_nanos() as f64 / 1e3),
         "p50_over_floor": round(us(0.5) / (floor.alone.as_nanos() as f64 / 1e3)),
-        "rss_mib_start": rss,
-        "rss_mib_end": rss_end,
-        "applied": applied,
+        "rss_mib_start": start.resident_mib,
+        "rss_mib_end": end.resident_mib,
     });
     for hop in &after.hops {
         let us = |time: Duration| time.as_micros() as u64;
@@ -415,10 +516,7 @@ fn measure_apply_lag(
 
 /// Opens the ports for clients. Each measurement has a new client.
 fn serve_clients(args: &Args, cluster: &Cluster) {
-    if args.until_direct {
-        Load::in_session(cluster.leader(), Clients::writers(0, 0))
-            .run_until_flushes_are_direct(&cluster.all());
-    }
+    args.prepare(cluster);
     let options = ServeOptions::new().max_in_flight(args.inflight);
     let serve = |at| match args.groups {
         1 => cluster.node(at).serve("127.0.0.1:0", &options),

@@ -17,7 +17,7 @@ pub fn announce(benchmark: &str) {
 /// By default Criterion spends about 9 s on a case, with its analysis. `ring` has shorter ones.
 const MINUTES: [(&str, f64); 5] = [
     ("append", 6.0),
-    ("cluster", 3.5),
+    ("cluster", 4.0),
     ("core", 0.5),
     ("ring", 1.5),
     ("snapshot", 0.5),

@@ -15,6 +15,7 @@ pub mod process;
 mod remote;
 mod shape;
 mod stats;
+mod tasks;
 mod timer_slack;
 mod wait;
 
@@ -27,4 +28,5 @@ pub use load::{Clients, Load};
 pub use remote::RemoteLoad;
 pub use shape::Shape;
 pub use stats::{IntervalStats, RequestStats};
+pub use tasks::TaskLoad;
 pub use wait::{leader_of, until};

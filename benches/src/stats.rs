@@ -29,6 +29,12 @@ impl RequestStats {
         self.latency.len()
     }
 
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.latency.add(&other.latency).expect("equal bounds");
+        self.busy += other.busy;
+        self.failed += other.failed;
+    }
+
     /// A quantile of the latency, in microseconds.
     pub fn us(&self, quantile: f64) -> f64 {
         self.latency.value_at_quantile(quantile) as f64 / 1e3

@@ -1,0 +1,135 @@
+//! The load of an async program: Tokio tasks that each await one command at a time.
+//!
+//! `benches/peers/rust/openraft/src/load.rs` puts the same load on openraft.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ringraft::session::{AsyncSession, SharedSession};
+use ringraft::{Node, ProposeError};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+
+use crate::process::cpu_seconds;
+use crate::stats::{IntervalStats, RequestStats};
+
+/// How long a session retries a command.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+thread_local! {
+    /// The results of a worker of Tokio. The tasks share no counter, which would slow them down.
+    static WRITES: RefCell<RequestStats> = RefCell::default();
+}
+
+#[derive(Clone)]
+pub struct TaskLoad {
+    node: Node,
+    session: Option<SharedSession>,
+    tasks: usize,
+    command: Arc<[u8]>,
+    /// The threads of the runtime. One by default, like the thread of the other loads.
+    pub workers: usize,
+}
+
+impl TaskLoad {
+    /// Creates a load whose tasks call `Node::propose`.
+    pub fn new(node: &Node, tasks: usize, payload: usize) -> Self {
+        Self {
+            node: node.clone(),
+            session: None,
+            tasks,
+            command: vec![0x5a; payload].into(),
+            workers: 1,
+        }
+    }
+
+    /// Like [`new`](Self::new), but the tasks share one session. The cluster must have sessions.
+    pub fn in_session(node: &Node, tasks: usize, payload: usize) -> Self {
+        let runtime = Builder::new_current_thread().build().expect("a runtime");
+        let session = runtime.block_on(AsyncSession::open([node.clone()], SESSION_TIMEOUT));
+        Self {
+            session: Some(session.expect("a session is opened").into_shared()),
+            ..Self::new(node, tasks, payload)
+        }
+    }
+
+    /// Lets the tasks begin commands for this long, and waits for the last ones.
+    pub fn run(&self, time: Duration) -> IntervalStats {
+        let end = Instant::now() + time;
+        self.run_while(move |_, now| now < end)
+    }
+
+    /// Lets each task make an equal share of these commands, rounded up.
+    pub fn run_commands(&self, count: u64) -> IntervalStats {
+        let share = count.div_ceil(self.tasks as u64);
+        self.run_while(move |done, _| done < share)
+    }
+
+    /// `goes_on` gets the number of a task's commands so far, and the time.
+    fn run_while(
+        &self,
+        goes_on: impl Fn(u64, Instant) -> bool + Copy + Send + 'static,
+    ) -> IntervalStats {
+        let total = Arc::new(Mutex::new(RequestStats::default()));
+        let of_workers = total.clone();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(self.workers)
+            .on_thread_stop(move || of_workers.lock().expect("no panic").add(&WRITES.take()))
+            .build()
+            .expect("a runtime");
+        let (load, begin, cpu) = (Arc::new(self.clone()), Instant::now(), cpu_seconds());
+        runtime.block_on(async {
+            let tasks = (0..self.tasks).map(|_| load.clone().task(goes_on));
+            JoinSet::from_iter(tasks).join_all().await
+        });
+        let (seconds, cpu_seconds) = (begin.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+        // Waits until the workers have added their results.
+        drop(runtime);
+        IntervalStats {
+            seconds,
+            cpu_seconds,
+            writes: total.lock().expect("no panic").clone(),
+            reads: RequestStats::default(),
+        }
+    }
+
+    /// A command begins when the one before it ends, so it costs one reading of the clock.
+    async fn task(self: Arc<Self>, goes_on: impl Fn(u64, Instant) -> bool) {
+        let (mut done, mut begin) = (0, Instant::now());
+        while goes_on(done, begin) {
+            let has_succeeded = self.propose().await;
+            let end = Instant::now();
+            WRITES.with_borrow_mut(|writes| {
+                if has_succeeded {
+                    let latency = end - begin;
+                    writes.latency.saturating_record(latency.as_nanos() as u64);
+                } else {
+                    writes.failed += 1;
+                }
+            });
+            begin = end;
+            done += 1;
+        }
+    }
+
+    /// Returns whether the command has succeeded. A refused one is proposed again, which counts
+    /// towards its latency.
+    async fn propose(&self) -> bool {
+        if let Some(session) = &self.session {
+            return session.propose(&self.command).await.is_ok();
+        }
+        loop {
+            let result = match self.node.propose(&self.command) {
+                Ok(pending) => pending.await,
+                Err(ProposeError::Busy) => Err(ProposeError::Busy),
+                Err(error) => panic!("proposing: {error}"),
+            };
+            let Err(ProposeError::Busy | ProposeError::NotLeader { .. }) = result else {
+                return result.is_ok();
+            };
+            WRITES.with_borrow_mut(|writes| writes.busy += 1);
+            self.node.until_room().await;
+        }
+    }
+}
