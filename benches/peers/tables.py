@@ -69,6 +69,8 @@ def command_of(name: str, is_quick: bool) -> str:
             command = re.sub(rf"{option} \S+", f"{option} {value}", command)
         if re.search(r"--only \S*aeron", command):
             command += " --aeron inline-park"
+        if re.search(r"--only \S*openraft", command):
+            command += " --openraft single+gather"
     return command
 
 

@@ -66,7 +66,7 @@ def rows(cases, peers, measured):
                 row["title"] += f", ext4 with {peer.disks.speed} (a model)"
                 row["model_disks"] = peer.disks.speed._asdict()
             if case.rate:
-                row["p99_us_of_rounds"] = [each["p99_us"] for each in rounds]
+                row["p99_us_of_rounds"] = [each.get("p99_us") for each in rounds]
                 row["rounds_held"] = sum(holds(case.rate, each) for each in rounds)
                 row["held"] = 2 * row["rounds_held"] > len(rounds)
             # Ours comes first in the catalog. The latencies of an overloaded system only measure the length of the run.
@@ -108,7 +108,7 @@ def conditions(case, peer, rounds):
     if changes := sum(each.get("leader_changes", 0) for each in rounds):
         text += f"; {changes:,} changes of leader"
     if case.rate:
-        text += "; p99 of each round: " + ", ".join(f"{each['p99_us'] / 1000:.1f}" for each in rounds) + " ms"
+        text += "; p99 of each round: " + ", ".join(f"{each['p99_us'] / 1000:.1f}" if "p99_us" in each else "none" for each in rounds) + " ms"
     text += "; stolen: " + ", ".join(f"{each['stolen_share']:.0%}" for each in rounds)
     if repeated := sum(each["repeated"] for each in rounds):
         text += f", after {repeated} of the rounds were repeated"

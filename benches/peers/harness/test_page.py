@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from harness import chart, report, tools
-from harness.catalog import AERON, PEERS
+from harness.catalog import AERON, OPENRAFT, PEERS
 from harness.page import render
 from harness.page.parts import HEADLINES, PARTS
-from harness.peers import base, limits, ringraft
+from harness.peers import base, limits, openraft, ringraft
 
 OURS, FLOOR = PEERS[0], limits.Floor()
 AT_RATE, PEAK = base.at_rate(10_000), base.replicated(16, 16384)
@@ -68,6 +68,12 @@ class Rows(unittest.TestCase):
         self.assertEqual([cell(render.systems(output), row, "p50 / floor") for row in ("ringraft", "Aeron")], ["2 x", "4 x"])
         self.assertEqual(verdict_in_readme(AT_RATE, output), "2 x better")
 
+    def test_a_system_that_answers_nothing_has_not_held_the_rate(self) -> None:
+        silent = {name: value for name, value in figures(ops_per_s=0).items() if not name.endswith("_us")}
+        found = results(AT_RATE, {OURS: figures(), AERON: silent})
+        self.assertEqual(cell(render.systems(json.dumps(found)), "Aeron", "p99, ms"), "not held")
+        self.assertIn("NOT HELD", report.table(found["rows"]))
+
     def test_only_unusual_conditions_stand_below_a_table(self) -> None:
         usual = "three nodes and the load in one process, flush on (io_uring), default options, 3 s warm-up"
         self.assertEqual(render.deviations({"ringraft": usual}), "")
@@ -82,6 +88,17 @@ class Rows(unittest.TestCase):
         for setting in ("", "shard", "shared+driven", "spin+spin", "shared+"):
             with self.subTest(setting), self.assertRaises(ValueError):
                 ringraft.ClusterWithSetting(setting)
+        for setting in ("", "eager", "single+shared", "single+eager+eager", "single+"):
+            with self.subTest(setting):
+                self.assertFalse(openraft.is_setting(setting))
+        self.assertTrue(all(map(openraft.is_setting, openraft.CANDIDATES)))
+
+    def test_a_shared_session_is_compared_with_as_many_tasks(self) -> None:
+        self.assertEqual([case.plain().key for case in base.TASKS], ["tasks-1", "tasks-1", "tasks-4096", "tasks-4096"])
+        case = base.with_tasks(4096)
+        output = json.dumps(results(case, {OURS: figures(ops_per_s=3000), OPENRAFT: figures(ops_per_s=1000)}))
+        self.assertEqual(cell(render.systems(output), "ringraft", "load"), "4,096 Tokio tasks")
+        self.assertEqual(cell(render.systems(output), "openraft", "ratio of rates"), "3 x")
 
     def test_the_page_has_a_block_for_each_part(self) -> None:
         page = Path(tools.ROOT, "docs/performance.md").read_text(encoding="utf-8")

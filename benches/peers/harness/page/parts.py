@@ -84,6 +84,11 @@ PARTS = {
         render.systems,
         f"{QUICK_WARM_UP} --cases replicated-16-64",
     ),
+    "tasks": Part(
+        f"{RUN} --only openraft {AERON} --cases tasks-1,tasks-1-sessions,tasks-4096,tasks-4096-sessions",
+        render.systems,
+        QUICK_WARM_UP,
+    ),
     "idle-groups": Part(
         f"measure groups --groups 1000 {ROUNDS}",
         figures("all groups have a leader after", "CPU", "memory .*", "disk .*"),
@@ -112,6 +117,8 @@ HEADLINES = [
     Headline("16,384 in flight, from a client over loopback", "writes", "client-16-16384", "ops_per_s"),
     Headline("8,192 commands of 256 B in flight", "sizes", "replicated-256-8192", "ops_per_s"),
     Headline("1,024 in flight", "libraries", "replicated-16-1024", "ops_per_s", "jraft"),
+    Headline("4,096 Tokio tasks", "tasks", "tasks-4096", "ops_per_s", "openraft"),
+    Headline("1 Tokio task", "tasks", "tasks-1", "p50_us", "openraft"),
     Headline("1 in flight", "writes", "replicated-16-1", "p50_us"),
     Headline("10,000/s", "rates", "rate-10000", "p50_us"),
     Headline("250,000/s", "rates", "rate-250000", "p50_us"),

@@ -18,12 +18,12 @@ NOISE = "within the noise"
 STEAL = "inconclusive: CPU steal"
 # The page states these once, under "Conditions". Whatever differs from them stays below its table.
 USUAL_CONDITIONS = {
-    "ringraft": [r"three nodes and the load in one process", r"flush on \(io_uring\)", r"(otherwise )?default options", r"\d+ s warm-up[a-z ]*"],
+    "ringraft": [r"three nodes and the load in one process", r"flush on \(io_uring\)", r"(otherwise )?default options", r"[\d.]+ s warm-up[a-z ]*"],
     "Aeron Cluster": [
         r"1\.49\.3; three members and the load in one JVM, UDP on loopback",
         r"file sync level 1, no checksums; client on shared memory",
         r"the best of 8 settings",
-        r"\d+ s warm-up in a warm JVM",
+        r"[\d.]+ s warm-up in a warm JVM",
     ],
     "the floor": [r"NOT a system: three durable writes and four short messages for each batch, in C", r"direct writes through io_uring(?!,)"],
 }

@@ -36,6 +36,8 @@ class Case:
     variant: str = ""
     # The load is a client that reaches the leader over loopback.
     remote: bool = False
+    # The load is `inflight` Tokio tasks, each of which awaits one command.
+    tasks: bool = False
     # If not 0, the case measures so many seconds from the start of a cluster, without a warm-up.
     first_seconds: int = 0
     # If not 0, the latency is the time until a follower has applied the last of so many commands in a row.
@@ -45,7 +47,9 @@ class Case:
 
     def plain(self):
         """The case without its variant."""
-        return replicated(self.payload, self.inflight) if self.variant else self
+        if not self.variant:
+            return self
+        return with_tasks(self.inflight) if self.tasks else replicated(self.payload, self.inflight)
 
 
 def replicated(payload, inflight):
@@ -58,8 +62,13 @@ def replicated(payload, inflight):
     )
 
 
-def _variant(inflight, variant, title):
-    plain = replicated(16, inflight)
+def with_tasks(count: int) -> Case:
+    """The case with so many Tokio tasks."""
+    return Case(f"tasks-{count}", f"Replicated, three nodes: {count:,} Tokio {'tasks' if count > 1 else 'task'}", inflight=count, tasks=True)
+
+
+def _variant(inflight, variant, title, tasks=False):
+    plain = with_tasks(inflight) if tasks else replicated(16, inflight)
     return replace(plain, key=f"{plain.key}-{variant}", title=f"{plain.title}, ringraft {title}", variant=variant)
 
 
@@ -96,6 +105,8 @@ REPLICATED = [
     at_rate(100_000),
     at_rate(600_000),
 ]
+# Only for ringraft and openraft.
+TASKS = [case for count in (1, 4096) for case in (with_tasks(count), _variant(count, "sessions", "in a shared session", tasks=True))]
 # Only for systems whose code is compiled when their cluster starts.
 YOUNG = [
     replace(at_rate(100_000), key="young-100000", title="The first 4 s of three new nodes: 16 B, 100,000 offered per second", first_seconds=4)
@@ -125,7 +136,7 @@ LOGS = [
     Case(f"log-{batch}", f"Log, one thread, a flush for each batch: batches of {batch} × 16 B", "entries/s", 16, batch=batch)
     for batch in (1, 64)
 ]
-CASES = REPLICATED + MEDIUM + SIZES + REMOTE + YOUNG + APPLY_LAG + LONG + GROUPS + SERVER + SINGLE_SERVER + LOGS
+CASES = REPLICATED + TASKS + MEDIUM + SIZES + REMOTE + YOUNG + APPLY_LAG + LONG + GROUPS + SERVER + SINGLE_SERVER + LOGS
 
 
 class Peer:

@@ -53,7 +53,7 @@ class Cluster(Example):
 
     name = "ringraft"
     example = "load"
-    cases = base.REPLICATED + base.MEDIUM + base.SIZES + base.REMOTE + base.YOUNG + base.APPLY_LAG + base.LONG + base.GROUPS
+    cases = base.REPLICATED + base.TASKS + base.MEDIUM + base.SIZES + base.REMOTE + base.YOUNG + base.APPLY_LAG + base.LONG + base.GROUPS
     conditions = "{layout}, flush on ({flush_backend}), {options}, {warm_up} s warm-up{until_direct}"
     warm_up = base.WARM_UP_SECONDS
     # The words of its setting, with their flags.
@@ -114,6 +114,7 @@ class Cluster(Example):
 
     def _options(self, case, seconds):
         options = base.shape(case, seconds) + (["--apply-lag", case.lag_burst] if case.lag_burst else [])
+        options += ["--tasks"] if case.tasks else []
         options += [flag for flags in self.setting.values() for flag in flags]
         return options + ([f"--{case.variant}"] if case.variant else []) + (["--client"] if case.remote else [])
 
@@ -142,6 +143,8 @@ class ClusterWithSetting(Cluster):
     def _can_run(self, case):
         # `load` drives no cluster that serves a client, or whose followers it watches.
         conflicts = "driven" in self.setting and (case.remote or case.lag_burst)
+        # Tasks have threads of their own, and always make single calls.
+        conflicts = conflicts or (case.tasks and self.setting.keys() & {"driven", "single-calls"})
         return not case.variant and not conflicts and super()._can_run(case)
 
     def can_stay(self, case):
