@@ -1,5 +1,5 @@
 //! Decides which logs use the journal although few flush at the same time: the logs whose flushes
-//! are short.
+//! are short (`limit.rs`).
 //!
 //! A short flush is quickest as one direct write of the journal. A long flush is better made in the
 //! segment, which writes the bytes only once. Leaving the journal takes three flushes in a row, so
@@ -18,9 +18,6 @@ use std::time::{Duration, Instant};
 
 use crate::journal::JournalOptions;
 
-/// The most bytes in a short flush. Writing so many twice takes less time than the further requests
-/// for a flush of new blocks.
-const SHORT_BYTES: u64 = 128 << 10;
 const FULL_CREDIT: u64 = 128;
 
 /// The number of short flushes within [`DEMAND_TIME`] that justifies creating the files of a
@@ -42,9 +39,9 @@ pub(super) struct Credit {
 
 impl Credit {
     /// Counts a flush. Returns whether the log's flushes are short on the whole.
-    pub(super) fn count(&mut self, bytes: u64, options: &JournalOptions) -> bool {
+    pub(super) fn count(&mut self, is_short: bool, options: &JournalOptions) -> bool {
         let full = scaled(options, FULL_CREDIT);
-        self.credit = if bytes <= (options.file_bytes / 256).clamp(4 << 10, SHORT_BYTES) {
+        self.credit = if is_short {
             full.min(self.credit + 1)
         } else {
             self.credit.saturating_sub((full / 16).max(1))
@@ -84,19 +81,19 @@ mod tests {
     use super::*;
 
     /// The numbers of the flushes at which a log with these flushes changes its way.
-    fn changes(flushes: impl Iterator<Item = u64>) -> Vec<usize> {
+    fn changes(flushes: impl Iterator<Item = bool>) -> Vec<usize> {
         let (mut credit, mut way) = (Credit::default(), false);
-        let mut changes = |bytes| {
-            let is_short = credit.count(bytes, &JournalOptions::default());
+        let mut changes = |flush| {
+            let is_short = credit.count(flush, &JournalOptions::default());
             std::mem::replace(&mut way, is_short) != is_short
         };
-        let changed = (1..).zip(flushes).filter(|(_, bytes)| changes(*bytes));
+        let changed = (1..).zip(flushes).filter(|(_, flush)| changes(*flush));
         changed.map(|(number, _)| number).collect()
     }
 
     #[test]
     fn a_log_with_mixed_flushes_keeps_its_way() {
-        let (short, long) = (100 << 10, 200 << 10);
+        let (short, long) = (true, false);
         let mixed = |every| (1..5000).map(move |at| if at % every == 0 { long } else { short });
         let after_short = |every| [short; 200].into_iter().chain(mixed(every));
         assert_eq!(changes(mixed(2)), [0; 0]);

@@ -17,7 +17,8 @@ pub(super) struct Facts {
     pub(super) is_many: bool,
     /// Many logs have flushed at the same time lately, or do so now.
     pub(super) is_shared: bool,
-    /// The flush does not exceed the share of one log in a round.
+    /// The flush does not exceed the share of one log in a round. Few logs have at least the limit
+    /// of a short flush.
     pub(super) is_small: bool,
     /// The log's flushes are short on the whole, and direct writes are possible.
     pub(super) is_short: bool,

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::journal::limit::Limit;
 use crate::journal::overlap::{MAX_ROUNDS, Overlap};
 use crate::journal::round::Round;
 
@@ -119,7 +120,13 @@ impl<F> Flights<F> {
         });
     }
 
-    pub(super) fn end(&mut self, slot: usize, state: FlightState, now: Option<Instant>) {
+    pub(super) fn end(
+        &mut self,
+        slot: usize,
+        state: FlightState,
+        now: Option<Instant>,
+        limit: &Limit,
+    ) {
         let flight = self.queue.iter_mut().find(|flight| flight.slot == slot);
         let flight = flight.expect("a write was begun in the slot");
         let has_ended = matches!(flight.state, FlightState::Ended { .. });
@@ -127,7 +134,9 @@ impl<F> Flights<F> {
         flight.state = state;
         self.has_ended_writes = true;
         if let Some((began, now)) = flight.began.take().zip(now) {
-            self.overlap.count(now - began, flight.is_lone);
+            let took = now - began;
+            self.overlap.count(took, flight.is_lone);
+            limit.count_round(flight.round.bytes.len() as u64, took);
         }
     }
 

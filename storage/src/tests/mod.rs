@@ -11,6 +11,7 @@ mod founding;
 mod golden;
 mod held_bytes;
 mod inspect;
+mod journal_limit;
 mod migration;
 mod model;
 mod origin;
