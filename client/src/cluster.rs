@@ -16,6 +16,10 @@ use crate::pending::Pending;
 /// Each group has its own session, order, leader and limits, so a stalled one delays no other.
 /// Commands of different groups are not ordered.
 ///
+/// It talks to one cluster: that of the first host that is fit for a group, or answers a request.
+/// From then on every group refuses the hosts of other clusters, also after
+/// [`set_addresses`](Cluster::set_addresses).
+///
 /// ```no_run
 /// use ringraft_client::{Cluster, Options};
 ///

@@ -14,7 +14,7 @@ use ringraft_session::wire::{Call, MAX_REQUEST_BYTES, Outcome, Role};
 use crate::calls::Calls;
 use crate::commands::Commands;
 use crate::error::{Done, Error};
-use crate::finder::{self, Finder, Way};
+use crate::finder::{self, Finder, OwnCluster, Way};
 use crate::keeper::Keeper;
 use crate::link::Link;
 use crate::options::Options;
@@ -55,7 +55,8 @@ impl<T> Engine<T> {
         options.check()?;
         let (poller, registry) = Poller::new()?;
         let waker = registry.waker.clone();
-        let engine = Self::with(addresses, options, Way::Sockets(registry), Instant::now());
+        let (way, cluster) = (Way::Sockets(registry), OwnCluster::default());
+        let engine = Self::with(addresses, options, way, cluster, Instant::now());
         Ok((engine, poller, waker))
     }
 
@@ -63,13 +64,14 @@ impl<T> Engine<T> {
         addresses: Vec<String>,
         options: &Options,
         way: Way,
+        cluster: OwnCluster,
         epoch: Instant,
     ) -> Self {
         Self {
             options: options.clone(),
             epoch,
             sent_us: 0,
-            finder: Finder::new(addresses, options, way),
+            finder: Finder::new(addresses, options, way, cluster),
             link: None,
             successor: None,
             progress_us: 0,
@@ -91,7 +93,8 @@ impl<T> Engine<T> {
             .clone()
             .prefer_leader(false)
             .timeout(self.options.connection_timeout);
-        let mut engine = Self::with(vec![address.into()], &options, way, self.epoch);
+        let cluster = self.finder.cluster.clone();
+        let mut engine = Self::with(vec![address.into()], &options, way, cluster, self.epoch);
         engine.finder.first = self.finder.first;
         engine.is_pinned = true;
         engine
@@ -246,10 +249,17 @@ impl<T> Engine<T> {
         let Some(link) = &mut self.link else {
             return Ok(());
         };
+        // Another group may have chosen the cluster since the last turn.
+        link.status
+            .iter()
+            .try_for_each(|status| self.finder.check(status))?;
+        // Only an empty node can change its cluster, and its answers have the index 0.
+        let mut has_entries = false;
         // For commands, and for calls.
         let mut has_success = [false; 2];
         let is_moving = link.receive(now_us, |response| {
             has_success[usize::from(response.is_call)] |= response.outcome == Outcome::Done;
+            has_entries |= response.outcome == Outcome::Done && response.value > 0;
             if response.outcome == Outcome::NotLeader {
                 self.finder.wanted = Role::Leader;
             }
@@ -261,9 +271,12 @@ impl<T> Engine<T> {
             }
         })?;
         self.commands.release();
-        link.status
-            .iter()
-            .try_for_each(|status| self.finder.check(status))?;
+        if let Some(status) = &link.status {
+            if has_entries {
+                self.finder.cluster.get_or_init(|| status.cluster);
+            }
+            self.finder.check(status)?;
+        }
         let is_answered = self.in_flight() < in_flight;
         if is_moving || is_answered {
             self.progress_us = now_us;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::{io, mem};
 
 use net::channel::{ChannelError, Registry, Terms};
@@ -31,6 +32,10 @@ pub(crate) enum Way {
     Streams(u32),
 }
 
+/// The id of the cluster that a client talks to, once a node was fit or has answered a request. The
+/// engines of all its groups share it.
+pub(crate) type OwnCluster = Arc<OnceLock<u64>>;
+
 struct Address {
     name: String,
     /// The problem of the last attempt.
@@ -55,6 +60,7 @@ pub(crate) struct Finder {
     connected: Option<Role>,
     /// The role with which the search ends.
     pub(crate) wanted: Role,
+    pub(crate) cluster: OwnCluster,
     /// The first node that knew a leader. Every other one has to be of its group, and of no earlier
     /// generation. The generation is the latest that such a node has had.
     pub(crate) first: Option<Status>,
@@ -83,7 +89,12 @@ impl Address {
 }
 
 impl Finder {
-    pub(crate) fn new(addresses: Vec<String>, options: &Options, way: Way) -> Self {
+    pub(crate) fn new(
+        addresses: Vec<String>,
+        options: &Options,
+        way: Way,
+        cluster: OwnCluster,
+    ) -> Self {
         Self {
             way,
             terms: connection::terms(options),
@@ -100,6 +111,7 @@ impl Finder {
             } else {
                 Role::Follower
             },
+            cluster,
             first: None,
             needs_claims: false,
             untried: 0,
@@ -284,15 +296,25 @@ impl Finder {
         mem::replace(&mut self.step, Step::Pause { until_us })
     }
 
-    /// Refuses a node of another group than the client has used so far, and an outdated one. An
-    /// empty node may still change its cluster.
+    /// Refuses a node of another group or cluster than the client has used so far, and an outdated
+    /// one. An empty node may still change its cluster.
     pub(crate) fn check(&mut self, status: &Status) -> Result<(), ChannelError> {
         let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
+        if status.role >= Role::Follower {
+            self.cluster.get_or_init(|| status.cluster);
+        }
+        let cluster = self.cluster.get().copied().unwrap_or(status.cluster);
         match &self.first {
             Some(first) if identity(first) != identity(status) => {
                 return Err(ChannelError::Refused(format!(
                     "the node serves another group ({} of cluster {:#x}) than the client has used ({} of cluster {:#x}): correct the addresses",
                     status.group, status.cluster, first.group, first.cluster
+                )));
+            }
+            _ if status.cluster != cluster => {
+                return Err(ChannelError::Refused(format!(
+                    "the node is of another cluster ({:#x}) than the client has used ({cluster:#x}): correct the addresses",
+                    status.cluster
                 )));
             }
             _ if self.needs_claims && status.generation.is_none() => {

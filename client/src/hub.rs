@@ -15,7 +15,7 @@ use net::channel::Poller;
 
 use crate::engine::Engine;
 use crate::error::Done;
-use crate::finder::{self, Way};
+use crate::finder::{self, OwnCluster, Way};
 use crate::hosts::{Ends, Hosts};
 use crate::options::Options;
 use crate::stream::{Stream, StreamId};
@@ -29,6 +29,7 @@ pub(crate) struct Hub<T> {
     hosts: Hosts,
     /// The list of the engines: an address for each host.
     addresses: Vec<String>,
+    cluster: OwnCluster,
     members: Members<T>,
     /// The time at which an engine is due at the latest, and its slot.
     timers: BTreeSet<(u64, usize)>,
@@ -72,6 +73,7 @@ impl<T> Hub<T> {
             sent_us: 0,
             hosts: Hosts::new(addresses.clone(), options, registry),
             addresses,
+            cluster: OwnCluster::default(),
             members: Members {
                 slots: Vec::new(),
                 free: Vec::new(),
@@ -87,8 +89,9 @@ impl<T> Hub<T> {
     /// Adds an engine for a group, and returns its slot.
     pub(crate) fn add(&mut self, group: u32) -> usize {
         let (addresses, way) = (self.addresses.clone(), Way::Streams(group));
-        self.members
-            .add(Engine::with(addresses, &self.options, way, self.epoch))
+        let cluster = self.cluster.clone();
+        let engine = Engine::with(addresses, &self.options, way, cluster, self.epoch);
+        self.members.add(engine)
     }
 
     /// Adds an engine for the group of `slot` with only one address, and returns its slot.

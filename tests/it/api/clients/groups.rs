@@ -23,7 +23,7 @@ use test_support::proxy::Proxy;
 use super::faults::Gated;
 use super::raw::to_version_1;
 use super::{Echo, Service, count, echo, outcome, total};
-use crate::api::hosts::{group_on, host_builder};
+use crate::api::hosts::group_on;
 use crate::api::{answer, listen};
 use crate::{DEADLINE, until};
 
@@ -41,12 +41,21 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) fn start(ids: impl IntoIterator<Item = u32>, options: &ServeOptions) -> Self {
+        Self::named("tests", ids, options)
+    }
+
+    fn named(name: &str, ids: impl IntoIterator<Item = u32>, options: &ServeOptions) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (mut hosts, mut members, mut servers) = (Vec::new(), Vec::new(), Vec::new());
         for id in ids {
             let (listener, addr) = listen();
             let member = Member::voter(NodeId(id), addr);
-            let builder = host_builder(&member, dir.path().join(id.to_string()));
+            let builder = Host::builder(
+                member.id,
+                dir.path().join(id.to_string()),
+                &member.addr,
+                name,
+            );
             let host = builder.listener(listener).start().expect("the host starts");
             let server = host.serve("127.0.0.1:0", options, |group| group != PRIVATE);
             servers.push(server.expect("a free port"));
@@ -367,6 +376,90 @@ fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
             other => panic!("{other:?}"),
         }
     });
+}
+
+fn assert_other_cluster<T: std::fmt::Debug>(result: Result<T, Error>) {
+    assert!(
+        matches!(&result, Err(Error::Refused(why)) if why.contains("another cluster")),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn no_group_of_a_client_goes_to_another_cluster() {
+    let options = ServeOptions::new().max_hold_bytes(1 << 20);
+    let [ours, theirs] = ["orders", "staging"].map(|name| Shards::named(name, [1], &options));
+    let _nodes = [0, 1, 2].map(|id| ours.open(id, &[0]));
+    let foreign = [0, 1, 2, 3].map(|id| theirs.open(id, &[0]).remove(0));
+    until("they are fit", || {
+        foreign.iter().all(|it| it.fitness().is_ok())
+    });
+    let cluster = ours.cluster();
+    assert_eq!(add(&cluster.group(0)), 1);
+    let both = [theirs.addresses[0], ours.addresses[0]];
+    cluster.set_addresses(both).expect("valid");
+
+    assert_other_cluster(
+        cluster
+            .group(2)
+            .hold_log("export", Position::at(1), 1 << 20),
+    );
+    assert_eq!([0, 1].map(|id| add(&cluster.group(id))), [2, 1]);
+    assert_other_cluster(outcome(cluster.group(3).propose(b"+")));
+    for closing in cluster.close() {
+        outcome(Ok(closing)).expect("the session ends");
+    }
+    assert_eq!([0, 1].map(|id| add(&cluster.group(id))), [3, 2]);
+    assert!(foreign[2].holds().is_empty());
+    let theirs = theirs.cluster();
+    assert_eq!([0, 1, 2, 3].map(|id| total(&theirs.group(id))), [0; 4]);
+}
+
+#[test]
+fn a_stale_read_without_a_leader_chooses_the_cluster_too() {
+    let ours = Shards::of(2);
+    let nodes = ours.open(0, &[0, 1]);
+    assert_eq!(add(&ours.cluster().group(0)), 1);
+    until("it has entries", || nodes[0].applied() > 0);
+    ours.hosts[1].shutdown().expect("it stops");
+    until("it knows no leader", || nodes[0].leader().is_none());
+    let theirs = Shards::named("staging", [1], &ServeOptions::new());
+    let _foreign = theirs.open(1, &[0]);
+
+    let server = ours.hosts[0].serve("127.0.0.1:0", &ServeOptions::new(), |_| true);
+    let server = server.expect("a free port");
+    let cluster = Cluster::new([server.local_addr()], &Options::new()).expect("a client");
+    outcome(cluster.group(0).read(b"", Consistency::Stale)).expect("it is answered");
+    cluster.set_addresses(&theirs.addresses).expect("valid");
+    assert_other_cluster(outcome(cluster.group(1).propose(b"+")));
+}
+
+#[test]
+fn a_group_that_is_restored_or_created_again_stays_in_the_cluster() {
+    let shards = Shards::of(1);
+    let theirs = Shards::named("staging", [1], &ServeOptions::new());
+    let cluster = shards.cluster();
+    let [old, source] = [&shards, &theirs].map(|it| it.open(1, &[0]).remove(0));
+    assert_eq!(
+        [&cluster, &theirs.cluster()].map(|it| add(&it.group(1))),
+        [1, 1]
+    );
+    let backup = shards._dir.path().join("backup");
+    let mut file = std::fs::File::create(&backup).expect("created");
+    source.export_snapshot(&mut file).expect("exported");
+    let restored = shards.group(0, 2, &[0]).backup(&backup).backup_of_group(1);
+    let _restored = restored.start(echo()).expect("it opens");
+    assert_eq!(add(&cluster.group(2)), 2);
+
+    outcome(cluster.group(1).close()).expect("the session ends");
+    old.shutdown().expect("it stops");
+    shards.hosts[0].delete_group(1).expect("deleted");
+    let _new = shards
+        .group(0, 1, &[0])
+        .generation(1)
+        .start(echo())
+        .expect("it opens");
+    assert_eq!(add(&cluster.group(1)), 1);
 }
 
 #[test]

@@ -55,6 +55,13 @@ impl StateMachine for Echo {
         let count = self.0.to_le_bytes();
         Ok(Box::new(move |to| to.write_all(&count)))
     }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        let mut count = [0; 8];
+        from.read_exact(&mut count)?;
+        self.0 = u64::from_le_bytes(count);
+        Ok(())
+    }
 }
 
 fn echo() -> Sessions<Echo> {
