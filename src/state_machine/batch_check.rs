@@ -2,8 +2,10 @@
 
 use std::io;
 
-use crate::state_machine::StateMachine;
+use ringraft_session::Answer;
+
 use crate::state_machine::test_log::TestLog;
+use crate::state_machine::{Kind, StateMachine};
 use crate::types::StateDigest;
 
 /// The lengths of the batches that are compared with single commands. The short ones put each
@@ -12,6 +14,7 @@ const BATCH_LENGTHS: [usize; 4] = [2, 3, 7, usize::MAX];
 
 /// All that a state machine shows of a log.
 struct Results {
+    has_sessions: bool,
     replies: Vec<Vec<u8>>,
     outputs: Vec<Vec<u8>>,
     answers: Vec<Vec<u8>>,
@@ -25,8 +28,9 @@ impl TestLog {
     /// empty state machine. Compares the replies, outputs and timers, and at the end the digests
     /// and the answers to the queries.
     ///
-    /// A [`DurableState`](crate::DurableState) is opened as on a node, and saves its changes after
-    /// each batch. Include commands that fail, each after some that succeed.
+    /// Each state machine is [started](TestLog::start) as in a new group. Include commands that
+    /// fail, each after some that succeed. Pass the machine without [`Sessions`](crate::Sessions),
+    /// or put a [header](crate::session::Request::encode) before each command and query.
     ///
     /// ```
     /// # use ringraft::{Batch, StateMachine, machine::TestLog};
@@ -50,7 +54,9 @@ impl TestLog {
     /// ```
     ///
     /// # Errors
-    /// The first difference, or an error at which a node would stop.
+    /// The first difference, or an error at which a node would stop. `InvalidInput` if the check
+    /// could find nothing: there are fewer than two commands, `Sessions` keeps them from the state
+    /// machine, or the state machine shows no result.
     pub fn check_batches<M: StateMachine, C: AsRef<[u8]>>(
         mut new_machine: impl FnMut() -> M,
         commands: &[C],
@@ -63,7 +69,11 @@ impl TestLog {
             })
         };
         let single = run(1)?;
-        for length in BATCH_LENGTHS.map(|length| length.min(commands.len().max(1))) {
+        if let Some(why) = single.why_useless() {
+            let text = format!("the batches cannot be checked: {why}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+        for length in BATCH_LENGTHS.map(|length| length.min(commands.len())) {
             if let Some(what) = run(length)?.difference(&single) {
                 return Err(io::Error::other(format!("in batches of {length}, {what}")));
             }
@@ -78,7 +88,7 @@ impl Results {
         batches: impl Iterator<Item = &'a [C]>,
         queries: &[C],
     ) -> io::Result<Self> {
-        let (mut log, mut replies) = (TestLog::open(&mut machine)?, Vec::new());
+        let (mut log, mut replies) = (TestLog::start(&mut machine)?, Vec::new());
         for batch in batches {
             replies.extend(log.apply(&mut machine, batch)?);
         }
@@ -88,12 +98,55 @@ impl Results {
             answer
         };
         Ok(Self {
+            has_sessions: machine.kind() == Kind::Sessions,
             replies,
             outputs: log.take_outputs(),
             answers: queries.iter().map(answer).collect(),
             timers: log.pending_timers(),
             digest: machine.digest().ok(),
         })
+    }
+
+    /// The reason why these results would be the same in any batches, whatever the machine does.
+    fn why_useless(&self) -> Option<String> {
+        if self.replies.len() < 2 {
+            return Some("that needs at least two commands".into());
+        }
+        for (name, list) in [("command", &self.replies), ("query", &self.answers)] {
+            if let Some(at) = list
+                .iter()
+                .position(|it| self.answer(it) == Answer::Malformed)
+            {
+                return Some(format!(
+                    "{name} {} lacks the header of Sessions: pass the state machine without \
+                     Sessions, or put a session::Request before each command and query",
+                    at + 1
+                ));
+            }
+        }
+        let mut replies = self.replies.iter().map(|it| self.answer(it));
+        if !replies.any(|it| matches!(it, Answer::Applied(_) | Answer::Done)) {
+            return Some("Sessions has passed no command on: open their session first".into());
+        }
+        let shows_bytes = |it: &Vec<u8>| matches!(self.answer(it), Answer::Applied([_, ..]));
+        let shows_nothing = !self.replies.iter().any(shows_bytes)
+            && self.answers.is_empty()
+            && self.outputs.is_empty()
+            && self.timers.is_empty()
+            && self.digest.is_none();
+        shows_nothing.then(|| {
+            "the state machine gives no reply, output, timer or digest: pass queries that show \
+             its state"
+                .into()
+        })
+    }
+
+    fn answer<'a>(&self, bytes: &'a [u8]) -> Answer<'a> {
+        if self.has_sessions {
+            Answer::decode(bytes)
+        } else {
+            Answer::Applied(bytes)
+        }
     }
 
     /// Describes the first difference from the results of single commands.

@@ -34,7 +34,7 @@ const VERSION: u16 = 1;
 ///
 /// | the state commits | it implements | after a crash |
 /// |---|---|---|
-/// | only at checkpoints | the two required methods | the entries after the checkpoint are applied again |
+/// | only at checkpoints, and never by itself | the two required methods | the entries after the checkpoint are applied again |
 /// | more often, such as with each batch | [`save_changes`](Self::save_changes) and [`load_changes`](Self::load_changes) too | no entry in the state is applied again |
 ///
 /// A state that survives with later entries and saves no changes has to return the index of its

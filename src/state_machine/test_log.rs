@@ -7,11 +7,15 @@ use storage::feed::{Note, Notes};
 
 use crate::state_machine::changes::Span;
 use crate::state_machine::timers::Timers;
+use crate::state_machine::version::upgrade;
 use crate::state_machine::{Batch, End, Entry, EntryStamp, Lend, StateMachine};
 use crate::types::{Index, NodeId, Term};
 
 /// A log without a node: gives commands to a state machine in batches, as a node does, and returns
 /// the replies. For unit tests; the [simulator](crate#testing) runs whole clusters with faults.
+///
+/// Make it with [`start`](TestLog::start) for a state on disk, and for a state machine with
+/// versions.
 ///
 /// ```
 /// # use ringraft::{Batch, StateMachine};
@@ -63,20 +67,52 @@ impl Default for TestLog {
 }
 
 impl TestLog {
-    /// Opens an empty state machine as a node does. The log then lets it save its changes.
-    pub(crate) fn open(machine: &mut dyn StateMachine) -> io::Result<Self> {
-        let mut log = Self::default();
-        machine.open()?;
-        if let Some(state) = machine.durable() {
-            state.load_checkpoint()?;
-            log.saved = state.load_changes()?.map(|_| 0);
-            log.timers.begin_changes();
+    /// An empty log for an empty state machine, which it starts as a new group does: it opens the
+    /// state, and puts the [newest version](StateMachine::newest_version) in force.
+    ///
+    /// The log calls [`save_changes`](crate::DurableState::save_changes) after each batch, so a
+    /// database commits where it [ends a batch](Batch::end_here).
+    ///
+    /// # Errors
+    /// Where a node would not start, or would stop. Also if the state has stored entries already.
+    pub fn start(machine: &mut impl StateMachine) -> io::Result<Self> {
+        let (mut log, is_empty) = Self::load(machine)?;
+        if !is_empty {
+            return Err(io::Error::other(
+                "the state machine has stored entries, but a TestLog begins with entry 1: give it \
+                 new files",
+            ));
+        }
+        let newest = machine.newest_version();
+        if machine.version_in_force() < newest {
+            upgrade(machine, newest, 0)?;
+            log.save_changes(machine)?;
         }
         Ok(log)
     }
 
-    /// Ends the transaction of the entries so far, if the log was [opened](Self::open) for a state
-    /// that saves changes.
+    /// Opens an empty state machine as a node does. The log then lets it save its changes.
+    #[cfg(feature = "sim")]
+    pub(crate) fn open(machine: &mut dyn StateMachine) -> io::Result<Self> {
+        Ok(Self::load(machine)?.0)
+    }
+
+    /// Also returns whether the state is empty.
+    fn load(machine: &mut dyn StateMachine) -> io::Result<(Self, bool)> {
+        let mut log = Self::default();
+        let mut is_empty = machine.open()? == 0;
+        if let Some(state) = machine.durable() {
+            is_empty &= state.load_checkpoint()?.is_none();
+            let changes = state.load_changes()?;
+            is_empty &= changes.as_ref().is_none_or(Vec::is_empty);
+            log.saved = changes.map(|_| 0);
+            log.timers.begin_changes();
+        }
+        Ok((log, is_empty))
+    }
+
+    /// Ends the transaction of the entries so far, if the log was [started](Self::start) for a
+    /// state that saves changes.
     pub(crate) fn save_changes(&mut self, machine: &mut dyn StateMachine) -> io::Result<()> {
         let Some(saved) = &mut self.saved else {
             return Ok(());
@@ -94,8 +130,8 @@ impl TestLog {
     }
 
     /// Appends the commands and lets the state machine apply them, in one batch unless it
-    /// [ends](Batch::end_here) the batch. Returns a reply for each; [`Entry::local`] is set. Calls
-    /// no method of a [`DurableState`](crate::DurableState).
+    /// [ends](Batch::end_here) the batch. Returns a reply for each; [`Entry::local`] is set. Only
+    /// a log from [`start`](TestLog::start) calls a [`DurableState`](crate::DurableState).
     ///
     /// # Errors
     /// Where a node would stop: the state machine returned an error, or did not take all commands.
@@ -153,7 +189,13 @@ impl TestLog {
                 ends: false,
                 timer,
             };
-            machine.apply(&mut Batch::lent(&mut rest))?;
+            if let Err(error) = machine.apply(&mut Batch::lent(&mut rest)) {
+                if replies.is_empty() || self.saved.is_some() || machine.durable().is_none() {
+                    return Err(error);
+                }
+                let hint = "nothing has committed the batch before: use TestLog::start";
+                return Err(io::Error::new(error.kind(), format!("{error}; {hint}")));
+            }
             let (mut taken, ends) = (rest.replies, rest.ends);
             replies.append(&mut taken);
             if replies.len() < commands.len() && !ends {

@@ -183,6 +183,68 @@ fn the_end_of_a_session_can_be_committed_before_the_next_command() {
     check(Database::isolating).expect("it is kept");
 }
 
+#[test]
+fn the_check_of_batches_does_not_pass_by_doing_nothing() {
+    struct Silent;
+    impl StateMachine for Silent {
+        fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+            while batch.next().is_some() {}
+            Ok(())
+        }
+        fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    }
+
+    let wrapped = || Sessions::new(Database::isolating(), SessionLimits::default());
+    let (mut plain, mut unopened) = (Vec::new(), Vec::new());
+    Request::Plain.encode(&mut plain);
+    let numbered = Request::Numbered {
+        session: 7,
+        sequence: 0,
+        acked_below: None,
+    };
+    numbered.encode(&mut unopened);
+    let check = |commands: &[&[u8]], queries: &[&[u8]]| {
+        let [commands, queries] =
+            [commands, queries].map(|all| Vec::from_iter(all.iter().map(|it| it.to_vec())));
+        TestLog::check_batches(wrapped, &commands, &queries)
+    };
+    for (result, says) in [
+        (
+            check(&[b"insert", b"insert"], &[]),
+            "command 1 lacks the header",
+        ),
+        (
+            check(&[&plain, b"insert"], &[]),
+            "command 2 lacks the header",
+        ),
+        (
+            check(&[&plain, &plain], &[b"rows"]),
+            "query 1 lacks the header",
+        ),
+        (check(&[&unopened, &unopened], &[]), "no command"),
+        (check(&[&plain], &[]), "two commands"),
+        (check(&[], &[]), "two commands"),
+        (
+            TestLog::check_batches(|| Silent, &["a", "b"], &[]),
+            "no reply",
+        ),
+    ] {
+        let error = result.expect_err(says);
+        assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{error}");
+        assert!(error.to_string().contains(says), "{error}");
+    }
+}
+
+#[test]
+fn a_started_log_commits_each_batch_that_the_state_machine_ends() {
+    let mut database = Database::isolating();
+    let mut log = TestLog::start(&mut database).expect("it is empty");
+    let replies = log.apply(&mut database, ["insert", "rollback", "insert"]);
+    assert_eq!(replies.expect("applied").len(), 3);
+    let disk = database.disk();
+    assert_eq!((disk.rows, &disk.commits[..]), (2, &[1, 2, 3][..]));
+}
+
 /// A [`Database`] whose commits are in a simulated file: the rows, and the last checkpoint and the
 /// changes after it.
 struct Simulated {
