@@ -1,4 +1,5 @@
-//! A replicated SQLite. `database.rs` is the state machine, and this file a small server for it.
+//! A replicated SQLite. `database.rs` is the state machine, `executor.rs` has its rules for SQL,
+//! and this file is a small server for it.
 //!
 //! ```text
 //! cargo run --release --example sqlite -- --id 1 --dir /tmp/sqlite-1 --listen 127.0.0.1:8101 \
@@ -8,18 +9,32 @@
 //!
 //! | request | answer |
 //! |---|---|
-//! | `write SQL` | `ok ROWS`, or `refused WHY` if it has changed nothing |
+//! | `write SQL` | `ok COUNT` of the changed rows, then those of each `RETURNING` as JSON; or `refused WHY` if it has changed nothing |
 //! | `read SQL` | the rows as JSON, with all writes that any node has answered before |
 //! | `stale SQL` | the rows that this node has, also during a long write or without a leader |
 //! | `status` | the first entry of the log, the last applied one, and the last with equal digests |
 //!
 //! After `error WHY` or a lost connection, a write may have been applied. Each write is a
 //! transaction. `BEGIN`, `PRAGMA`, `ANALYZE`, `ATTACH`, and temporary and virtual tables are
-//! "not authorized", since they could make the nodes differ.
+//! "not authorized", since they could make the nodes differ. In a write, "now" is the log time, and
+//! random numbers and the modifiers `localtime` and `utc` are refused.
+//!
+//! `DROP TABLE` is refused if it would cascade to other rows. To rebuild a table, send the
+//! following as one write. All foreign keys are checked at its end.
+//!
+//! ```text
+//! PRAGMA foreign_keys = OFF; CREATE TABLE new (...); INSERT INTO new SELECT ... FROM old;
+//!     DROP TABLE old; ALTER TABLE new RENAME TO old
+//! ```
+//!
+//! All nodes need the same release of SQLite. Clients are trusted: a long write holds up every
+//! node, and one that exhausts their memory or disks stops them.
 
+mod clock;
 mod database;
+mod executor;
+mod json;
 
-use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -32,14 +47,12 @@ use pollster::block_on;
 use ringraft::session::{AsyncSession, SessionLimits, Sessions, SharedSession};
 use ringraft::{Consistency, Member, Node, NodeId};
 
-use crate::database::Database;
+use crate::database::{Database, Fallible};
 
 /// The longest request.
 const MAX_LINE: u64 = 64 << 10;
 /// How long a write is retried.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 #[derive(Parser)]
 #[command(
@@ -61,6 +74,9 @@ struct Args {
     /// The node saves a checkpoint, and compacts its log, after so many KiB of it.
     #[arg(long, default_value_t = 32 << 10, value_parser = clap::value_parser!(u32).range(1..))]
     checkpoint_kib: u32,
+    /// A read ends with an error after so many milliseconds.
+    #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
+    read_timeout_ms: u64,
     /// This node has lost its directory, and gets the database from the others.
     #[arg(long)]
     rejoin: bool,
@@ -69,6 +85,7 @@ struct Args {
 struct Server {
     node: Node,
     dir: PathBuf,
+    read_timeout: Duration,
     /// All clients write in one session, so a retry after a change of the leader counts once.
     session: OnceLock<SharedSession>,
 }
@@ -92,6 +109,7 @@ fn main() -> Fallible<()> {
     let server = Arc::new(Server {
         node: node.clone(),
         dir: args.dir,
+        read_timeout: Duration::from_millis(args.read_timeout_ms),
         session: OnceLock::new(),
     });
     let (listener, accepting) = (TcpListener::bind(&args.listen)?, server.clone());
@@ -128,6 +146,7 @@ impl Server {
             };
             let mut answer =
                 (self.answer(request)).unwrap_or_else(|error| format!("error {error}").into());
+            answer.retain(|byte| *byte != b'\n'); // The text of an error may have any value.
             answer.push(b'\n');
             client.write_all(&answer)?;
             line.clear();
@@ -153,14 +172,14 @@ impl Server {
             }
             ("read", sql) => {
                 let guard = node.read_guard(Consistency::Linearizable)?.wait()?;
-                database::read(&self.dir, guard, sql)
+                database::read(&self.dir, guard, sql, self.read_timeout)
             }
             ("stale", sql) => {
                 let guard = match node.try_read_guard() {
                     Some(guard) => guard,
                     None => node.read_guard(Consistency::Stale)?.wait()?,
                 };
-                database::read(&self.dir, guard, sql)
+                database::read(&self.dir, guard, sql, self.read_timeout)
             }
             ("status", "") => {
                 let status = node.status();

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use ringraft::StateMachine;
 use ringraft::machine::{DurableState, TestLog};
@@ -18,14 +19,21 @@ use test_support::programs::example;
 use self::database::Database;
 use crate::{DEADLINE, until_some};
 
+#[path = "../../examples/sqlite/clock.rs"]
+mod clock;
 #[allow(dead_code)] // Its reads under a guard.
 #[path = "../../examples/sqlite/database.rs"]
 mod database;
+#[path = "../../examples/sqlite/executor.rs"]
+mod executor;
+#[path = "../../examples/sqlite/json.rs"]
+mod json;
 
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS parents (id INTEGER PRIMARY KEY); \
     CREATE TABLE IF NOT EXISTS children \
     (id INTEGER PRIMARY KEY, parent REFERENCES parents DEFERRABLE INITIALLY DEFERRED)";
 const COUNTS: &str = "SELECT (SELECT count(*) FROM parents), (SELECT count(*) FROM children)";
+const ENDLESS: &str = "WITH RECURSIVE c (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c)";
 
 /// Three commands, of which only the first one changes something.
 fn round(id: u64) -> [String; 3] {
@@ -42,28 +50,31 @@ fn round(id: u64) -> [String; 3] {
 struct Single {
     database: Database,
     log: TestLog,
-    saved: u64,
     dir: TempDir,
 }
 
 impl Single {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut single = Self {
-            database: Database::open(dir.path()).expect("created"),
-            log: TestLog::default(),
-            saved: 0,
-            dir,
-        };
+        let mut database = Database::open(dir.path()).expect("created");
+        let log = TestLog::start(&mut database).expect("it is empty");
+        let mut single = Self { database, log, dir };
         assert_eq!(single.write(SCHEMA), "ok 0");
         single
     }
 
     fn write(&mut self, sql: impl AsRef<[u8]>) -> String {
         let replies = self.log.apply(&mut self.database, [sql]);
-        self.saved += 1;
-        (self.database.save_changes(self.saved, b"")).expect("committed");
         String::from_utf8(replies.expect("applied").remove(0)).expect("text")
+    }
+
+    #[track_caller]
+    fn refuses(&mut self, sql: &str, why: &str) {
+        let reply = self.write(sql);
+        assert!(
+            reply.starts_with("refused") && reply.contains(why),
+            "{sql}: {reply}"
+        );
     }
 
     fn read(&self, sql: &str) -> String {
@@ -91,7 +102,7 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
     let mut single = Single::new();
     let setup = "INSERT INTO parents VALUES (1); \
         CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT); \
-        CREATE TABLE stamped (x, at DEFAULT CURRENT_TIMESTAMP); \
+        CREATE TABLE stamped (x, at DEFAULT (random())); \
         CREATE TRIGGER never BEFORE DELETE ON parents BEGIN SELECT RAISE(ROLLBACK, 'kept'); END";
     assert_eq!(single.write(setup), "ok 1");
     for (sql, why) in [
@@ -104,7 +115,20 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
         ("nonsense", "syntax"),
         ("INSERT INTO parents VALUES (random())", "may differ"),
         ("SELECT last_insert_rowid()", "may differ"),
-        ("SELECT datetime('now')", "may differ"),
+        ("SELECT datetime('now', 'localtime')", "local time"),
+        ("SELECT datetime('2024-01-01', 'utc')", "local time"),
+        (
+            "CREATE INDEX i ON parents (date('now'))",
+            "non-deterministic",
+        ),
+        ("SELECT 1;\0 DELETE FROM children", "NUL"),
+        ("PRAGMA foreign_keys = OFF", "not authorized"),
+        (&format!("{ENDLESS} SELECT count(*) FROM c"), "steps"),
+        (&format!("{ENDLESS} SELECT x FROM c"), "steps"),
+        (
+            "INSERT INTO counted VALUES (1) RETURNING hex(zeroblob(9000000))",
+            "more than",
+        ),
         ("INSERT INTO stamped (x) VALUES (1)", "may differ"),
         ("INSERT INTO parents VALUES (9223372036854775807)", "random"),
         (
@@ -132,11 +156,7 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
         ("DROP TABLE _Ringraft_changes", "reserved"),
         ("VACUUM", "transaction"),
     ] {
-        let reply = single.write(format!("INSERT INTO parents VALUES (2); {sql}"));
-        assert!(
-            reply.starts_with("refused") && reply.contains(why),
-            "{sql}: {reply}"
-        );
+        single.refuses(&format!("INSERT INTO parents VALUES (2); {sql}"), why);
         assert_eq!(single.read(COUNTS), "[[1,0]]", "{sql}");
     }
     assert!(single.write(b"\xff").starts_with("refused"));
@@ -154,6 +174,131 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
 }
 
 #[test]
+fn an_exhausted_sequence_is_no_full_disk() {
+    let mut single = Single::new();
+    let setup = "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, name UNIQUE); \
+        INSERT INTO u (name) VALUES ('a')";
+    assert_eq!(single.write(setup), "ok 1");
+    let ignored = format!("INSERT OR IGNORE INTO u VALUES ({}, 'a')", i64::MAX);
+    single.refuses(&format!("{ignored}, (NULL, 'b')"), "exhausted");
+    assert_eq!(single.write(ignored), "ok 0");
+    let insert = "INSERT INTO u (name) VALUES ('b') RETURNING id";
+    single.refuses(insert, "exhausted");
+    assert_eq!(single.write("DELETE FROM sqlite_sequence"), "ok 1");
+    assert_eq!(single.write(insert), "ok 1 [[2]]");
+}
+
+#[test]
+fn deep_statements_and_a_column_that_changes_an_index_stop_no_node() {
+    let mut single = Single::new();
+    let text = "printf('%.*c', 24000, 'a')";
+    let pattern = format!("SELECT {text} LIKE replace({text}, 'a', '%a')");
+    assert_eq!(single.write(pattern), "ok 0");
+    for (at, (columns, key)) in [
+        ("x", r#"("y")"#),
+        ("x", r#"(x) WHERE x = "y""#),
+        (r#"x, z AS ("y")"#, "(z)"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let sql = format!(
+            "CREATE TABLE t{at} ({columns}); CREATE INDEX i{at} ON t{at} {key}; \
+            INSERT INTO t{at} VALUES (1); ALTER TABLE t{at} ADD y DEFAULT 1; \
+            DELETE FROM t{at} WHERE x = 1; ALTER TABLE t{at} RENAME TO u{at}"
+        );
+        assert_eq!(single.write(sql), "ok 2", "{key}");
+    }
+}
+
+#[test]
+fn migrations_work_and_lose_no_rows() {
+    let mut single = Single::new();
+    let setup = "CREATE TABLE users (id INTEGER PRIMARY KEY AUTOINCREMENT, age INT) STRICT; \
+        CREATE TABLE tags (user REFERENCES users ON DELETE CASCADE PRIMARY KEY) WITHOUT ROWID; \
+        INSERT INTO users VALUES (1, 30), (2, 40); INSERT INTO tags VALUES (1), (2)";
+    assert_eq!(single.write(setup), "ok 4");
+    for sql in [
+        "ALTER TABLE users ADD name TEXT NOT NULL DEFAULT ''",
+        "ALTER TABLE users ADD score INT DEFAULT 0 CHECK (score >= 0)",
+        "ALTER TABLE users RENAME name TO nick; ALTER TABLE users DROP nick",
+    ] {
+        assert_eq!(single.write(sql), "ok 0", "{sql}");
+    }
+    single.refuses(
+        "ALTER TABLE users ADD x INT DEFAULT 0 CHECK (x > 0)",
+        "CHECK",
+    );
+
+    let rebuild = |filter: &str| {
+        format!(
+            "CREATE TABLE new (id INTEGER PRIMARY KEY, age TEXT); \
+            INSERT INTO new SELECT id, age FROM users {filter}; \
+            DROP TABLE users; ALTER TABLE new RENAME TO users"
+        )
+    };
+    let without_keys = |sql| format!("PRAGMA foreign_keys=OFF; {sql}; PRAGMA foreign_keys=ON");
+    single.refuses(&rebuild(""), "PRAGMA foreign_keys = OFF");
+    single.refuses(&without_keys(rebuild("WHERE id = 1")), "FOREIGN KEY");
+    assert_eq!(single.write(without_keys(rebuild(""))), "ok 2");
+    let joined = "SELECT age FROM users JOIN tags ON user = id";
+    assert_eq!(single.read(joined), r#"[["30"],["40"]]"#);
+    single.refuses("INSERT INTO tags VALUES (3)", "FOREIGN KEY");
+    assert_eq!(single.write("DELETE FROM users WHERE id = 1"), "ok 2");
+    assert_eq!(single.write("DELETE FROM tags; DROP TABLE users"), "ok 2");
+}
+
+#[test]
+fn a_write_returns_rows_and_has_the_log_time_as_now() {
+    let mut single = Single::new();
+    single
+        .log
+        .advance_time(Duration::from_millis(1_709_210_096_789));
+    let commands = [
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, at DEFAULT CURRENT_TIMESTAMP); \
+        CREATE INDEX by_day ON t (date(at))",
+        "INSERT INTO t DEFAULT VALUES RETURNING *; DELETE FROM t WHERE id = 7 RETURNING id; \
+        UPDATE t SET at = date(at, '+1 day') RETURNING at, time('subsec'), unixepoch()",
+        "SELECT 1; EXPLAIN DELETE FROM t",
+    ];
+    let replies = single.log.apply(&mut single.database, commands);
+    let rows = r#"ok 2 [[1,"2024-02-29 12:34:56"]] [["2024-03-01","12:34:56.789",1709210096]]"#;
+    let expected = ["ok 0", rows, "ok 0"].map(str::as_bytes);
+    assert_eq!(replies.expect("applied"), expected);
+    let local = "SELECT datetime('now', 'localtime') > '2025'";
+    assert_eq!(single.read(local), "[[1]]", "a read has the node's clock");
+
+    let mut reopened = Database::open(single.dir.path()).expect("opened");
+    assert_eq!(reopened.version_in_force(), 1);
+    TestLog::start(&mut reopened).expect_err("it is not empty");
+}
+
+#[test]
+fn commands_of_version_0_have_the_results_of_their_release() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut database = Database::open(dir.path()).expect("created");
+    let mut log = TestLog::default();
+    let recorded = include_str!("sqlite_version_0.txt").lines();
+    let recorded = Vec::from_iter(recorded.filter(|line| !line.starts_with('#')));
+    let (digest, writes) = recorded.split_last().expect("it has lines");
+    for (index, write) in (1..).zip(writes.chunks(2)) {
+        let replies = log.apply(&mut database, [write[0]]).expect("applied");
+        assert_eq!(String::from_utf8_lossy(&replies[0]), write[1]);
+        database.save_changes(index, b"").expect("committed");
+    }
+    let value = database.digest().expect("it has one").value;
+    assert_eq!(format!("digest {value}"), *digest);
+
+    // This one has stopped the nodes of that release.
+    let insert = "INSERT INTO u (name) VALUES ('b')";
+    let replies = log.apply(&mut database, [insert]).expect("applied");
+    assert!(replies[0].starts_with(b"refused an AUTOINCREMENT"));
+    let error = log.apply(&mut database, ["SELECT 1", "SELECT 2"]);
+    let error = error.expect_err("this log does not commit").to_string();
+    assert!(error.ends_with("use TestLog::start"), "{error}");
+}
+
+#[test]
 fn a_snapshot_has_the_state_of_its_capture_and_the_digest_follows_the_rows() {
     let (mut source, mut target) = (Single::new(), Single::new());
     source.write("INSERT INTO parents VALUES (1)");
@@ -167,6 +312,7 @@ fn a_snapshot_has_the_state_of_its_capture_and_the_digest_follows_the_rows() {
     target.database.restore(&mut &bytes[..]).expect("restored");
     assert_eq!(target.read("SELECT * FROM parents"), "[[1]]");
     assert_eq!(digest(&target), captured_digest);
+    assert_eq!(target.database.version_in_force(), 1);
     // Without this lock, another process that reads the file would delete its write-ahead log.
     #[cfg(target_os = "linux")]
     {
@@ -225,6 +371,7 @@ fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
         let mut command = Command::new(example("sqlite"));
         command.args(["--id", &id.to_string(), "--peers", &peers]);
         command.args(["--listen", &addrs[id - 1], "--checkpoint-kib", "256"]);
+        command.args(["--read-timeout-ms", "300"]);
         command.args(more).arg("--dir").arg(processes.path(id));
         processes.start(id, &mut command);
     };
@@ -284,6 +431,11 @@ fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
     }
     (1..=2).for_each(|id| processes.kill(id));
     assert_eq!(ask(&processes, 3, &format!("stale {COUNTS}")), expected);
+    let mut socket = TcpStream::connect(&addrs[2]).expect("it listens");
+    socket.set_read_timeout(Some(DEADLINE)).expect("set");
+    writeln!(socket, "stale {ENDLESS} SELECT count(*) FROM c").expect("sent");
+    let answer = BufReader::new(socket).lines().next().expect("a line");
+    assert!(answer.expect("text").contains("takes more than 300ms"));
     let log = processes.log();
     assert!(
         log.contains("snapshot restored") && !log.contains("by a fault"),

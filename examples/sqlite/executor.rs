@@ -1,0 +1,378 @@
+//! Runs the SQL of clients, so that it has the same result on every node. Three rules see to that:
+//!
+//! 1. Each command has a transaction of its own. `INSERT OR ROLLBACK` ends a whole transaction.
+//! 2. Foreign keys are checked here, so that no commit fails because of a command.
+//! 3. A command cannot use what only this node has: its clock and time zone, random numbers, the
+//!    state of its connection, and the layout of its file.
+//!
+//! Version 0 of the commands has no dates, returned rows, migrations or limit of steps. It stays
+//! for the logs that have such commands: each of its replies is part of the digest.
+
+use std::error::Error;
+use std::io::Write;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::{mem, thread};
+
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+use rusqlite::fallible_iterator::FallibleIterator;
+use rusqlite::functions::FunctionFlags;
+use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
+use rusqlite::{Connection, ErrorCode, Statement, ffi};
+
+use super::database::Fallible;
+use super::{clock, json};
+
+/// The prefix of the library's tables. Their content differs between the nodes.
+const RESERVED: &str = "_ringraft_";
+
+/// Functions that can read random numbers, the connection or the build.
+const LOCAL_FUNCTIONS: &str = "random randomblob changes last_insert_rowid total_changes \
+    sqlite_compileoption_get sqlite_compileoption_used sqlite_source_id sqlite_version";
+const DATE_FUNCTIONS: &str = "current_date current_time current_timestamp date datetime julianday \
+    strftime time timediff unixepoch";
+
+/// Ends an endless statement. Unlike a time, the steps of SQLite's virtual machine are the same on
+/// every node. To copy a row takes about twenty.
+const MAX_STEPS: i32 = if cfg!(test) { 5_000_000 } else { 1_000_000_000 };
+
+/// SQLite recurses over patterns, views and triggers: one command can need over 2 MiB of stack.
+const STACK_BYTES: usize = 32 << 20;
+
+/// Whether an index of a table holds results of expressions.
+const HAS_COMPUTED_INDEX: &str = "SELECT 1 FROM pragma_index_list(?1) AS i, \
+    pragma_index_xinfo(i.name) AS c LEFT JOIN pragma_table_xinfo(?1) AS t ON t.cid = c.cid \
+    WHERE i.partial OR c.cid = -2 OR t.hidden = 2";
+
+pub(crate) struct Executor {
+    pub(crate) connection: Connection,
+    /// The version of the commands that is in force.
+    pub(crate) version: u16,
+    /// A hash of all replies and written rows so far. It is stored with them, so it costs no scan.
+    /// Of a deletion or a table `WITHOUT ROWID`, it covers only the number of rows.
+    pub(crate) digest: u32,
+    /// `Some` while the connection runs a client's statement, which [`authorize`] restricts.
+    effects: Arc<Mutex<Option<Effects>>>,
+}
+
+/// What the hooks have seen of a statement.
+#[derive(Default)]
+struct Effects {
+    /// The tables and ids of the written rows, in order.
+    written: Vec<(String, RangeInclusive<i64>)>,
+    drops_table: bool,
+    altered_table: Option<String>,
+}
+
+impl Executor {
+    pub(crate) fn new(connection: Connection, version: u16, digest: u32) -> Fallible<Self> {
+        let refused = [
+            LOCAL_FUNCTIONS,
+            if version == 0 { DATE_FUNCTIONS } else { "" },
+        ];
+        // The authorizer would miss a function in the `DEFAULT` of a column.
+        for name in refused.into_iter().flat_map(str::split_whitespace) {
+            connection.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| {
+                let why = format!("{name}() may differ between the nodes: send a value instead");
+                Err::<i64, _>(rusqlite::Error::UserFunctionError(why.into()))
+            })?;
+        }
+        let effects = Arc::<Mutex<Option<Effects>>>::default();
+        let [of_authorizer, of_updates, of_progress] = [(); 3].map(|()| effects.clone());
+        connection.authorizer(Some(move |context: AuthContext<'_>| {
+            let Some(effects) = &mut *lock(&of_authorizer) else {
+                return Authorization::Allow;
+            };
+            effects.drops_table |= matches!(context.action, AuthAction::DropTable { .. });
+            if let AuthAction::AlterTable { table_name, .. } = context.action {
+                effects.altered_table = Some(table_name.into());
+            }
+            authorize(context, version)
+        }));
+        connection.update_hook(Some(move |action, _: &str, table: &str, row: i64| {
+            if let Some(Effects { written, .. }) = &mut *lock(&of_updates)
+                && action != Action::SQLITE_DELETE
+            {
+                match written.last_mut() {
+                    Some((last, rows))
+                        if last == table && rows.end().checked_add(1) == Some(row) =>
+                    {
+                        *rows = *rows.start()..=row;
+                    }
+                    _ => written.push((table.into(), row..=row)),
+                }
+            }
+        }));
+        let interrupts = move || version > 0 && lock(&of_progress).is_some();
+        connection.progress_handler(MAX_STEPS, Some(interrupts));
+        Ok(Self {
+            connection,
+            version,
+            digest,
+            effects,
+        })
+    }
+
+    /// Runs a command, and writes its reply. The transaction stays open if the command succeeds.
+    /// An error is a failure of this node.
+    pub(crate) fn apply(&mut self, sql: &[u8], time_us: u64, reply: &mut Vec<u8>) -> Fallible<()> {
+        if !self.connection.is_autocommit() {
+            return Err("the transaction of the last command is still open".into());
+        }
+        with_large_stack(|| {
+            clock::LOG_TIME_US.set(Some(time_us));
+            if let Err(error) = self.execute(sql, reply) {
+                self.roll_back()?;
+                let why = match code_of(&*error) {
+                    Some(ErrorCode::DiskFull) if self.is_full_without_disk(sql)? => {
+                        "an AUTOINCREMENT is exhausted: delete its row from sqlite_sequence".into()
+                    }
+                    Some(ErrorCode::OperationInterrupted) => {
+                        format!("a statement takes more than {MAX_STEPS} steps: split its work")
+                    }
+                    _ if is_failure_of_node(&*error) => return Err(error),
+                    _ => error.to_string(),
+                };
+                write!(reply, "refused {why}")?;
+            }
+            self.digest = crc32c::crc32c_append(self.digest, reply);
+            Ok(())
+        })
+    }
+
+    /// SQLite reports an exhausted `AUTOINCREMENT` as a full disk. A second run, which writes to no
+    /// file, tells the two apart.
+    fn is_full_without_disk(&mut self, sql: &[u8]) -> Fallible<bool> {
+        (self.connection).execute_batch("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
+        let outcome = self.execute(sql, &mut Vec::new());
+        self.roll_back()?;
+        (self.connection).execute_batch("PRAGMA cache_spill = ON; PRAGMA temp_store = DEFAULT")?;
+        Ok(outcome.is_err_and(|error| code_of(&*error) == Some(ErrorCode::DiskFull)))
+    }
+
+    /// SQLite may have rolled back already.
+    fn roll_back(&self) -> Fallible<()> {
+        if !self.connection.is_autocommit() {
+            self.connection.execute_batch("ROLLBACK")?;
+        }
+        Ok(())
+    }
+
+    /// Runs the statements of a command in a new transaction, and writes the reply to a success.
+    fn execute(&mut self, command: &[u8], reply: &mut Vec<u8>) -> Fallible<()> {
+        let sql = str::from_utf8(command)?;
+        if sql.to_ascii_lowercase().contains(RESERVED) {
+            return Err(format!("names with {RESERVED} are reserved").into());
+        } else if self.version > 0 && sql.contains('\0') {
+            return Err("SQLite would ignore the text after a NUL byte".into());
+        }
+        let migration = after_foreign_keys_off(sql).filter(|_| self.version > 0);
+        (self.connection).set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, migration.is_none())?;
+        self.connection.execute_batch("BEGIN")?;
+        let (before, mut digest) = (self.connection.total_changes(), self.digest);
+        let mut statements = rusqlite::Batch::new(&self.connection, migration.unwrap_or(sql));
+        let mut returned = Vec::new();
+        while self.run_next(&mut statements, &mut returned, &mut digest)? {}
+        if has_dangling_keys(&self.connection, migration.is_some())? {
+            return Err("FOREIGN KEY constraint failed".into());
+        }
+        // The authorizer takes a trigger with the name `temp.x` for an ordinary one.
+        let temporary = "SELECT 1 FROM temp.sqlite_schema";
+        if self.connection.prepare_cached(temporary)?.exists([])? {
+            return Err("temporary objects do not survive a restart".into());
+        }
+        self.digest = digest;
+        write!(reply, "ok {}", self.connection.total_changes() - before)?;
+        Ok(reply.write_all(&returned)?)
+    }
+
+    /// Runs a statement, and hashes the rows that it has written. Returns false after the last one.
+    fn run_next(
+        &self,
+        statements: &mut rusqlite::Batch<'_, '_>,
+        returned: &mut Vec<u8>,
+        digest: &mut u32,
+    ) -> Fallible<bool> {
+        let (connection, before) = (&self.connection, self.connection.total_changes());
+        let (statement, planned) = self.restricted(|| Ok(statements.next()?));
+        let Some(mut statement) = statement? else {
+            return Ok(false);
+        };
+        refuse_parameters(&statement)?;
+        // A new column changes what a string "name" means in an index, which is then corrupt.
+        let mut reindexed = None;
+        if let Some(table) = planned.altered_table.filter(|_| self.version > 0)
+            && connection.prepare(HAS_COMPUTED_INDEX)?.exists([&table])?
+        {
+            reindexed = Some(table);
+        }
+        let (outcome, effects) = self.restricted(|| {
+            // The rows of `EXPLAIN` have page numbers and addresses.
+            let returns = self.version > 0 && !statement.readonly() && statement.is_explain() == 0;
+            let mut rows = statement.raw_query();
+            if returns {
+                returned.push(b' ');
+                json::append(rows, returned)?;
+                returned.truncate(returned.strip_suffix(b" []").unwrap_or(returned).len());
+            } else {
+                while rows.next()?.is_some() {}
+            }
+            Ok(())
+        });
+        // This comes first, since a statement that fails after that rowid may fail by chance.
+        if effects.written.iter().any(|it| *it.1.end() == i64::MAX) {
+            return Err("after the highest rowid, SQLite would choose random ones".into());
+        }
+        outcome?;
+        // `changes` leaves out the rows that the actions of foreign keys have changed.
+        let has_cascaded = connection.total_changes() - before > connection.changes();
+        if self.version > 0 && planned.drops_table && has_cascaded {
+            let why = "DROP TABLE would delete or change the rows that refer to the table: begin \
+                the write with PRAGMA foreign_keys = OFF to rebuild it, or delete its rows first";
+            return Err(why.into());
+        }
+        if let Some(table) = reindexed
+            && connection.table_exists(None, table.as_str())?
+        {
+            connection.execute_batch(&format!("REINDEX main.{}", quoted(&table)))?;
+        }
+        for (table, rows) in effects.written {
+            let table = quoted(&table);
+            for row in rows {
+                let sql = format!("SELECT _rowid_, * FROM {table} WHERE _rowid_ = {row}");
+                json::hash(connection.prepare(&sql)?.raw_query(), digest)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Runs a client's `SELECT` on the connection of the commands.
+    pub(crate) fn query(&self, query: &[u8]) -> Fallible<Vec<u8>> {
+        self.restricted(|| select(&self.connection, str::from_utf8(query)?))
+            .0
+    }
+
+    fn restricted<T>(&self, run: impl FnOnce() -> Fallible<T>) -> (Fallible<T>, Effects) {
+        *lock(&self.effects) = Some(Effects::default());
+        let outcome = run();
+        (
+            outcome,
+            mem::take(&mut *lock(&self.effects)).unwrap_or_default(),
+        )
+    }
+}
+
+/// Returns the rows of a client's `SELECT` as JSON.
+pub(crate) fn select(connection: &Connection, sql: &str) -> Fallible<Vec<u8>> {
+    let (mut statement, mut rows) = (connection.prepare(sql)?, Vec::new());
+    if !statement.readonly() {
+        return Err("a read cannot write".into());
+    }
+    refuse_parameters(&statement)?;
+    json::append(statement.raw_query(), &mut rows)?;
+    Ok(rows)
+}
+
+pub(crate) fn with_large_stack<T: Send>(run: impl FnOnce() -> Fallible<T> + Send) -> Fallible<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().stack_size(STACK_BYTES);
+        let outcome = thread.spawn_scoped(scope, run)?.join();
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// The rest of a command that begins with `PRAGMA foreign_keys = OFF`.
+fn after_foreign_keys_off(sql: &str) -> Option<&str> {
+    let (first, rest) = sql.split_once(';')?;
+    let first = String::from_iter(first.split_whitespace()).to_ascii_lowercase();
+    matches!(first.strip_prefix("pragmaforeign_keys=")?, "off" | "0").then_some(rest)
+}
+
+/// SQLite would take NULL for each.
+fn refuse_parameters(statement: &Statement<'_>) -> Fallible<()> {
+    if statement.parameter_count() > 0 {
+        return Err("parameters such as ? have no values here: put the values into the SQL".into());
+    }
+    Ok(())
+}
+
+/// Allows data and schema. Transactions, pragmas, other databases and temporary objects would
+/// change the connection. Page numbers differ between the nodes.
+pub(crate) fn authorize(context: AuthContext<'_>, version: u16) -> Authorization {
+    use AuthAction::*;
+    match context.action {
+        Read { table_name, .. } if table_name.eq_ignore_ascii_case("dbstat") => Authorization::Deny,
+        Read {
+            table_name: "sqlite_master",
+            column_name: "rootpage",
+        } => Authorization::Ignore,
+        Insert {
+            table_name: "sqlite_sequence",
+        }
+        | Update {
+            table_name: "sqlite_sequence",
+            column_name: "seq",
+        } => Authorization::Deny,
+        // `ADD COLUMN` runs this check by itself.
+        Pragma {
+            pragma_name: "quick_check",
+            ..
+        } if version > 0 => Authorization::Allow,
+        // Migrations end with it. The next command has foreign keys in any case.
+        Pragma {
+            pragma_name: "foreign_keys",
+            pragma_value: Some("ON" | "on" | "1"),
+        } if version > 0 => Authorization::Ignore,
+        Select | Recursive | Read { .. } | Function { .. } => Authorization::Allow,
+        Insert { .. } | Update { .. } | Delete { .. } => Authorization::Allow,
+        CreateTable { .. } | AlterTable { .. } | DropTable { .. } => Authorization::Allow,
+        CreateIndex { .. } | Reindex { .. } | DropIndex { .. } => Authorization::Allow,
+        CreateView { .. } | DropView { .. } => Authorization::Allow,
+        CreateTrigger { .. } | DropTrigger { .. } => Authorization::Allow,
+        _ => Authorization::Deny,
+    }
+}
+
+/// Whether an error comes from this node, such as its disk. Every node gets the other errors.
+fn is_failure_of_node(error: &(dyn Error + 'static)) -> bool {
+    use ErrorCode::*;
+    !matches!(
+        code_of(error),
+        // `Unknown` is `SQLITE_ERROR`, such as a syntax error.
+        None | Some(
+            Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied
+        )
+    )
+}
+
+pub(crate) fn code_of(error: &(dyn Error + 'static)) -> Option<ErrorCode> {
+    error.downcast_ref::<rusqlite::Error>()?.sqlite_error_code()
+}
+
+/// Whether a row lacks its parent. SQLite counts such rows, unless foreign keys were off.
+fn has_dangling_keys(connection: &Connection, were_off: bool) -> Fallible<bool> {
+    if were_off {
+        let check = connection.prepare("SELECT 1 FROM pragma_foreign_key_check");
+        return match check.and_then(|mut it| it.exists([])) {
+            // A key fits no index. Which one the text names may differ between the nodes.
+            Err(error) if !is_failure_of_node(&error) => Ok(true),
+            outcome => Ok(outcome?),
+        };
+    }
+    let (mut count, mut highest) = (0, 0);
+    // SAFETY: the connection is open, and the call writes only the two numbers.
+    let code = unsafe {
+        let what = ffi::SQLITE_DBSTATUS_DEFERRED_FKS;
+        ffi::sqlite3_db_status(connection.handle(), what, &mut count, &mut highest, 0)
+    };
+    assert_eq!(code, ffi::SQLITE_OK, "SQLite has this status since 3.8.0");
+    Ok(count != 0)
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no hook panics")
+}
