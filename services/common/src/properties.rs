@@ -21,15 +21,27 @@ pub struct Property {
     pub key: String,
     /// `None` if nothing follows the name, not even `=` or `:`. Java takes that for an empty value.
     pub value: Option<String>,
+    /// The value has a `#` after white space, which its author may have meant as a comment.
+    has_comment: bool,
 }
 
-/// Reads all entries of a file in their order, also those with the same name.
+/// Reads all entries of a file in their order, also those with the same name. Logs a warning for
+/// each value that seems to end with a comment: as in Java, that text is part of the value.
 ///
 /// # Errors
 /// Names the file, and the line of a malformed escape.
 pub fn read(file: &Path) -> Result<Vec<Property>, String> {
     let text = read_text(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    parse(&text).map_err(|why| format!("{}, {why}", file.display()))
+    let properties = parse(&text).map_err(|why| format!("{}, {why}", file.display()))?;
+    // The warning has no value, which may be a password.
+    for Property { line, key, .. } in properties.iter().filter(|it| it.has_comment) {
+        tracing::warn!(
+            "{}, line {line}: the value of {key} includes its # and the text after it. Put a \
+             comment on a line of its own, or write \\# if the value is meant so",
+            file.display()
+        );
+    }
+    Ok(properties)
 }
 
 /// Reads a file that an operator has written. The result has no byte order mark, and `\n` for each
@@ -83,6 +95,8 @@ fn parse(text: &str) -> Result<Vec<Property>, String> {
             line,
             key: unescape(key).ok_or_else(malformed)?,
             value: value.transpose()?.map(|value| value.trim().into()),
+            has_comment: (entry.match_indices('#'))
+                .any(|(at, _)| entry[..at].ends_with(char::is_whitespace)),
         });
     }
     Ok(properties)
@@ -135,7 +149,9 @@ mod tests {
     fn entries(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, bytes).expect("written");
-        let print = |Property { line, key, value }| match value {
+        let print = |Property {
+                         line, key, value, ..
+                     }| match value {
             Some(value) => format!("{line}:{key}={value}"),
             None => format!("{line}:{key}"),
         };
@@ -156,6 +172,24 @@ mod tests {
             (r"a=\u00E9\ud83d\ude00", &["1:a=é😀"]),
         ] {
             assert_eq!(entries(text.as_bytes()).expect(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_comment_after_a_value_stays_in_it_and_is_noted() {
+        for (text, value, has_comment) in [
+            ("a=secret # old", "secret # old", true),
+            ("a=secret\t#old", "secret\t#old", true),
+            ("a= # none yet", "# none yet", true),
+            ("a # none yet", "# none yet", true),
+            ("a=b,\\\n c # last", "b,c # last", true),
+            ("a=#sec#ret", "#sec#ret", false),
+            ("a=sec \\#ret", "sec #ret", false),
+            (" # old\na=secret", "secret", false),
+        ] {
+            let found = parse(text).expect(text).remove(0);
+            assert_eq!(found.value.as_deref(), Some(value), "{text:?}");
+            assert_eq!(found.has_comment, has_comment, "{text:?}");
         }
     }
 

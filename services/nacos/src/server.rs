@@ -183,6 +183,12 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
     let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), &stop)? else {
         return Ok(());
     };
+    for file in options.take_empty_lists() {
+        tracing::warn!(
+            "{file} lists no server, so a new server runs alone, and shares no writes with others. \
+             List all servers there. For a single server, set MODE=standalone"
+        );
+    }
     for option in &options.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }

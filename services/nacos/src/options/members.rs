@@ -1,8 +1,9 @@
 //! Finds the list of servers in the settings. A server whose settings ask for a cluster in a way
-//! that gives no list does not start, since it would serve alone.
+//! that gives no list does not start, since it would serve alone. A file without a server only gets
+//! a warning: single servers have such files too.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use common::{java, properties};
 
@@ -21,6 +22,8 @@ const PEER_FINDER: [&str; 4] = [
 ];
 /// Marks an ignored option that asks for a cluster. A flag may still give the list.
 const NEEDS_LIST: &str = " (to find the other servers)";
+/// Marks a file for the list that has no server. A flag may still give the list.
+const EMPTY_LIST: &str = " (it lists no server)";
 
 impl Options {
     /// Takes the first list that has a server. `file` is the main file.
@@ -33,18 +36,33 @@ impl Options {
             self.list_from_variable("NACOS_SERVERS", sources)?;
         }
         // Releases have formed a cluster from the main file and the list beside it in any mode.
-        self.list_from_file(file.map(|it| it.with_file_name("cluster.conf")))?;
+        let beside = file.map(|it| it.with_file_name("cluster.conf"));
+        self.list_from_file(beside.as_deref())?;
         let (main, others): (Vec<_>, Vec<_>) = sources
             .in_force(LIST)
             .rev()
             .partition(|it| it.source.0 == Rank::MainFile);
         self.list_from_settings(&main, sources)?;
         if sources.is_standalone() != Some(true) {
-            self.list_from_file(sources.variable("CLUSTER_CONF").map(Into::into))?;
+            let named = sources.variable("CLUSTER_CONF").map(Path::new);
+            self.list_from_file(named)?;
             let home = sources.text("nacos.home");
-            self.list_from_file(home.map(|it| Path::new(&it).join("conf/cluster.conf")))?;
+            let in_home = home.map(|it| Path::new(&it).join("conf/cluster.conf"));
+            self.list_from_file(in_home.as_deref())?;
             self.list_from_variable("MEMBER_LIST", sources)?;
             self.list_from_settings(&others, sources)?;
+            if self.servers.is_empty() {
+                // A link to a missing file counts too.
+                let found = [beside.as_deref(), in_home.as_deref()]
+                    .into_iter()
+                    .flatten();
+                for file in found
+                    .filter(|it| it.symlink_metadata().is_ok())
+                    .chain(named)
+                {
+                    self.ignore(&format!("{}{EMPTY_LIST}", file.display()), true);
+                }
+            }
         }
         if sources
             .named(STANDALONE)
@@ -76,6 +94,17 @@ impl Options {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Takes the files without a server off the ignored options. Returns them if there is no list.
+    pub(crate) fn take_empty_lists(&mut self) -> Vec<String> {
+        let files = self
+            .ignored
+            .iter()
+            .filter_map(|it| it.strip_suffix(EMPTY_LIST));
+        let files = Vec::from_iter(files.filter(|_| self.servers.is_empty()).map(String::from));
+        self.ignored.retain(|it| !it.ends_with(EMPTY_LIST));
+        files
     }
 
     /// Takes the list that `set` gives, unless there is one. The log names one that differs.
@@ -118,12 +147,12 @@ impl Options {
             .map_err(|error| format!("variable {name}: {error}"))
     }
 
-    fn list_from_file(&mut self, file: Option<PathBuf>) -> Result<(), String> {
+    fn list_from_file(&mut self, file: Option<&Path>) -> Result<(), String> {
         let Some(file) = file else {
             return Ok(());
         };
         let name = file.display().to_string();
-        let set = self.offer_list(&name, |options| match properties::read_text(&file) {
+        let set = self.offer_list(&name, |options| match properties::read_text(file) {
             Ok(text) => options.set_list(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.to_string()),

@@ -150,6 +150,27 @@ fn listed(options: &Options) -> String {
     servers.collect::<Vec<_>>().join(" ")
 }
 
+#[test]
+fn a_file_without_servers_is_named_unless_the_server_is_meant_to_be_alone() {
+    let named = |list: Option<&[u8]>, variables: &[(&str, &str)]| {
+        let mut options = started(b"", list, variables).expect("it starts");
+        let files = options.take_empty_lists();
+        assert!(options.ignored.is_empty(), "{:?}", options.ignored);
+        files.concat()
+    };
+    for list in [&b""[..], b"# the servers\r\n\n", b"\xef\xbb\xbf ,\n"] {
+        assert!(named(Some(list), &[]).ends_with("/cluster.conf"));
+        assert_eq!(named(Some(list), &[("MODE", "standalone")]), "");
+        assert_eq!(named(Some(list), &[("MEMBER_LIST", "a,b,c")]), "");
+    }
+    assert_eq!(named(None, &[]), "");
+    assert_eq!(named(None, &[("CLUSTER_CONF", "missing")]), "missing");
+
+    let mut options = started(b"", Some(b""), &[]).expect("it starts");
+    options.set_servers(["a", "b", "c"]).expect("as by a flag");
+    assert!(options.take_empty_lists().is_empty() && options.ignored.is_empty());
+}
+
 const SHIPPED_KEY: &str = "SecretKey012345678901234567890123456789012345678901234567890123456789";
 
 #[test]

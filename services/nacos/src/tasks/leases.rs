@@ -7,10 +7,11 @@
 //! - A decision names a registration. An instance that registers again, or recovers, has another
 //!   one (`store/naming/state.rs`).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use common::lock::Mutex;
 use ringraft::{Node, Role, Term};
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +23,7 @@ use crate::app::running_clock::RunningClock;
 use crate::app::schedule::Schedule;
 use crate::options::REQUEST_TIMEOUT;
 use crate::store::command;
-use crate::store::naming::state::{Change, State};
+use crate::store::naming::state::{Change, InstanceAddress, State};
 
 /// Most leases in one change.
 const MAX_LEASES: usize = 4096;
@@ -30,6 +31,11 @@ const MAX_LEASES: usize = 4096;
 const PERIOD: Duration = Duration::from_millis(500);
 /// A leader that did not run for this time has missed beats.
 const MIN_STALL_TIME: Duration = Duration::from_secs(3);
+/// Clients choose their timeouts, so only so many lengthened ones are logged.
+const MAX_LOGGED_TIMEOUTS: usize = 64;
+
+/// The pairs of interval and timeout that [`log_lengthened`] has logged, in any term.
+static LOGGED_TIMEOUTS: Mutex<BTreeSet<(Duration, Duration)>> = Mutex::new(BTreeSet::new());
 
 /// When the leader has last heard of each instance.
 #[derive(Debug, Default)]
@@ -114,10 +120,31 @@ impl Leases {
                     beat_timeout: max_silence(interval, instance.beat_timeout()),
                     delete_timeout: instance.delete_timeout(),
                 };
+                if lease.beat_timeout > instance.beat_timeout() {
+                    log_lengthened(address, interval, instance.beat_timeout(), lease);
+                }
                 self.leases.insert(registration, lease);
                 self.schedule.add(registration, now + lease.beat_timeout);
             }
         }
+    }
+}
+
+/// Tells the operator of a lease that outlasts the `timeout` of its instance.
+fn log_lengthened(address: &InstanceAddress, interval: Duration, timeout: Duration, lease: Lease) {
+    let mut logged = LOGGED_TIMEOUTS.lock();
+    if logged.len() < MAX_LOGGED_TIMEOUTS && logged.insert((interval, timeout)) {
+        let (service, instance) = address;
+        tracing::warn!(
+            service = ?service.name,
+            ip = ?instance.ip,
+            port = instance.port,
+            "heartbeat timeout lengthened from {timeout:?} to {:?}, with removal after {:?}, for \
+             all instances with this timeout and an interval of {interval:?}: a stalled server may \
+             lose a heartbeat. For an earlier end, lower preserved.heart.beat.interval",
+            lease.beat_timeout,
+            lease.delete_timeout.max(lease.beat_timeout)
+        );
     }
 }
 
@@ -196,7 +223,7 @@ pub(super) async fn decide(node: &Node, term: Term, change: impl Into<command::C
 mod tests {
     use super::*;
     use crate::store::naming::service::{InstanceKey, ServiceKey};
-    use crate::store::naming::state::{Description, InstanceAddress};
+    use crate::store::naming::state::Description;
 
     /// A leader, its state and its clock.
     struct Leader {
@@ -307,6 +334,25 @@ mod tests {
         assert_eq!(leader.check(5, &[]), (vec![1], vec![]));
         assert_eq!(leader.check(6, &[]), (vec![], vec![1]));
         assert_eq!(leader.check(6, &[]), (vec![], vec![]));
+    }
+
+    #[test]
+    fn only_a_lengthened_timeout_is_logged() {
+        let metadata = [
+            ("preserved.heart.beat.interval", "30000"),
+            ("preserved.heart.beat.timeout", "35000"),
+            ("preserved.ip.delete.timeout", "40000"),
+        ];
+        let mut leader = Leader::new(3, &metadata);
+        leader.check(0, &[]);
+        Leader::new(1, &[]).check(0, &[]);
+        let [tight, usual] = [(30, 35), (5, 15)].map(|(interval, timeout)| {
+            (Duration::from_secs(interval), Duration::from_secs(timeout))
+        });
+        let logged = LOGGED_TIMEOUTS.lock().clone();
+        assert!(logged.contains(&tight) && !logged.contains(&usual));
+        assert_eq!(leader.check(61, &[]), (vec![1, 2, 3], vec![]));
+        assert_eq!(leader.check(62, &[]), (vec![], vec![1, 2, 3]));
     }
 
     #[test]

@@ -286,6 +286,12 @@ fn logins(options: &mut Options) -> Result<auth::Options, String> {
         required: required_schemes(options)?,
         ..auth::Options::default()
     };
+    if logins.super_password.as_deref() == Some("") {
+        tracing::warn!(
+            "SASLAuthenticationProvider.superPassword is empty, so the user super needs no \
+             password. Set one, or remove the option"
+        );
+    }
     let more = options.take_prefixed("superUser.").into_iter();
     logins.super_users.extend(more.map(|(_, name)| name));
     for (key, class) in options.take_prefixed("authProvider.") {

@@ -90,6 +90,8 @@ pub(super) struct Found {
     pub(super) properties: BTreeMap<String, String>,
     /// The settings that have no effect (`unread.rs`).
     pub(super) unread: Vec<Setting>,
+    /// The file that `dynamicConfigFile` names, if no source has a server.
+    pub(super) empty_list: Option<String>,
 }
 
 impl Found {
@@ -208,6 +210,7 @@ impl Sources {
             options: Options::default(),
             properties: BTreeMap::new(),
             unread,
+            empty_list: None,
         };
         for (name, mut setting) in all {
             if setting.value.contains(UNKNOWN) {
@@ -234,7 +237,7 @@ impl Sources {
     }
 
     pub(super) fn find(&self) -> Result<Found, String> {
-        let (mut options, found) = (Options::default(), self.find_properties(self.base())?);
+        let (mut options, mut found) = (Options::default(), self.find_properties(self.base())?);
         if let Base::Flags { .. } = found.base {
             options.set("4lw.commands.whitelist", "*");
             options.set("admin.enableServer", "false");
@@ -251,6 +254,8 @@ impl Sources {
                 Options::read(file.as_ref()).map_err(|why| format!("dynamicConfigFile: {why}"))?,
             );
             options.take("version");
+            let has_no_server = options.clone().take_prefixed("server.").is_empty();
+            found.empty_list = has_no_server.then_some(file);
         }
         Ok(Found { options, ..found })
     }

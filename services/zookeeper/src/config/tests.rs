@@ -37,6 +37,24 @@ fn read(text: &str, more: &[(&str, &str)]) -> Result<Config, String> {
 }
 
 #[test]
+fn a_dynamic_file_without_servers_is_named() {
+    let text = "dataDir=DIR\nclientPort=2181\ndynamicConfigFile=DIR/dynamic";
+    for (main, dynamic, is_named) in [
+        ("", "# the servers\nversion=1", true),
+        ("", "server.1=a:1:2", false),
+        ("server.1=a:1:2", "", false),
+    ] {
+        let config = read(&format!("{text}\n{main}"), &[("dynamic", dynamic)]).expect(dynamic);
+        let ignored = config.ignored.concat();
+        assert_eq!(
+            ignored.contains("/dynamic lists no server"),
+            is_named,
+            "{ignored}"
+        );
+    }
+}
+
+#[test]
 fn a_client_address_in_the_own_line_narrows_that_of_the_options() {
     for (options, clients, expected, ignored) in [
         ("", "2181", "0.0.0.0:2181", 0),

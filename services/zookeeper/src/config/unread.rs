@@ -33,6 +33,13 @@ pub(super) fn check(found: &Found, setup: &mut Setup) -> Result<(), String> {
         }
     }
     setup.settings.unread_list = unread_list(&found.unread);
+    if let Some(file) = &found.empty_list {
+        let note = format!("{file} lists no server: without --pod, a new server runs alone");
+        setup
+            .config
+            .ignored
+            .push(format!("dynamicConfigFile ({note})"));
+    }
     // A file that cannot be read stops the start later.
     let jaas = setup.settings.auth.jaas.as_ref();
     let jaas = jaas
