@@ -3,6 +3,8 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use ringraft_session::Request;
+
 use crate::sim::file::File;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::machine::hosted::{HostedMachine, Invariant, Surroundings, begin_term};
@@ -10,8 +12,8 @@ use crate::sim::machine::reference::{NO_REQUEST, ReferenceHistory};
 use crate::sim::rng::{Rng, digest};
 use crate::sim::service::{AnsweredQuery, Service, SharedService};
 use crate::sim::{Options, Report, run, run_traced};
-use crate::state_machine::StateMachine;
 use crate::state_machine::test_log::TestLog;
+use crate::state_machine::{Kind, StateMachine};
 
 /// The environment variable with the seed to which [`Cluster::check`] restricts itself.
 const SEED_VARIABLE: &str = "RINGRAFT_SEED";
@@ -19,6 +21,8 @@ const SEED_VARIABLE: &str = "RINGRAFT_SEED";
 const SHOWN_EVENTS: usize = 30;
 /// Bytes of a command that are shown.
 const SHOWN_BYTES: usize = 200;
+/// Commands and queries that are drawn to find out whether any has the header of `Sessions`.
+const SAMPLES: usize = 1000;
 
 /// Draws a command or a query.
 type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
@@ -87,7 +91,8 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 /// Each machine is upgraded to its [`newest_version`](StateMachine::newest_version) before the
 /// first command.
 ///
-/// For a state machine that stores its state itself, see [`on_disk`](Cluster::on_disk).
+/// For a state machine that stores its state itself, see [`on_disk`](Cluster::on_disk). The
+/// simulator cannot restart one on real files.
 pub struct Cluster<M> {
     machine: Arc<dyn Fn(File) -> M + Send + Sync>,
     commands: Draw,
@@ -167,21 +172,44 @@ impl<M: StateMachine> Cluster<M> {
     ///
     /// # Panics
     /// At the first seed that fails, with the failed check, the last events and commands, and how
-    /// to run it again. Also if `RINGRAFT_SEED` is neither empty nor a number.
+    /// to run it again. Also if `RINGRAFT_SEED` is neither empty nor a number, if there is no
+    /// seed, or if [`Sessions`](crate::Sessions) would refuse all commands or all queries.
     #[track_caller]
     pub fn check(&self, seeds: impl IntoIterator<Item = u64>) {
+        self.check_headers();
         let only = std::env::var_os(SEED_VARIABLE).unwrap_or_default();
         if let Some(seed) = chosen_seed(&only.to_string_lossy()) {
             let report = run_traced(&self.options(seed), &mut |line| println!("{line}"));
             assert!(report.failure.is_none(), "{}", describe(&report));
             return;
         }
+        let mut seeds = seeds.into_iter().peekable();
+        assert!(seeds.peek().is_some(), "there is no seed to check");
         for seed in seeds {
             if self.run(seed).failure.is_some() {
                 // The same run once more, for its events.
                 let report = run_traced(&self.options(seed), &mut |_| ());
                 panic!("{}", describe(&report));
             }
+        }
+    }
+
+    #[track_caller]
+    fn check_headers(&self) {
+        if (self.machine)(File::default()).kind() != Kind::Sessions {
+            return;
+        }
+        let mut rng = Rng::new(0);
+        for (name, draw) in [
+            ("command", Some(&self.commands)),
+            ("query", self.queries.as_ref()),
+        ] {
+            let mut has_header = |draw: &Draw| Request::decode(&draw(&mut rng)).is_some();
+            assert!(
+                draw.is_none_or(|draw| (0..SAMPLES).any(|_| has_header(draw))),
+                "no {name} has the header of Sessions, so none would reach the state machine: put \
+                 a session::Request before each, or run the machine without Sessions"
+            );
         }
     }
 

@@ -372,9 +372,16 @@ impl World<'_> {
             self.nodes[at].retired = true;
             return Ok(());
         }
+        let hint = match error {
+            StartFailure::Machine(_) => {
+                "\nIn the simulator, only the sim::File of Cluster::on_disk returns with its node: \
+                 a state machine on real files cannot be restarted"
+            }
+            StartFailure::Storage(_) => "",
+        };
         violation(
             "a node starts",
-            format!("node {} does not start: {error}", at.id()),
+            format!("node {} does not start: {error}{hint}", at.id()),
         )
     }
 

@@ -236,6 +236,19 @@ fn the_check_of_batches_does_not_pass_by_doing_nothing() {
 }
 
 #[test]
+#[should_panic(expected = "no command has the header of Sessions")]
+fn the_simulator_does_not_pass_commands_that_sessions_refuses() {
+    let wrapped = || Sessions::new(Database::default(), SessionLimits::default());
+    Cluster::new(wrapped, |_| b"insert".to_vec()).check(0..1);
+}
+
+#[test]
+#[should_panic(expected = "no seed")]
+fn the_simulator_does_not_pass_without_a_seed() {
+    Cluster::new(Database::default, |_| b"insert".to_vec()).check([]);
+}
+
+#[test]
 fn a_started_log_commits_each_batch_that_the_state_machine_ends() {
     let mut database = Database::isolating();
     let mut log = TestLog::start(&mut database).expect("it is empty");
