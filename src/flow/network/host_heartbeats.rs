@@ -357,7 +357,10 @@ mod tests {
         host.connected(2);
         host.received(2, heartbeat(200, u64::MAX));
         assert_eq!(run(&mut host, &mut now_us, 7), []);
-        assert_eq!(host.lags(false).expect("it lags").peers, [(2, u64::MAX)]);
+        assert_eq!(
+            host.lags(false).expect("it lags").peers,
+            [(Id(2), u64::MAX)]
+        );
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
         assert_eq!(host.lags(false), None);
         host.received(2, heartbeat(200, 500));
