@@ -1,7 +1,7 @@
 //! An operator's view of a cluster: finds the reachable hosts and the leader of each group, and
 //! sends them requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::thread;
@@ -14,6 +14,7 @@ use crate::admin::focus::{ANSWER_TIMEOUT, SilentHosts};
 use crate::admin::member_change::MemberChangeError;
 use crate::admin::message::{Answer, Command, Request};
 use crate::admin::report::{GroupReport, HostReport, MemberReport};
+use crate::admin::roster::Roster;
 
 /// The pause before something is tried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
@@ -66,7 +67,8 @@ impl AdminError {
     }
 }
 
-/// The hosts of a cluster. One address is enough: the others are found in the lists of members.
+/// The hosts of a cluster. One address is enough: the others are found in the lists of members,
+/// and among the hosts that the tool has stored on each [`Host`](crate::Host).
 #[derive(Debug)]
 pub struct Hosts {
     named: Vec<String>,
@@ -104,6 +106,8 @@ pub struct Survey {
     order: Vec<u32>,
     /// The address at which each of them has answered.
     addrs: BTreeMap<u32, String>,
+    /// The rosters of the hosts, merged.
+    roster: Roster,
 }
 
 impl Survey {
@@ -152,6 +156,19 @@ impl Survey {
         groups
     }
 
+    /// The zone of a host: that of its [program](crate::Builder::zone), or else the one that the
+    /// tool has stored last.
+    pub fn zone(&self, node: u32) -> Option<&str> {
+        let own = self.hosts.get(&node).and_then(|host| host.zone.as_deref());
+        own.or(self.roster.zone(node))
+    }
+
+    /// The rosters of the hosts, merged. Empty in a survey with a focus.
+    #[doc(hidden)]
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
     /// The address at which a node has answered.
     #[doc(hidden)]
     pub fn addr(&self, node: u32) -> Option<&str> {
@@ -195,8 +212,8 @@ impl Survey {
         })
     }
 
-    /// Addresses of members that have not reported: those in the log, and then those in the lists
-    /// of the nodes.
+    /// Addresses of members that have not reported: those in the log and in the roster, and then
+    /// those in the lists of the nodes.
     fn missing(&self) -> Vec<String> {
         let mut addrs = self.addresses(|id| !self.hosts.contains_key(&id));
         addrs.retain(|addr| !self.silent.contains_key(addr));
@@ -224,15 +241,15 @@ impl Survey {
         })
     }
 
-    /// Addresses of the members with these ids, in any group.
+    /// Addresses of the hosts with these ids, in the members of any group and in the roster.
     fn addresses(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<String> {
         let groups = self.hosts.values().flat_map(|host| &host.groups);
         let members = groups.flat_map(|group| &group.members.list);
-        let wanted = members.filter(|member| is_wanted(member.id));
-        let mut addrs: Vec<String> = wanted.map(|member| member.addr.clone()).collect();
-        addrs.sort_unstable();
-        addrs.dedup();
-        addrs
+        let mut all = BTreeSet::from_iter(members.map(|it| (it.id, it.addr.as_str())));
+        all.extend(self.roster.hosts());
+        let wanted = all.into_iter().filter(|(id, _)| is_wanted(*id));
+        let addrs = BTreeSet::from_iter(wanted.map(|(_, addr)| addr));
+        addrs.into_iter().map(String::from).collect()
     }
 
     pub(super) fn why_silent(&self) -> String {
@@ -307,8 +324,8 @@ impl Hosts {
     }
 
     /// Asks all hosts for their status, at the same time, and blocks until they have answered.
-    /// `detail`: also for rings, latencies and events. If no named host answers, it asks the
-    /// members that the last survey has found.
+    /// `detail`: also for rings, latencies and events. If no named host answers with a group, it
+    /// asks the members that the last survey has found.
     ///
     /// # Errors
     /// `Unreachable` if none answers, or if the named ones belong to several clusters.
@@ -322,7 +339,8 @@ impl Hosts {
             self.ask_all(&addrs, detail, &mut survey)?;
             asked.append(&mut addrs);
             addrs = survey.missing();
-            if survey.hosts.is_empty() {
+            // A named host may have come back with an empty disk.
+            if addrs.is_empty() && survey.hosts.values().all(|host| host.groups.is_empty()) {
                 addrs.clone_from(&self.found);
             }
             // Another node than the one that is missing may answer there.
@@ -395,6 +413,7 @@ impl Hosts {
                     survey.order.push(report.node);
                     survey.addrs.insert(report.node, addr.clone());
                     self.nodes.insert(addr.clone(), report.node);
+                    report.roster.iter().for_each(|it| survey.roster.merge(it));
                     survey.hosts.insert(report.node, report);
                     self.open.insert(client.node().0, client);
                 }

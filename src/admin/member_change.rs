@@ -75,6 +75,11 @@ pub enum MemberChangeError {
         /// The address of the member.
         addr: String,
     },
+    /// A node was to take its own place.
+    ReplacesItself {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 impl fmt::Display for MemberChangeError {
@@ -86,6 +91,11 @@ impl fmt::Display for MemberChangeError {
             Self::OtherAddress { node, addr } => write!(
                 f,
                 "node {node} is a member already, with the address {addr}: move it, or give the new node another id"
+            ),
+            Self::ReplacesItself { node } => write!(
+                f,
+                "node {node} cannot replace itself: give the new node another id. If node {node} has a new disk, see \
+                 docs/operating.md#a-lost-or-wrong-data-directory"
             ),
         }
     }
@@ -113,6 +123,9 @@ impl MemberChange {
                 }
                 // Only a member can be promoted.
                 found.votes = node.votes && members.iter().any(|member| member.id == node.id);
+            }
+            Self::Replace { old, new } if *old == new.id => {
+                return Err(MemberChangeError::ReplacesItself { node: *old });
             }
             Self::Replace { old, new } => {
                 let is_new = !members.iter().any(|member| member.id == new.id);
@@ -345,6 +358,7 @@ mod tests {
             (MemberChange::Add(elsewhere), "with the address host-3:1"),
             (MemberChange::Add(member("3?")), "demote it"),
             (MemberChange::Remove(node), "node 4 is not a member"),
+            (replace(3, "3"), "node 3 cannot replace itself"),
             (replace(4, "5"), "node 4 is not a member"),
             (MemberChange::Promote(node), "node 4 is not a member"),
         ] {

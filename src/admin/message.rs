@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::report::{HostReport, MemberReport};
+use crate::admin::roster::Roster;
 use crate::error::{ChangeError, SnapshotError, TransferError};
 
 /// The timeout of a request unless another one is set.
@@ -26,8 +27,26 @@ pub struct Request {
     /// [`Builder::backup_of_group`](crate::Builder::backup_of_group).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_of_group: Option<u32>,
+    /// For [`Command::OpenReplica`].
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offer: Option<ReplicaOffer>,
     /// The command to execute.
     pub command: Command,
+}
+
+/// The replica that a host is to open. Releases before 0.1.5 ignore it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaOffer {
+    /// The size of the leader's snapshot.
+    pub snapshot_bytes: u64,
+    /// The replica may have the space that the host's other groups need and do not take yet.
+    pub overcommit: bool,
+    /// The members, if the host is one of them and has lost its replica. The new one asks for its
+    /// seat, as with [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir).
+    pub rejoin: Vec<MemberReport>,
 }
 
 impl Request {
@@ -36,6 +55,7 @@ impl Request {
         Self {
             group: None,
             backup_of_group: None,
+            offer: None,
             limit_ms: DEFAULT_TIMEOUT.as_millis() as u64,
             command,
         }
@@ -113,6 +133,7 @@ pub enum Command {
     },
     /// Opens the group without members, unless it is open, by the function of
     /// [`Host::accept_replicas`](crate::Host::accept_replicas). A leader can then add the host.
+    /// The host refuses a new replica for which its volume has no room.
     OpenReplica {
         /// The [generation](crate::Builder::generation) of the group.
         generation: u16,
@@ -125,6 +146,18 @@ pub enum Command {
         /// The entry of committed members that do not have this host.
         members: u64,
     },
+    /// [`Node::hold_log`](crate::Node::hold_log).
+    HoldLog {
+        /// The name of the subscriber.
+        name: String,
+        /// The first entry that the subscriber needs.
+        from: u64,
+        /// The most bytes of log that the node keeps for it.
+        max_bytes: u64,
+    },
+    /// Merges a roster into the one that the host stores.
+    #[doc(hidden)]
+    MergeRoster { roster: Roster },
 }
 
 /// A host's answer to a request.

@@ -38,11 +38,14 @@ pub(crate) mod planner;
 mod rebalance;
 mod report;
 mod restore;
+mod roster;
 pub(crate) mod server;
 
 pub use client::Client;
 pub use hosts::{AdminError, Hosts, Survey};
 pub use member_change::{MemberChange, MemberChangeError};
+#[doc(hidden)]
+pub use message::ReplicaOffer;
 pub use message::{Answer, Command, Request};
 pub use rebalance::Rebalanced;
 pub use report::{
@@ -51,3 +54,5 @@ pub use report::{
 };
 #[doc(hidden)]
 pub use restore::Restorer;
+#[doc(hidden)]
+pub use roster::Roster;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use crate::admin::hosts::{AdminError, Hosts};
+use crate::admin::hosts::{AdminError, Hosts, Survey};
 use crate::admin::message::{Answer, Command};
 use crate::admin::planner::{APPLY_LAG, Attempt, Placement, Plan, candidates};
 use crate::admin::report::GroupReport;
@@ -33,6 +33,12 @@ impl Hosts {
     /// As [`survey`](Hosts::survey). A group that cannot move is no error, and holds back no other.
     pub fn rebalance(&mut self) -> Result<Rebalanced, AdminError> {
         let survey = self.survey(false)?;
+        Ok(self.rebalance_from(&survey))
+    }
+
+    /// [`rebalance`](Hosts::rebalance), from the last survey of these hosts.
+    #[doc(hidden)]
+    pub fn rebalance_from(&mut self, survey: &Survey) -> Rebalanced {
         let (mut plan, mut applied) = (Plan::default(), BTreeMap::new());
         let groups = survey.by_group();
         for (leader, report) in groups.iter().filter_map(|(group, it)| it.leader(*group)) {
@@ -65,7 +71,7 @@ impl Hosts {
         outcome.stuck = left
             .filter_map(|group| reasons.remove_entry(&group))
             .collect();
-        Ok(outcome)
+        outcome
     }
 
     /// Lets `to` lead if it is in order, and has applied `index`.

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::admin::roster::Roster;
 use crate::advice;
+use crate::node::holds::LogHold;
 use crate::status::{
     HopStatus, PeerStatus, RefusalStatus, RingStatus, Role, SnapshotStatus, Status, TransferStatus,
 };
@@ -27,6 +29,14 @@ pub struct HostReport {
     /// Whether the program has called [`Host::accept_replicas`](crate::Host::accept_replicas).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_replicas: bool,
+    /// [`Builder::zone`](crate::Builder::zone). [`Survey::zone`](crate::admin::Survey::zone) also
+    /// has the zones that an operator has set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Only in a report of all groups, by a [`Host`](crate::Host) of 0.1.5 or later.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roster: Option<Box<Roster>>,
 }
 
 /// A group on one host. Each field is that of [`Status`], in which they are described.
@@ -93,6 +103,9 @@ pub struct GroupReport {
     pub is_member: Option<bool>,
     /// [`Status::is_returning`]
     pub is_returning: bool,
+    /// The learners that were voters with a lost directory, and vote again once they have the log.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub returning: Vec<u32>,
     /// [`Status::listed`]
     pub listed: Vec<MemberReport>,
     /// [`Status::list_problem`]
@@ -275,6 +288,12 @@ impl GroupReport {
     #[doc(hidden)]
     pub fn is_excluded(&self) -> bool {
         self.problems.iter().any(|it| it.starts_with("excluded: "))
+    }
+
+    /// The [`holds`](GroupReport::holds), which every release reports as text.
+    #[doc(hidden)]
+    pub fn named_holds(&self) -> impl Iterator<Item = LogHold> {
+        self.holds.iter().filter_map(|text| LogHold::parse(text))
     }
 
     /// Reports a group without rings, latencies and events.

@@ -3,6 +3,7 @@
 use storage::inspect::{Inspection, Outcome, inspect};
 use storage::{Backup, HostDirectory, NewGroup};
 
+use crate::admin::roster::Roster;
 use crate::config::Config;
 use crate::config::group::GroupConfig;
 use crate::error::StartError;
@@ -31,6 +32,14 @@ impl Restorer {
             node: host.id,
             directory: backup::open_directory(&host.data_dir, &identity)?,
         })
+    }
+
+    /// Stores the hosts and the groups of the restored cluster, in place of any earlier ones.
+    ///
+    /// # Errors
+    /// The disk failed or is full.
+    pub fn set_roster(&self, roster: &Roster) -> Result<(), StartError> {
+        Ok(self.directory.set_roster(&roster.to_bytes())?)
     }
 
     /// Creates the group of `backup`, which `members` found. Succeeds without a change if the

@@ -7,11 +7,13 @@ use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use ringraft_session::Position;
 use storage::lock::Mutex;
 use storage::log_limiter::LogLimiter;
 
 use crate::admin::message::{Answer, Command, PART_OF_FILE, Request};
 use crate::admin::report::{GroupReport, HostReport};
+use crate::node::holds::HoldError;
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
 use crate::types::{Member, NodeId};
@@ -43,7 +45,8 @@ pub(crate) struct Nodes {
 
 /// Executes the commands that concern the host, and not an open group.
 pub(crate) trait HostCommands: Send + Sync {
-    fn accepts_replicas(&self) -> bool;
+    /// Adds the facts of the host to a report; the roster only to one of all groups.
+    fn describe(&self, report: &mut HostReport, is_of_all_groups: bool);
     fn execute(self: Arc<Self>, request: &Request) -> Answer;
 }
 
@@ -203,6 +206,7 @@ impl Session {
                 | Command::RestoreGroup { .. }
                 | Command::OpenReplica { .. }
                 | Command::RemoveReplica { .. }
+                | Command::MergeRoster { .. }
                 | Command::SpreadLeaders { .. },
                 _,
             ) => match self.nodes.host.get().and_then(Weak::upgrade) {
@@ -266,8 +270,14 @@ impl Session {
             let node = self.nodes.get(group)?;
             let status = node.status();
             let holds = node.holds().iter().map(ToString::to_string).collect();
+            let members = node.shared().report.members.get();
+            let returning = members
+                .members()
+                .iter()
+                .filter(|it| it.is_returning_voter());
             let report = GroupReport {
                 holds,
+                returning: returning.map(|it| NodeId::from_wide(it.id).0).collect(),
                 ..GroupReport::new(group, &status)
             };
             Some(if detail {
@@ -276,14 +286,16 @@ impl Session {
                 report
             })
         });
-        let host = self.nodes.host.get().and_then(Weak::upgrade);
-        let report = HostReport {
+        let mut report = HostReport {
             node: self.node.0,
             version: env!("CARGO_PKG_VERSION").into(),
             groups: open.collect(),
             opening,
-            accepts_replicas: host.is_some_and(|host| host.accepts_replicas()),
+            ..HostReport::default()
         };
+        if let Some(host) = self.nodes.host.get().and_then(Weak::upgrade) {
+            host.describe(&mut report, group.is_none());
+        }
         match group {
             Some(group) if report.groups.is_empty() => self.not_open(group),
             _ => Answer::Status(report),
@@ -378,6 +390,17 @@ fn execute(node: Node, command: &Command) -> Answer {
             let taken = pending.and_then(|pending| pending.wait());
             taken.map_or_else(Answer::from, |reply| done(Some(reply.index)))
         }
+        Command::HoldLog {
+            name,
+            from,
+            max_bytes,
+        } => match node.hold_log(name, Position::at(*from.max(&1)), *max_bytes) {
+            Ok(()) => done(None),
+            Err(error @ HoldError::Stopped) => Answer::TryAgain {
+                why: error.to_string(),
+            },
+            Err(error) => Answer::refused(error),
+        },
         _ => unreachable!("it was answered before"),
     }
 }

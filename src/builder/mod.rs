@@ -61,6 +61,7 @@ pub struct Builder<T = Node> {
     config: Config,
     options: StartOptions,
     listener: Option<TcpListener>,
+    zone: Option<String>,
     /// Set exactly in a `Builder<Group>`.
     group: Option<Group>,
     starts: PhantomData<fn() -> T>,
@@ -143,6 +144,7 @@ impl<T> Builder<T> {
             config,
             options: StartOptions::new(),
             listener: None,
+            zone: None,
             group: None,
             starts: PhantomData,
         }
@@ -202,7 +204,7 @@ impl Builder<Host> {
     /// # Errors
     /// [`StartError`]: nothing runs, and directory and address are free.
     pub fn start(self) -> Result<Host, StartError> {
-        Host::launch(self.listener, self.config.host)
+        Host::launch(self.listener, self.config.host, self.zone)
     }
 }
 
@@ -254,6 +256,7 @@ impl<T: HasHost> Builder<T> {
         Builder {
             options: self.options,
             listener: self.listener,
+            zone: self.zone,
             ..Builder::new(self.config)
         }
     }
@@ -284,6 +287,6 @@ impl Builder<(Host, Driver)> {
     /// # Errors
     /// [`StartError`]: nothing runs, and directory and address are free.
     pub fn start(self) -> Result<(Host, Driver), StartError> {
-        Host::launch_driven(self.listener, self.config.host)
+        Host::launch_driven(self.listener, self.config.host, self.zone)
     }
 }

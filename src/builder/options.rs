@@ -10,6 +10,7 @@ use crate::advice::Deployment;
 use crate::builder::{Builder, HasGroup, HasHost};
 use crate::config::group::Lease;
 use crate::config::host::{Flush, IdleStrategy, Threads};
+use crate::host::Host;
 use crate::node::Node;
 
 /// # Options of a host
@@ -119,6 +120,18 @@ impl<T: HasHost> Builder<T> {
     /// only this descriptor: the socket listens while a copy is open, also one in a forked child.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.listener = Some(listener);
+        self
+    }
+}
+
+/// # Options of a host for many groups
+impl Builder<Host> {
+    /// The failure domain of this host, such as a rack or an availability zone, in 1 to 64 bytes.
+    /// `ringraft admin rebalance-replicas` spreads the voters of each group over the zones.
+    /// Default: the zone that the operator has last given this host with `--zone`, if any.
+    #[doc(alias("rack", "failure_domain"))]
+    pub fn zone(mut self, value: impl Into<String>) -> Self {
+        self.zone = Some(value.into());
         self
     }
 }

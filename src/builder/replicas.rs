@@ -13,11 +13,12 @@ impl Host {
     /// Nothing moves by itself. Call it on every host, once the
     /// [stored groups](Host::stored_groups) are open.
     ///
-    /// `open` gets the number of a group, and its builder: without members, and with the group's
-    /// generation. It adds the options, and starts the group with an empty state machine. It runs
-    /// on a thread of the administration server, may block, and is called for several groups at
-    /// the same time. Its error is shown to the operator. The host owns the function, so a `Host`
-    /// handle inside it would never be dropped.
+    /// `open` gets the number of a group, and a builder that joins the group, or rejoins it after
+    /// the loss of the disk. It adds the options, and starts the group with an empty state machine.
+    /// That start fails if the volume has no room for the replica. The function runs on a thread of
+    /// the administration server, may block, and is called for several groups at the same time. Its
+    /// error is shown to the operator. The host owns the function, so a `Host` handle inside it
+    /// would never be dropped.
     ///
     /// The host keeps the returned handle while it has the replica. When a replica has moved to
     /// another host, this one shuts it down, deletes its directory, and calls
@@ -37,8 +38,12 @@ impl Host {
         + Sync
         + 'static,
     ) {
-        self.set_replica_opener(Arc::new(move |host: &Host, id, generation| {
-            open(id, host.group(id, Vec::new()).generation(generation))
-        }));
+        self.set_replica_opener(Arc::new(
+            move |host: &Host, id, generation, members: Vec<_>| {
+                let rejoins = !members.is_empty();
+                let group = host.group(id, members).generation(generation);
+                open(id, group.rejoin_with_empty_dir(rejoins))
+            },
+        ));
     }
 }

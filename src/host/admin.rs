@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use crate::admin::server::HostCommands;
-use crate::admin::{Answer, Command, Request};
+use crate::admin::{Answer, Command, HostReport, Request};
 use crate::config::group::GroupConfig;
 use crate::config::start::StartOptions;
 use crate::error::DeleteError;
+use crate::host::stored::Deletion;
 use crate::host::{Host, Inner};
 use crate::types::Member;
 
 impl HostCommands for Inner {
-    fn accepts_replicas(&self) -> bool {
-        self.replicas.are_accepted()
+    fn describe(&self, report: &mut HostReport, is_of_all_groups: bool) {
+        report.accepts_replicas = self.replicas.are_accepted();
+        report.zone.clone_from(&self.zone);
+        report.roster = is_of_all_groups.then(|| self.roster.get().into());
     }
 
     fn execute(self: Arc<Self>, request: &Request) -> Answer {
@@ -28,6 +31,13 @@ impl HostCommands for Inner {
                         open: self.open_groups().into_keys().collect(),
                     })
             }
+            (Command::MergeRoster { roster }, _) => match self.threads.directory() {
+                Ok(directory) => (self.roster.change(&directory, |own| own.merge(roster)))
+                    .map_or_else(Answer::refused, |()| done(None)),
+                Err(error) => Answer::TryAgain {
+                    why: error.to_string(),
+                },
+            },
             (Command::SpreadLeaders { enabled }, _) => self
                 .spread_leaders(*enabled)
                 .map_or_else(Answer::refused, |()| done(None)),
@@ -35,7 +45,7 @@ impl HostCommands for Inner {
                 if *close && let Some(node) = self.nodes.get(group) {
                     let _ = node.shutdown(); // One that has not ended is refused below.
                 }
-                match self.delete_group(group) {
+                match self.delete_group(group, Deletion::Group) {
                     Ok(()) => done(None),
                     Err(DeleteError::Failed(error)) => Answer::Unknown {
                         why: error.to_string(),
@@ -64,7 +74,8 @@ impl HostCommands for Inner {
                 restored.map_or_else(Answer::refused, |index| done(Some(index)))
             }
             (Command::OpenReplica { generation }, Some(group)) => {
-                Host { inner: self }.open_replica(group, *generation)
+                let offer = request.offer.clone().unwrap_or_default();
+                Host { inner: self }.open_replica(group, *generation, &offer)
             }
             (Command::RemoveReplica { founding, members }, Some(group)) => {
                 Host { inner: self }.remove_replica(group, founding, *members)

@@ -4,6 +4,8 @@ mod admin;
 mod open_files;
 mod ports;
 mod replicas;
+mod room;
+mod roster;
 mod spread;
 mod stored;
 #[cfg(test)]
@@ -27,6 +29,8 @@ use crate::flow::shared::Stop;
 use crate::host::open_files::OpenFiles;
 use crate::host::ports::Ports;
 use crate::host::replicas::Replicas;
+use crate::host::room::Room;
+use crate::host::roster::{StoredRoster, check_zone};
 use crate::host::spread::Spreader;
 use crate::node::Node;
 use crate::request::completion_queue::CompletionQueue;
@@ -105,6 +109,10 @@ struct Inner {
     open_files: OpenFiles,
     ports: Ports,
     replicas: Replicas,
+    room: Room,
+    roster: StoredRoster,
+    /// See [`Builder::zone`](crate::Builder::zone).
+    zone: Option<String>,
 }
 
 /// The open groups, and those that are being opened.
@@ -249,26 +257,37 @@ impl Host {
     pub(crate) fn launch(
         listener: Option<TcpListener>,
         config: HostConfig,
+        zone: Option<String>,
     ) -> Result<Self, StartError> {
+        check_zone(zone.as_deref())?;
         let (config, nodes) = (checked(config)?, Arc::<Nodes>::default());
         let listener = || listen(listener, &config);
         let threads = build::start_host(listener, &config, surroundings(&config, &nodes))?;
-        Ok(Self::new(config, threads, nodes))
+        Self::new(config, zone, threads, nodes)
     }
 
     pub(crate) fn launch_driven(
         listener: Option<TcpListener>,
         config: HostConfig,
+        zone: Option<String>,
     ) -> Result<(Self, Driver), StartError> {
+        check_zone(zone.as_deref())?;
         let (config, nodes) = (checked(config)?, Arc::<Nodes>::default());
         let listener = || listen(listener, &config);
         let surroundings = surroundings(&config, &nodes);
         let (threads, thread) = build::start_driven_host(listener, &config, surroundings)?;
-        let host = Self::new(config, threads, nodes);
+        let host = Self::new(config, zone, threads, nodes)?;
         Ok((host.clone(), Driver::new(thread, host)))
     }
 
-    fn new(config: HostConfig, threads: HostThreads, nodes: Arc<Nodes>) -> Self {
+    fn new(
+        config: HostConfig,
+        zone: Option<String>,
+        threads: HostThreads,
+        nodes: Arc<Nodes>,
+    ) -> Result<Self, StartError> {
+        let roster = StoredRoster::read(&*threads.directory()?);
+        let roster = roster.inspect_err(|_| threads.end())?;
         let inner = Inner {
             config,
             threads,
@@ -279,10 +298,13 @@ impl Host {
             open_files: OpenFiles::default(),
             ports: Ports::default(),
             replicas: Replicas::default(),
+            room: Room::default(),
+            roster,
+            zone,
         };
         let inner = Arc::new(inner);
         inner.nodes.set_host(Arc::<Inner>::downgrade(&inner));
-        Self { inner }
+        Ok(Self { inner })
     }
 
     pub(crate) fn config(&self) -> &HostConfig {
@@ -304,12 +326,11 @@ impl Host {
             (self.inner.groups().by_id.len(), unopened)
         };
         let _permit = self.inner.open_files.admit(config.host.id, id, count)?;
-        let handles = build::open_group(
-            &self.inner.threads,
-            Some(number),
-            (config, options),
-            machine,
-        )?;
+        let (threads, room) = (&self.inner.threads, &self.inner.room);
+        let (root, log_bytes) = (&self.inner.config.data_dir, config.group.log_space_bytes());
+        room.admit(&*threads.directory()?, root, id, log_bytes)?;
+        let handles = build::open_group(threads, Some(number), (config, options), machine);
+        let handles = handles.inspect_err(|_| room.forget(id))?;
         opening.handles = Some(handles.clone());
         drop(opening);
         // A queue that is opened from now on finds the group by itself.

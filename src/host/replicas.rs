@@ -11,16 +11,18 @@ use std::sync::{Arc, MutexGuard};
 
 use storage::lock::Mutex;
 
-use crate::admin::Answer;
+use crate::admin::{Answer, ReplicaOffer};
 use crate::error::DeleteError;
 use crate::host::Host;
+use crate::host::stored::Deletion;
 use crate::node::Node;
 use crate::status::Status;
-use crate::types::Index;
+use crate::types::{Index, Member};
 
-/// Opens a group, given by its number and its generation, without members.
-type OpenReplica =
-    dyn Fn(&Host, u32, u16) -> Result<Node, Box<dyn Error + Send + Sync>> + Send + Sync;
+/// Opens a group, given by its number and its generation. With members, the host rejoins them.
+type OpenReplica = dyn Fn(&Host, u32, u16, Vec<Member>) -> Result<Node, Box<dyn Error + Send + Sync>>
+    + Send
+    + Sync;
 type CleanUp = dyn Fn(u32) -> io::Result<()> + Send + Sync;
 
 /// The embedder's functions, and the replicas that they have opened.
@@ -109,7 +111,7 @@ impl Host {
     }
 
     /// Executes [`Command::OpenReplica`](crate::admin::Command::OpenReplica).
-    pub(super) fn open_replica(&self, group: u32, generation: u16) -> Answer {
+    pub(super) fn open_replica(&self, group: u32, generation: u16, offer: &ReplicaOffer) -> Answer {
         let (inner, replicas) = (&self.inner, &self.inner.replicas);
         replicas.run(group, || {
             if inner.nodes.opening().contains(&group) {
@@ -123,10 +125,16 @@ impl Host {
                 let why = "its program is starting, or does not call Host::accept_replicas".into();
                 return Err(Answer::TryAgain { why });
             };
-            if !self.has_directory(group)? {
+            let (is_new, mut members) = (!self.has_directory(group)?, Vec::new());
+            if is_new {
                 replicas.clean_up(group)?;
+                inner.room.expect(group, offer);
+                members.extend(offer.rejoin.iter().map(Member::from));
             }
-            let node = open(self, group, generation).map_err(|error| {
+            let node = open(self, group, generation, members).map_err(|error| {
+                if is_new {
+                    self.undo_start(group);
+                }
                 Answer::refused(format!("its program cannot open group {group}: {error}"))
             })?;
             if !inner.is_open(group) {
@@ -138,6 +146,16 @@ impl Host {
             tracing::info!(node = inner.config.id.0, group, "replica opened");
             Ok(())
         })
+    }
+
+    /// Removes the files of a new replica that has failed to start. The operator gets the error of
+    /// the start, and a later request for the group removes what is left.
+    fn undo_start(&self, group: u32) {
+        self.inner.room.forget(group);
+        let deleted = self.inner.delete_group(group, Deletion::FailedStart);
+        if matches!(deleted, Ok(()) | Err(DeleteError::Unknown { .. })) {
+            let _ = self.inner.replicas.clean_up(group);
+        }
     }
 
     /// Executes [`Command::RemoveReplica`](crate::admin::Command::RemoveReplica).
@@ -155,7 +173,7 @@ impl Host {
                 let _ = node.shutdown(); // One that has not ended is refused below.
                 // A leader may have added it again during the shutdown.
                 check_has_left(&node.status(), founding, members)?;
-                inner.delete_group(group).map_err(|error| {
+                inner.delete_group(group, Deletion::Replica).map_err(|error| {
                     let why = error.to_string();
                     match error {
                         DeleteError::Failed(_) => Answer::Unknown { why },

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::{Backup, Dir, MachineFormat, StorageError};
+use storage::{Backup, Dir, HostDirectory, MachineFormat, StorageError};
 
 use crate::config::Config;
 use crate::config::group::GroupConfig;
@@ -20,6 +20,17 @@ use crate::types::Index;
 
 /// How long a shutdown of the host waits for a deletion or a restore.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(60);
+
+/// The reason for which a group's directory is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deletion {
+    /// The program or an operator asks for it, and the group may be at its end.
+    Group,
+    /// The group goes on without this replica.
+    Replica,
+    /// A new replica could not be opened, so there is nothing to remember.
+    FailedStart,
+}
 
 /// # Stored groups
 impl Host {
@@ -45,7 +56,7 @@ impl Host {
     /// # Errors
     /// [`DeleteError`]
     pub fn delete_group(&self, group: u32) -> Result<(), DeleteError> {
-        self.inner.delete_group(group)
+        self.inner.delete_group(group, Deletion::Group)
     }
 
     /// Creates the directory of a group from a backup that suits `machine`.
@@ -72,7 +83,7 @@ impl Inner {
         })
     }
 
-    pub(super) fn delete_group(&self, group: u32) -> Result<(), DeleteError> {
+    pub(super) fn delete_group(&self, group: u32, why: Deletion) -> Result<(), DeleteError> {
         let directory = self.threads.directory().map_err(|_| DeleteError::Stopped)?;
         let Ok(_reserved) = self.reserve(group, SHUTDOWN_WAITS) else {
             return Err(if self.groups().is_closing {
@@ -87,11 +98,18 @@ impl Inner {
         // A later start would otherwise write the journal's entries into a new group with this
         // number.
         let left = self.threads.disk(group).leave_journal();
-        let deleted = left.and_then(|()| directory.delete_group(group).map_err(io::Error::other));
+        let deleted = left.and_then(|()| remove(&directory, group, why).map_err(io::Error::other));
         deleted.map_err(|error| DeleteError::Failed(Arc::new(error)))?;
         self.nodes.remove(group);
         self.replicas.release(group);
-        tracing::info!(node = self.config.id.0, group, "group deleted");
+        self.room.forget(group);
+        let node = self.config.id.0;
+        if why == Deletion::Group
+            && let Err(error) = self.roster.change(&directory, |it| it.forget_group(group))
+        {
+            tracing::warn!(node, group, %error, "deleted group still in the roster");
+        }
+        tracing::info!(node, group, "group deleted");
         Ok(())
     }
 
@@ -127,5 +145,23 @@ impl Inner {
             "group restored from a backup"
         );
         Ok(index)
+    }
+}
+
+/// A replica that has filled the disk leaves no room for the record of its deletion. The record
+/// then comes afterwards, if it fits.
+fn remove(directory: &HostDirectory, group: u32, why: Deletion) -> Result<(), StorageError> {
+    if why == Deletion::FailedStart {
+        return directory.discard_group(group);
+    }
+    match directory.delete_group(group) {
+        Err(error) if why == Deletion::Replica && error.is_disk_full() => {
+            let mut generation = directory.generation(group)?;
+            generation.was_deleted = true;
+            directory.discard_group(group)?;
+            let recorded = directory.set_generation(group, generation);
+            recorded.or_else(|error| error.is_disk_full().then_some(()).ok_or(error))
+        }
+        deleted => deleted,
     }
 }

@@ -33,8 +33,8 @@ const ONLY: usize = 1;
 
 /// Frames in the bulk lane to one peer. Further ones wait in its outbox.
 const BULK_QUEUE_FRAMES: usize = 4096;
-/// The longest request of an administration client.
-const MAX_REQUEST_BYTES: usize = 64 << 10;
+/// The longest request of an administration client: a roster with the most ranges of groups.
+const MAX_REQUEST_BYTES: usize = 2 << 20;
 
 /// The inputs that a host needs besides its configuration.
 pub(crate) struct Surroundings {

@@ -614,7 +614,7 @@ impl Status {
             Some(exclusion) => Some(format!("excluded: {exclusion}")),
             None if self.is_member => None,
             None if self.removed => Some(format!(
-                "not a member: node {id} was removed from the group. Stop it, or add it again"
+                "not a member: node {id} was removed from the group. Stop it if it runs no other group, or add it again"
             )),
             None => Some(format!(
                 "not a member: node {id} waits to be added to the group. If its volume is not mounted, mount it. Where the members \

@@ -182,10 +182,10 @@ impl Engine {
     pub(super) fn record_removal(&mut self) {
         if std::mem::take(&mut self.events.is_member) {
             let (node, group) = self.shared.ids();
-            tracing::warn!(
+            tracing::info!(
                 node,
                 group,
-                "removed from the group: this node takes no part any more and can be shut down"
+                "removed from the group: this replica takes no part any more"
             );
             self.events.record(Record::Removed);
             self.notify(Event::RoleChanged);

@@ -20,6 +20,7 @@ use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::generation::Generation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile, has_changed_cluster};
 use crate::files::old_identity::OldIdentity;
+use crate::files::roster;
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::journal;
 use crate::medium::disk::Disk;
@@ -291,12 +292,40 @@ impl HostDirectory {
         let mut generation = self.generation(group)?;
         generation.was_deleted = true;
         self.set_generation(group, generation)?;
+        self.remove_group(&path)
+    }
+
+    /// Like [`delete_group`](Self::delete_group), but records nothing, and so needs no free space.
+    #[doc(hidden)]
+    pub fn discard_group(&self, group: u32) -> Result<(), StorageError> {
+        let path = self.group_path(group);
+        // The lock writes a file, which a start without room may not have created.
+        let _lock = match lock(&Disk::new(&path)) {
+            Err(error) if !error.is_disk_full() => return Err(error),
+            held => held,
+        };
+        self.remove_group(&path)
+    }
+
+    fn remove_group(&self, path: &Path) -> Result<(), StorageError> {
         let deleted = path.with_extension(DELETED);
         remove_folder(&deleted)?;
-        std::fs::rename(&path, &deleted).doing("rename", &path)?;
+        std::fs::rename(path, &deleted).doing("rename", path)?;
         let flushed = Disk::new(&self.root).sync_dir("");
         flushed.doing("flush the directory", &self.root)?;
         remove_folder(&deleted)
+    }
+
+    /// The content of the file `roster`, if this cluster has written one.
+    #[doc(hidden)]
+    pub fn roster(&self) -> Result<Option<Vec<u8>>, StorageError> {
+        roster::read(&Disk::new(&self.root), self.identity.cluster_id)
+    }
+
+    /// Replaces the file `roster`. Durable when it returns.
+    #[doc(hidden)]
+    pub fn set_roster(&self, content: &[u8]) -> Result<(), StorageError> {
+        roster::write(&Disk::new(&self.root), self.identity.cluster_id, content)
     }
 
     /// The directory of a group, whether or not it exists.

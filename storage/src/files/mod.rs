@@ -15,6 +15,7 @@
 //! | `skipped` | `skipped` | the entries that the state machine did not get, from an earlier release |
 //! | `holds` | `holds` | the named subscribers for which the log is kept |
 //! | `timers` | `timers` | nothing: it says that the state machine uses timers |
+//! | `roster` | `roster` | beside `host`: the hosts, zones and groups of the cluster |
 //! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |
 //!
 //! `small_file` has what they share: header, checksum, version, atomic replacement.
@@ -36,6 +37,7 @@ pub(crate) mod needs_journal;
 pub(crate) mod old_identity;
 pub(crate) mod origin;
 pub(crate) mod patch;
+pub(crate) mod roster;
 pub(crate) mod settings;
 pub(crate) mod skipped;
 pub(crate) mod small_file;
