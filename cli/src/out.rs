@@ -12,6 +12,8 @@ use crate::CliError;
 
 /// The most ranges of groups that a line names.
 const MAX_RANGES: usize = 6;
+/// The most groups whose own lines fit on a terminal.
+const MAX_DETAILED_GROUPS: usize = 8;
 
 /// Buffered standard output. The command ends when the reader closes it.
 #[derive(Debug)]
@@ -19,6 +21,8 @@ pub(crate) struct Output {
     sink: Sink,
     /// The width of the terminal. `None` for a file or a pipe, whose reader may be a script.
     width: Option<usize>,
+    /// See [`summarises`](Output::summarises).
+    is_brief: bool,
 }
 
 #[derive(Debug)]
@@ -34,6 +38,7 @@ impl Output {
         Output {
             sink: Sink::Stdout(BufWriter::new(io::stdout())),
             width: width.filter(|width| *width > 0),
+            is_brief: false,
         }
     }
 
@@ -42,7 +47,19 @@ impl Output {
         Output {
             sink: Sink::Memory(Vec::new()),
             width: self.width,
+            is_brief: self.is_brief,
         }
+    }
+
+    /// Declares whether the lines about single groups only report progress, so that a terminal can
+    /// do without them.
+    pub(crate) fn allow_summary(&mut self, is_allowed: bool) {
+        self.is_brief = is_allowed && io::stdout().is_terminal();
+    }
+
+    /// Whether a summary takes the place of the lines about so many groups.
+    pub(crate) fn summarises(&self, groups: usize) -> bool {
+        self.is_brief && groups > MAX_DETAILED_GROUPS
     }
 
     pub(crate) fn width(&self) -> Option<usize> {
@@ -229,7 +246,11 @@ mod tests {
     fn only_a_narrow_terminal_breaks_a_row() {
         let print = |width| {
             let sink = Sink::Memory(Vec::new());
-            let mut out = Output { sink, width };
+            let mut out = Output {
+                sink,
+                width,
+                is_brief: false,
+            };
             out.row("  a  b  ", "; sealed at index 7").expect("memory");
             out.text().to_owned()
         };

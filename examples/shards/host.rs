@@ -35,6 +35,9 @@ pub(crate) struct HostArgs {
     /// The address for Prometheus.
     #[arg(long)]
     metrics: Option<String>,
+    /// The failure domain of this host.
+    #[arg(long)]
+    zone: Option<String>,
     /// Only for the first start of the cluster: its hosts, as ID=ADDRESS, which found all groups.
     #[arg(long, value_delimiter = ',', value_parser = member)]
     founders: Vec<Member>,
@@ -58,7 +61,11 @@ fn shard(group: Builder<Group>) -> (Builder<Group>, Sessions<Store>) {
 /// Runs until SIGTERM or SIGINT, and then hands its leaderships over.
 pub(crate) fn run(args: HostArgs, groups: u32) -> Fallible<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let host = Host::builder(NodeId(args.id), args.data, args.addr, "shards").start()?;
+    let mut host = Host::builder(NodeId(args.id), args.data, args.addr, "shards");
+    if let Some(zone) = args.zone {
+        host = host.zone(zone);
+    }
+    let host = host.start()?;
     // A group closes with its last handle, and a handle keeps the space of a deleted log in use.
     let open = Mutex::new(open_groups(&host, &args.founders, groups)?);
     host.on_replica_removed(move |id| {

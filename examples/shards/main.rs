@@ -13,6 +13,7 @@
 mod host;
 mod store;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -30,8 +31,8 @@ type Fallible<T> = Result<T, Box<dyn Error>>;
 
 /// The pause between two rounds of `load`.
 const LOAD_PAUSE: Duration = Duration::from_millis(200);
-/// The keys of `load`.
-const LOAD_KEYS: usize = 20;
+/// The additions in one round of `load`. The groups take turns.
+const LOAD_ADDITIONS: usize = 20;
 
 #[derive(Parser)]
 #[command(about = "A sharded key-value service, and its client")]
@@ -70,7 +71,8 @@ enum Action {
     },
     /// Prints the value of a key.
     Get { key: String },
-    /// Adds to some keys until it is interrupted. Fails at an error, or if a sum is not exact.
+    /// Adds to a key in every group until it is interrupted. Fails at an error, or if a sum is not
+    /// exact.
     Load,
 }
 
@@ -106,26 +108,45 @@ impl Shards {
         for signal in [SIGINT, SIGTERM] {
             signal_hook::flag::register(signal, stop.clone())?;
         }
-        let keys = (0..LOAD_KEYS).map(|at| format!("load-{}-{at}", std::process::id()));
-        let keys = Vec::from_iter(keys);
-        keys.iter()
-            .try_for_each(|key| value(self.write("set", key, 0)?).map(drop))?;
-        let mut rounds = 0;
-        while !stop.load(Ordering::Relaxed) {
-            rounds += 1;
-            let in_flight = Vec::from_iter(keys.iter().map(|key| self.write("add", key, 1)));
-            for (key, pending) in keys.iter().zip(in_flight) {
+        let keys = self.key_of_each_group();
+        for keys in keys.chunks(LOAD_ADDITIONS) {
+            let in_flight = Vec::from_iter(keys.iter().map(|key| self.write("set", key, 0)));
+            in_flight
+                .into_iter()
+                .try_for_each(|pending| value(pending?).map(drop))?;
+        }
+        let mut additions = 0;
+        for keys_of_round in keys.chunks(LOAD_ADDITIONS).cycle() {
+            if stop.load(Ordering::Relaxed) {
+                break;
+            }
+            let expected = additions / keys.len() + 1;
+            let in_flight =
+                Vec::from_iter(keys_of_round.iter().map(|key| self.write("add", key, 1)));
+            for (key, pending) in keys_of_round.iter().zip(in_flight) {
                 let sum = value(pending?)?;
-                if sum != rounds.to_string() {
-                    return Err(format!("{key} is {sum} after {rounds} additions").into());
+                if sum != expected.to_string() {
+                    return Err(format!("{key} is {sum} after {expected} additions").into());
                 }
             }
+            additions += keys_of_round.len();
             std::thread::sleep(LOAD_PAUSE);
         }
+        let groups = keys.len().min(additions);
         Ok(format!(
-            "{} additions, each counted once",
-            rounds * LOAD_KEYS
+            "{additions} additions in {groups} groups, each counted once"
         ))
+    }
+
+    /// Keys that only this process uses.
+    fn key_of_each_group(&self) -> Vec<String> {
+        let (mut keys, mut number) = (BTreeMap::new(), 0_u64);
+        while keys.len() < self.groups as usize {
+            let key = format!("load-{}-{number}", std::process::id());
+            keys.entry(group_of(&key, self.groups)).or_insert(key);
+            number += 1;
+        }
+        keys.into_values().collect()
     }
 }
 

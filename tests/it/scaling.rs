@@ -4,7 +4,7 @@
 //! `SHARDS_GROUPS=256` runs the page with its own number of groups, and also measures the bytes
 //! that each host writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -86,6 +86,8 @@ fn the_sharded_service_grows_restarts_loses_a_host_and_shrinks_without_an_error(
     walk.follow("Restart each host");
     assert!(walk.pids(&six).iter().all(|pid| !before.contains(pid)));
     walk.assert_even(&six);
+    walk.follow("Replace a disk");
+    walk.assert_even(&six);
     walk.follow("Lose a host");
     walk.assert_even(&[1, 2, 3, 4, 6]);
     walk.follow_with("Shrink to three", |walk, line| {
@@ -98,7 +100,8 @@ fn the_sharded_service_grows_restarts_loses_a_host_and_shrinks_without_an_error(
     records.extend(load.stop());
     walk.check(&records);
     walk.follow("Clean up");
-    assert!(walk.output().contains("each counted once"));
+    let report = format!("in {groups} groups, each counted once");
+    assert!(walk.output().contains(&report));
     assert!(walk.sections.is_empty(), "not run: {:?}", walk.sections);
 }
 
@@ -223,25 +226,34 @@ impl Walk {
         hosts.iter().map(pid).collect()
     }
 
-    /// Checks that exactly these hosts have replicas, and that replicas and leaders are within 10 %
-    /// of even, or as even as whole numbers allow.
+    /// Checks that exactly these hosts have replicas, and each zone one of every group. The
+    /// leaders, and the replicas within a zone, are within 10 % of even, or as even as whole
+    /// numbers allow.
     fn assert_even(&mut self, hosts: &[u32]) {
         let status: serde_json::Value = self.ask("$admin --json status").parse().expect("JSON");
         let (mut replicas, mut leaders) = (BTreeMap::new(), BTreeMap::new());
+        let mut in_zones = BTreeSet::new();
         for host in status["hosts"].as_array().expect("hosts") {
             let id = host["node"].as_u64().expect("an id") as u32;
             let groups = host["groups"].as_array().expect("groups");
             replicas.insert(id, groups.len());
+            in_zones.extend(groups.iter().map(|it| (id % 3, it["group"].as_u64())));
             leaders.insert(
                 id,
                 groups.iter().filter(|it| it["role"] == "leader").count(),
             );
         }
         println!("replicas {replicas:?}, leaders {leaders:?}");
-        for (counts, total) in [(replicas, 3 * self.groups), (leaders, self.groups)] {
-            assert!(counts.keys().eq(hosts), "{counts:?}");
-            assert_eq!(counts.values().sum::<usize>(), total as usize);
-            let even = f64::from(total) / hosts.len() as f64;
+        assert!(replicas.keys().eq(hosts), "{replicas:?}");
+        assert_eq!(in_zones.len(), 3 * self.groups as usize);
+        let zones = (0..3).map(|zone| {
+            let mut counts = replicas.clone();
+            counts.retain(|id, _| id % 3 == zone);
+            counts
+        });
+        for counts in zones.chain([leaders]) {
+            assert_eq!(counts.values().sum::<usize>(), self.groups as usize);
+            let even = f64::from(self.groups) / counts.len() as f64;
             let allowed = (0.9 * even).min(even.floor())..=(1.1 * even).max(even.ceil());
             assert!(
                 counts.values().all(|it| allowed.contains(&(*it as f64))),

@@ -1,7 +1,8 @@
 //! Works on many groups, several at a time: the loop behind `--all`.
 //!
 //! Standard output has each group's output in one piece, in the order of the groups. Progress and
-//! the summary go to standard error. After a failure no further group begins.
+//! the summary go to standard error. A terminal gets only these if the groups are many. After a
+//! failure no further group begins.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -41,6 +42,23 @@ pub(crate) fn run<W: Send, J: Sync>(
     out: &mut Output,
     work: impl Fn(&mut W, u32, &J, &mut Output) -> Result<(), Failure> + Sync,
 ) -> Result<(), Failure> {
+    run_or_postpone(
+        jobs,
+        passed_over,
+        workers,
+        out,
+        |worker, group, job, out| work(worker, group, job, out).map(|()| true),
+    )
+}
+
+/// [`run`] for work that returns false for a group that it leaves to a later call.
+pub(super) fn run_or_postpone<W: Send, J: Sync>(
+    jobs: &BTreeMap<u32, J>,
+    passed_over: usize,
+    workers: impl IntoIterator<Item = W>,
+    out: &mut Output,
+    work: impl Fn(&mut W, u32, &J, &mut Output) -> Result<bool, Failure> + Sync,
+) -> Result<(), Failure> {
     // `None` after a failure.
     let queue = Mutex::new(Some(jobs.iter().enumerate()));
     let lock = || queue.lock();
@@ -70,7 +88,8 @@ pub(crate) fn run<W: Send, J: Sync>(
             match results.recv_timeout(TERMINAL_INTERVAL) {
                 Ok((position, group, output, outcome)) => {
                     outputs.insert(position, output);
-                    progress.done += usize::from(outcome.is_ok());
+                    progress.done += usize::from(matches!(outcome, Ok(true)));
+                    progress.postponed += usize::from(matches!(outcome, Ok(false)));
                     failures.extend(outcome.err().map(|it| (group, of_group(group, it))));
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -78,8 +97,8 @@ pub(crate) fn run<W: Send, J: Sync>(
             }
             while let Some(output) = outputs.remove(&next_position) {
                 next_position += 1;
-                progress.clear();
-                if printed.is_ok() {
+                if printed.is_ok() && !out.summarises(jobs.len()) {
+                    progress.clear();
                     printed = out.append(&output).and_then(|()| out.flush());
                 }
             }
@@ -116,32 +135,41 @@ pub(crate) fn tell(line: impl std::fmt::Display) {
 }
 
 fn summary(progress: &Progress, failed: usize, passed_over: usize) -> String {
-    let Progress { done, total, .. } = progress;
+    let Progress {
+        done,
+        postponed,
+        total,
+        ..
+    } = *progress;
     let mut line = format!("{done} of {total} groups done");
     for (count, what) in [
         (failed, "failed"),
-        (total - done - failed, "not begun"),
+        (postponed, "left to the next plan"),
+        (total - done - postponed - failed, "not begun"),
         (passed_over, "not concerned"),
     ] {
         if count > 0 {
             line += &format!(", {count} {what}");
         }
     }
-    if done < total {
+    if done + postponed < total {
         line += "; the same command continues";
     }
     line
 }
 
+/// Lets a text begin with its group.
+pub(super) fn name_group(group: u32, text: String) -> String {
+    if text.starts_with(&format!("group {group} ")) {
+        text
+    } else {
+        format!("group {group}: {text}")
+    }
+}
+
 /// Lets a failure name its group.
 fn of_group(group: u32, failure: Failure) -> Failure {
-    let name = |text: String| {
-        if text.starts_with(&format!("group {group} ")) {
-            text
-        } else {
-            format!("group {group}: {text}")
-        }
-    };
+    let name = |text| name_group(group, text);
     match failure {
         Failure::Admin(error) => Failure::Admin(match error {
             AdminError::Unfit(error) => AdminError::Refused(name(error.to_string())),
@@ -159,6 +187,7 @@ fn of_group(group: u32, failure: Failure) -> Failure {
 /// The count of finished groups, on standard error.
 struct Progress {
     done: usize,
+    postponed: usize,
     total: usize,
     is_terminal: bool,
     shown: Instant,
@@ -170,6 +199,7 @@ impl Progress {
     fn new(total: usize) -> Self {
         Self {
             done: 0,
+            postponed: 0,
             total,
             is_terminal: io::stderr().is_terminal(),
             shown: Instant::now(),

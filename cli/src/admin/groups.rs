@@ -1,10 +1,13 @@
 //! The commands that concern hosts: their stored groups, and the spreading of leaders.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use ringraft::Member;
 use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request, Survey};
 use serde_json::json;
 
+use super::census::Census;
 use super::retry::{ask, survey_until};
 use super::{AdminArgs, Failure, parse_member};
 use crate::out::Output;
@@ -84,6 +87,7 @@ pub(super) fn run(
                 group,
                 &answering(node.map(|node| vec![node]), nodes)?,
                 *close,
+                node.is_none() && survey.roster().groups().any(|it| it == group),
             )?;
             (group, Command::DeleteGroup { close: *close }, "deleted")
         }
@@ -107,7 +111,7 @@ pub(super) fn run(
         request.backup_of_group = restore.backup_of_group;
     }
     let mut answers = Vec::new();
-    for node in nodes {
+    for &node in &nodes {
         let answer = ask(hosts, node, &request)?;
         match &answer {
             _ if args.json => answers.push(json!({ "node": node, "answer": answer })),
@@ -117,6 +121,17 @@ pub(super) fn run(
             _ => out.line(format_args!("node {node}: {done}"))?,
         }
     }
+    match command {
+        HostCommand::DeleteGroup { .. } => {
+            update_roster(hosts, group)?;
+            confirm(hosts, group, &nodes, false)?;
+            if nodes.is_empty() && !args.json {
+                out.line(format_args!("group {group} is given up"))?;
+            }
+        }
+        HostCommand::RestoreGroup(_) => confirm(hosts, group, &nodes, true)?,
+        HostCommand::Groups | HostCommand::Spread { .. } => {}
+    }
     if args.json {
         out.json(&answers.into())?;
     }
@@ -125,6 +140,37 @@ pub(super) fn run(
             "a node that does not answer may still have group {group}; repeat the command when it does"
         );
         return Err(AdminError::TimedOut(why).into());
+    }
+    Ok(())
+}
+
+/// Takes a deleted group off the roster, unless it goes on elsewhere.
+fn update_roster(hosts: &mut Hosts, deleted: u32) -> Result<(), AdminError> {
+    let census = Census::new(hosts.survey(false)?);
+    let mut roster = census.roster(&BTreeSet::new());
+    if roster.lists_groups() && !census.groups.contains_key(&deleted) {
+        let others = roster.groups().filter(|group| *group != deleted).collect();
+        roster.set_groups(&others);
+    }
+    census.store_or_warn(hosts, roster);
+    Ok(())
+}
+
+/// Checks at the end that each of the nodes stores the group, or that none does.
+fn confirm(
+    hosts: &mut Hosts,
+    group: u32,
+    nodes: &[u32],
+    is_wanted: bool,
+) -> Result<(), AdminError> {
+    for &node in nodes {
+        if let Answer::Groups { stored, .. } = ask(hosts, node, &Request::new(Command::ListGroups))?
+            && stored.contains(&group) != is_wanted
+        {
+            return Err(AdminError::Refused(format!(
+                "group {group} was created or deleted on node {node} meanwhile; see `groups`"
+            )));
+        }
     }
     Ok(())
 }
@@ -180,12 +226,13 @@ fn absolute(path: &str) -> Result<String, &'static str> {
 }
 
 /// Returns the nodes among `nodes` that store the group. Fails before anything is deleted if one of
-/// them would refuse.
+/// them would refuse. A group that `is_listed` in the roster may have no replica left.
 fn replicas(
     hosts: &mut Hosts,
     group: u32,
     nodes: &[u32],
     close: bool,
+    is_listed: bool,
 ) -> Result<Vec<u32>, AdminError> {
     let mut replicas = Vec::new();
     for &node in nodes {
@@ -201,7 +248,7 @@ fn replicas(
             replicas.extend(stored.contains(&group).then_some(node));
         }
     }
-    if replicas.is_empty() {
+    if replicas.is_empty() && !is_listed {
         Err(AdminError::Refused(format!(
             "none of the nodes {nodes:?} has a directory of group {group}"
         )))

@@ -1,9 +1,11 @@
 //! `ringraft admin`: asks the hosts of a cluster for their status, and changes members and leaders.
 
 pub(crate) mod all;
+pub(crate) mod census;
 mod groups;
 mod members;
 mod newcomers;
+mod outcome;
 mod problems;
 mod replicas;
 pub(crate) mod retry;
@@ -14,6 +16,7 @@ mod summary;
 mod transfer;
 mod wait;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,10 +25,13 @@ use net::GuardOptions;
 use ringraft::admin::{self, AdminError, Hosts, MemberChangeError, Survey};
 use ringraft::{Guard, Member, MemberChange, NodeId};
 use serde_json::json;
+use storage::lock::Mutex;
 
 use crate::CliError;
 use crate::out::Output;
+use census::Census;
 use newcomers::Newcomers;
+use outcome::{Changed, Wanted};
 
 /// Headings of options in the help.
 const CONNECTION: &str = "Connection";
@@ -37,7 +43,7 @@ is asked for again. `status`, `slow` and `members` ask once. The other commands 
 and busy nodes, within --timeout.
 
 Exit codes:
-  0  done
+  0  done: a survey after the last change has shown its result
   1  refused: nothing has changed, or what was shown
      after `status`: something is wrong, and the last lines say what
   2  wrong usage, or no node answers
@@ -56,6 +62,9 @@ pub(crate) struct AdminArgs {
     /// The most groups in progress [default: 8 with --all, 4 for rebalance-replicas]
     #[arg(long, global = true, help_heading = GROUPS, value_name = "GROUPS", value_parser = all::parallel_parser())]
     parallel: Option<u8>,
+    /// Let a new replica have the space that the other groups of its host need, and do not take yet
+    #[arg(long, global = true, help_heading = GROUPS)]
+    overcommit: bool,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -133,7 +142,7 @@ enum Command {
     Promote(OneNode),
     /// Turns a voter into a learner
     Demote(OneNode),
-    /// Removes a member, also the leader; stop its process afterwards
+    /// Removes a member, also the leader
     Remove(OneNode),
     /// Lets a new node take the place of another one, which may be dead
     Replace {
@@ -312,6 +321,7 @@ fn execute(args: &AdminArgs, out: &mut Output) -> Result<ExitCode, Failure> {
         return Err(CliError::Message(text.into()).into());
     }
     let mut hosts = Hosts::new(args.cluster.peers(), args.cluster.guard()?, args.timeout());
+    out.allow_summary(!args.json && !matches!(args.command, Command::Members));
     match &args.command {
         Command::Status { summary } => return status::show(&mut hosts, *summary, args, out),
         Command::Slow => slow::show(&mut hosts, args, out)?,
@@ -331,22 +341,40 @@ fn execute_for_one(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Res
         _ => retry::open_groups(hosts, args.group)?,
     };
     let group = one_group(&survey.groups(), args.group)?;
-    if args.group.is_some() {
-        let newcomers = Newcomers::find(hosts, &args.command);
-        newcomers.open(hosts, group, &survey)?;
-    }
-    execute_for(hosts, group, &survey, args, out)
+    let census = Census::new(survey);
+    let newcomers = args.group.map_or_else(Newcomers::default, |_| {
+        Newcomers::find(hosts, &args.command)
+    });
+    let wanted = Wanted::of(&args.command, &census);
+    wanted
+        .iter()
+        .try_for_each(|it| it.prepare(hosts, &newcomers))?;
+    newcomers.open(hosts, group, &census.survey, args)?;
+    let Some(wanted) = wanted else {
+        return execute_for(hosts, group, &census.survey, args, out).map(drop);
+    };
+    // The result is printed only once it is confirmed, so that JSON has one value.
+    let mut result = out.in_memory();
+    let leader = execute_for(hosts, group, &census.survey, args, &mut result)?;
+    wanted.confirm(hosts, &[(group, leader)].into(), false)?;
+    Ok(out.append(&result)?)
 }
 
 fn execute_for_all(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Result<(), Failure> {
-    let selected = selection::select(hosts, &args.command)?;
+    let census = selection::take_census(hosts, &args.command)?;
+    let selected = selection::select(&census, &args.command)?;
     let newcomers = Newcomers::find(hosts, &args.command);
-    let work = |hosts: &mut Hosts, group, known: &Survey, out: &mut Output| {
+    let wanted = Wanted::of(&args.command, &census);
+    wanted
+        .iter()
+        .try_for_each(|it| it.prepare(hosts, &newcomers))?;
+    let changed = Mutex::new(Changed::new());
+    let work = |hosts: &mut Hosts, group, known: &&Survey, out: &mut Output| {
         hosts.focus(group, known);
         if !args.json {
             out.line(format_args!("group {group}:"))?;
         }
-        newcomers.open(hosts, group, known)?;
+        newcomers.open(hosts, group, known, args)?;
         match execute_for(hosts, group, known, args, out) {
             // The group had no settled members during the survey, and is not concerned after all.
             Err(Failure::Admin(AdminError::Unfit(MemberChangeError::NotMember { node })))
@@ -354,28 +382,44 @@ fn execute_for_all(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Res
             {
                 members::show(&hosts.survey(false)?, group, args, out)
             }
-            outcome => outcome,
+            outcome => {
+                let leader = outcome?;
+                changed.lock().insert(group, leader);
+                Ok(())
+            }
         }
     };
     let workers = (0..args.parallel.unwrap_or(all::PARALLEL)).map(|_| hosts.fork());
-    all::run(&selected.groups, selected.passed_over, workers, out, work)
+    all::run(
+        &selected,
+        census.groups.len() - selected.len(),
+        workers,
+        out,
+        work,
+    )?;
+    match wanted {
+        Some(wanted) => Ok(wanted.confirm(hosts, &changed.into_inner(), true)?),
+        None => Ok(census.check(&BTreeSet::new())?),
+    }
 }
 
-/// Executes a command for one group. `known` is the survey that has found the group.
+/// Executes a command for one group. `known` is the survey that has found the group. Returns the
+/// leader that a transfer has chosen.
 fn execute_for(
     hosts: &mut Hosts,
     group: u32,
     known: &Survey,
     args: &AdminArgs,
     out: &mut Output,
-) -> Result<(), Failure> {
+) -> Result<Option<u32>, Failure> {
     if let Some((change, expected)) = change_of(&args.command) {
         hosts.change_members(group, &change, expected)?;
-        return members::show(&hosts.survey(false)?, group, args, out);
+        members::show(&hosts.survey(false)?, group, args, out)?;
+        return Ok(None);
     }
     match &args.command {
-        Command::Members => members::show(known, group, args, out),
-        Command::Wait(what) => wait::run(hosts, *what, Some((group, known)), args, out),
+        Command::Members => members::show(known, group, args, out)?,
+        Command::Wait(what) => wait::run(hosts, *what, Some((group, known)), args, out)?,
         Command::TakeBack => {
             let answer = hosts.ask_leader(group, &admin::Command::TakeBackChange)?;
             if args.json {
@@ -383,12 +427,12 @@ fn execute_for(
             } else {
                 out.line("the change was taken back")?;
             }
-            Ok(())
         }
-        Command::Transfer { id } => transfer::run(hosts, group, *id, args, out),
-        Command::Snapshot { id } => status::snapshot(hosts, group, *id, args, out),
+        Command::Transfer { id } => return transfer::run(hosts, group, *id, args, out).map(Some),
+        Command::Snapshot { id } => status::snapshot(hosts, group, *id, args, out)?,
         other => unreachable!("{other:?} was executed above"),
     }
+    Ok(None)
 }
 
 /// Commands that change the members.

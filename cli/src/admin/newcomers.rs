@@ -4,8 +4,8 @@
 use ringraft::admin::{AdminError, Hosts, Survey};
 use ringraft::{Member, MemberChange};
 
-use super::replicas::open_replica;
-use super::{Command, change_of};
+use super::replicas::{offer, open_replica};
+use super::{AdminArgs, Command, census, change_of};
 
 #[derive(Default)]
 pub(super) struct Newcomers {
@@ -32,19 +32,23 @@ impl Newcomers {
         Self { members, change }
     }
 
+    pub(super) fn members(&self) -> &[Member] {
+        &self.members
+    }
+
     /// Opens the replicas that `known` lacks, unless the change is going to be refused.
     pub(super) fn open(
         &self,
         hosts: &mut Hosts,
         group: u32,
         known: &Survey,
+        args: &AdminArgs,
     ) -> Result<(), AdminError> {
         let Some((change, expected)) = &self.change else {
             return Ok(());
         };
         // The leader may have run on the host that is being replaced.
-        let latest = || known.group(group).max_by_key(|it| it.1.members.index);
-        let Some((_, report)) = known.leader(group).or_else(latest) else {
+        let Some(report) = census::latest(known, group) else {
             return Ok(());
         };
         let list = Vec::from_iter(report.members.list.iter().map(Member::from));
@@ -56,7 +60,14 @@ impl Newcomers {
             // A voter has a directory already, which must not be taken for lost.
             let votes = list.iter().any(|it| it.id == new.id && it.votes);
             if !votes && known.group(group).all(|(node, _)| node != new.id.0) {
-                open_replica(hosts, report, new.id.0, &new.addr)?;
+                open_replica(
+                    hosts,
+                    known,
+                    group,
+                    new.id.0,
+                    &new.addr,
+                    offer(known, group, args),
+                )?;
             }
         }
         Ok(())

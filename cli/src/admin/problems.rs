@@ -1,9 +1,11 @@
 //! The problems that `admin status` finds in a survey, each with its remedy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use ringraft::admin::Survey;
+
+use super::census::Census;
 
 /// A problem of a replica, of a whole group, or of the cluster. It is displayed as one line.
 #[derive(Debug)]
@@ -22,8 +24,9 @@ impl fmt::Display for Problem {
     }
 }
 
-/// `groups` are the parts of the `survey`.
-pub(super) fn find(survey: &Survey, groups: &BTreeMap<u32, Survey>) -> Vec<Problem> {
+/// `is_of_all`: the census was not narrowed to one group.
+pub(super) fn find(census: &Census, is_of_all: bool) -> Vec<Problem> {
+    let Census { survey, groups } = census;
     let mut problems = Vec::new();
     let mut report = |group, node, text| problems.push(Problem { group, node, text });
     if groups.is_empty() {
@@ -35,6 +38,12 @@ pub(super) fn find(survey: &Survey, groups: &BTreeMap<u32, Survey>) -> Vec<Probl
         of_replicas(part, group, |node, text| {
             report(Some(group), Some(node), text.into());
         });
+    }
+    if is_of_all && survey.roster().lists_groups() {
+        census
+            .gap(&BTreeSet::new())
+            .into_iter()
+            .for_each(|why| report(None, None, why));
     }
     for (addr, why) in &survey.silent {
         report(None, None, format!("{addr} does not answer: {why}"));
@@ -77,7 +86,7 @@ fn of_replicas(survey: &Survey, group: u32, mut say_of: impl FnMut(u32, &str)) {
     for (node, report) in survey.group(group) {
         let mut say = |what: &str| say_of(node, what);
         if report.removed {
-            say("was removed from the group, and can be stopped");
+            say("was removed from the group, and its replica is no longer needed");
         }
         let is_explained = report.removed || !report.problems.is_empty();
         if report.is_member == Some(false) && !is_explained {
@@ -97,8 +106,11 @@ fn of_replicas(survey: &Survey, group: u32, mut say_of: impl FnMut(u32, &str)) {
         refusals.for_each(|refusal| say(&refusal.to_string()));
     }
     for node in members_without(survey, group) {
-        let what =
-            "is a member, and has not opened the group: it may be starting, and its log says more";
+        let what = if survey.hosts[&node].accepts_replicas {
+            "is a member without a replica: mount its volume; for a new disk, run `rebalance-replicas`"
+        } else {
+            "is a member, and has not opened the group: it may be starting, and its log says more"
+        };
         say_of(node, what);
     }
 }

@@ -99,6 +99,8 @@ pub(super) fn ask(hosts: &mut Hosts, node: u32, request: &Request) -> Result<Ans
             Command::ListGroups
                 | Command::SpreadLeaders { .. }
                 | Command::OpenReplica { .. }
+                | Command::HoldLog { .. }
+                | Command::MergeRoster { .. }
                 | Command::RemoveReplica { .. }
         );
     // The node may have closed the connection while another node was asked.

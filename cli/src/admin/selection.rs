@@ -4,54 +4,63 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringraft::admin::{AdminError, GroupReport, Hosts, Survey};
 
+use super::census::Census;
 use super::{Command, all, retry};
 use crate::out;
 
-/// The groups that a command concerns, each with its part of the survey.
-pub(super) struct Selection {
-    pub(super) groups: BTreeMap<u32, Survey>,
-    /// The number of other groups.
-    pub(super) passed_over: usize,
-}
-
-pub(super) fn select(hosts: &mut Hosts, command: &Command) -> Result<Selection, AdminError> {
-    let survey = match command {
-        Command::Members => hosts.survey(false)?,
+/// The census from which a command for all groups begins.
+pub(super) fn take_census(hosts: &mut Hosts, command: &Command) -> Result<Census, AdminError> {
+    let census = match command {
+        Command::Members => Census::new(hosts.survey(false)?),
         // The hosts may be starting, and a wait for nothing must not succeed.
         Command::Wait(what) => retry::survey_until(hosts, |survey| {
             retry::check_opened(&survey)?;
-            let mut groups = survey.by_group().into_iter();
-            if groups.any(|(group, part)| concerns(command, group, &part)) {
-                return Ok(survey);
+            let census = Census::new(survey);
+            census.check(&BTreeSet::new())?;
+            if census
+                .groups
+                .iter()
+                .any(|(group, part)| concerns(command, *group, part))
+            {
+                return Ok(census);
             }
             Err(AdminError::TimedOut(match what.member {
                 Some(node) => in_no_group(node),
                 None => "the nodes have no open group".into(),
             }))
         })?,
-        _ => retry::all_groups(hosts)?,
+        _ => Census::new(retry::all_groups(hosts)?),
     };
-    warn_of_silent(&survey);
-    let mut groups = survey.by_group();
-    let count = groups.len();
+    warn_of_silent(&census.survey);
+    Ok(census)
+}
+
+/// The groups that a command concerns, each with its part of the survey.
+pub(super) fn select<'a>(
+    census: &'a Census,
+    command: &Command,
+) -> Result<BTreeMap<u32, &'a Survey>, AdminError> {
+    let mut groups = BTreeMap::from_iter(census.groups.iter().map(|(group, part)| (*group, part)));
     groups.retain(|group, part| concerns(command, *group, part));
     if let Command::Replace { old, new } = command {
         check_replacement(&groups, *old, new.id)?;
     }
     // A removal that is repeated finds nothing left to do. For others, the id is mistyped.
-    let may_be_done = count == 0 || matches!(command, Command::Remove(_));
+    let may_be_done = census.groups.is_empty() || matches!(command, Command::Remove(_));
     if let Some(node) = subject(command).filter(|_| groups.is_empty() && !may_be_done) {
+        census.check(&BTreeSet::new())?;
         return Err(AdminError::Refused(in_no_group(node)));
     }
-    Ok(Selection {
-        passed_over: count - groups.len(),
-        groups,
-    })
+    Ok(groups)
 }
 
 /// Refuses a replacement that would repair some groups, and take a voter from the others: those in
 /// which both nodes vote.
-fn check_replacement(groups: &BTreeMap<u32, Survey>, old: u32, new: u32) -> Result<(), AdminError> {
+fn check_replacement(
+    groups: &BTreeMap<u32, &Survey>,
+    old: u32,
+    new: u32,
+) -> Result<(), AdminError> {
     let (mut shrinking, mut replaces_any) = (BTreeSet::new(), false);
     for (&group, part) in groups {
         let latest = part.group(group).max_by_key(|it| it.1.members.index);
@@ -75,9 +84,7 @@ fn check_replacement(groups: &BTreeMap<u32, Survey>, old: u32, new: u32) -> Resu
 
 pub(super) fn warn_of_silent(survey: &Survey) {
     for (addr, why) in &survey.silent {
-        all::tell(format_args!(
-            "ringraft: {addr} does not answer, so groups that no other node has are left out: {why}"
-        ));
+        all::tell(format_args!("ringraft: {addr} does not answer: {why}"));
     }
 }
 
@@ -100,7 +107,7 @@ pub(super) fn subject(command: &Command) -> Option<u32> {
     }
 }
 
-fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
+pub(super) fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
     // Without settled members, any replica may have the ones that will count.
     let reports = match settled_leader(survey, group) {
         Some(leader) => vec![leader],

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringraft::admin::{AdminError, Answer, Command, GroupReport, Hosts, Request, Survey};
 use serde_json::json;
 
+use super::census::Census;
 use super::{AdminArgs, Failure, problems, retry, summary};
 use crate::lag::lag;
 use crate::out::Output;
@@ -40,13 +41,14 @@ pub(super) fn show(
         let groups = survey.hosts.values_mut().map(|host| &mut host.groups);
         groups.for_each(|groups| groups.retain(|report| report.group == group));
     }
-    let groups = survey.by_group();
-    let problems = problems::find(&survey, &groups);
+    let census = Census::new(survey);
+    let problems = problems::find(&census, args.group.is_none());
+    let Census { survey, groups } = &census;
     let code = ExitCode::from(u8::from(!problems.is_empty()));
     let rows: usize = survey.hosts.values().map(|host| host.groups.len()).sum();
     let overflows = out.width().is_some() && MAX_ROWS < rows && !args.all && !args.json;
     if by_host || overflows {
-        summary::show(&survey, &groups, &problems, args.json, out)?;
+        summary::show(&census, &problems, args.json, out)?;
         return Ok(code);
     }
     let problems = Vec::from_iter(problems.iter().map(ToString::to_string));
@@ -73,7 +75,7 @@ pub(super) fn show(
         "LOG_BYTES",
     ])
     .optional(&OPTIONAL);
-    for (&group, part) in &groups {
+    for (&group, part) in groups {
         for (node, report) in part.group(group) {
             table.row(row(node, report, lag(part, report)));
         }
@@ -83,7 +85,10 @@ pub(super) fn show(
         out.wrapped(&problem)?;
     }
     // Remarks. The group works, so they do not count for the exit code.
-    for (&group, part) in &groups {
+    for line in summary::zone_risks(&census) {
+        out.wrapped(&line)?;
+    }
+    for (&group, part) in groups {
         for (node, report) in part.group(group) {
             for hold in &report.holds {
                 out.line(format!("group {group}, node {node}: {hold}"))?;

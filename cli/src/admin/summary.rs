@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringraft::admin::Survey;
 use serde_json::json;
 
+use super::census::{self, Census};
 use super::problems::Problem;
 use crate::CliError;
 use crate::lag::lag;
@@ -17,6 +17,7 @@ const MAX_TROUBLES: usize = 10;
 #[derive(Debug, Default)]
 struct HostRow {
     addr: String,
+    zone: Option<String>,
     /// `None` for a host that does not answer.
     version: Option<String>,
     replicas: usize,
@@ -34,17 +35,20 @@ struct HostRow {
 type Troubles = BTreeMap<(Option<u32>, String), BTreeSet<u32>>;
 
 pub(super) fn show(
-    survey: &Survey,
-    groups: &BTreeMap<u32, Survey>,
+    census: &Census,
     problems: &[Problem],
     json: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
+    let Census { survey, groups } = census;
     let (mut hosts, mut troubles) = (BTreeMap::<u32, HostRow>::new(), Troubles::new());
     for (node, host) in &survey.hosts {
         let row = hosts.entry(*node).or_default();
         row.addr = survey.addr(*node).unwrap_or_default().into();
         row.version = Some(host.version.clone());
+    }
+    for (node, addr) in census.silent_hosts() {
+        hosts.entry(node).or_default().addr = addr.into();
     }
     for (&group, part) in groups {
         for (node, report) in part.group(group) {
@@ -81,20 +85,40 @@ pub(super) fn show(
             row.troubled.extend(groups);
         }
     }
+    for (node, row) in &mut hosts {
+        row.zone = survey.zone(*node).map(String::from);
+    }
+    let risks = zone_risks(census);
     let general = problems.iter().filter(|problem| problem.group.is_none());
     let general = Vec::from_iter(general.map(ToString::to_string));
     if json {
-        return out.json(&as_json(&hosts, groups.len(), &troubles, &general));
+        let mut summary = as_json(&hosts, groups.len(), &troubles, &general);
+        summary["zone_risks"] = risks.into();
+        return out.json(&summary);
     }
     print_hosts(&hosts, out)?;
     print_troubles(groups.len(), &troubles, out)?;
-    general.iter().try_for_each(|line| out.wrapped(line))
+    general
+        .iter()
+        .chain(&risks)
+        .try_for_each(|line| out.wrapped(line))
+}
+
+/// The groups that would not survive the loss of a zone. They work, so that is no problem.
+pub(super) fn zone_risks(census: &Census) -> Vec<String> {
+    let voters = census.groups.iter().map(|(group, part)| {
+        (
+            *group,
+            census::voters(part, *group).map(|it| it.id).collect(),
+        )
+    });
+    census::zone_risks(voters, |node| census.survey.zone(node))
 }
 
 fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), CliError> {
     let head = [
         "NODE", "ADDRESS", "STATE", "RELEASE", "REPLICAS", "LEADERS", "TROUBLE", "MAX_LAG", "LOG",
-        "HOST_LAG",
+        "HOST_LAG", "ZONE",
     ];
     let mut table = Table::new(head).optional(&["LOG", "RELEASE", "MAX_LAG"]);
     for (node, row) in hosts {
@@ -112,6 +136,7 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
             row.max_lag.to_string(),
             out::bytes(row.log_bytes),
             (row.host_lag_ms).map_or("-".into(), |ms| format!("{:.1}s", ms as f64 / 1000.0)),
+            row.zone.as_deref().unwrap_or("-").into(),
         ]);
     }
     table.print(out)
@@ -145,7 +170,7 @@ fn as_json(
             "node": node, "addr": row.addr, "answers": row.version.is_some(), "version": row.version,
             "replicas": row.replicas, "leaders": row.leaders, "trouble": row.troubled.len(),
             "max_lag": row.max_lag, "log_bytes": row.log_bytes,
-            "host_lag_ms": row.host_lag_ms, "slow": row.is_slow,
+            "host_lag_ms": row.host_lag_ms, "slow": row.is_slow, "zone": row.zone,
         })
     });
     let troubles = troubles.iter();

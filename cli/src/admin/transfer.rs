@@ -1,21 +1,27 @@
 //! The `admin` commands that transfer the leadership of one group, or spread all leaders evenly.
 
-use ringraft::admin::{AdminError, Answer, Command, Hosts, Rebalanced};
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringraft::admin::{AdminError, Answer, Command, Hosts, Survey};
 use serde_json::json;
 
-use super::{AdminArgs, Failure};
+use super::census::Census;
+use super::{AdminArgs, Failure, retry};
 use crate::out::Output;
 
-/// Lets another node lead.
+/// The most rounds of `rebalance` that move leaders. Another operator may be moving them back.
+const MAX_ROUNDS: usize = 5;
+
+/// Lets another node lead, and returns it.
 pub(super) fn run(
     hosts: &mut Hosts,
     group: u32,
     to: Option<u32>,
     args: &AdminArgs,
     out: &mut Output,
-) -> Result<(), Failure> {
+) -> Result<u32, Failure> {
     // Without a target, a second transfer could give the leadership back.
-    let leader = super::retry::repeat(hosts, to.is_some(), |hosts| {
+    let leader = retry::repeat(hosts, to.is_some(), |hosts| {
         let Some((leader, _)) = hosts.leader(group)? else {
             return Err(AdminError::TimedOut(format!("group {group} has no leader")));
         };
@@ -32,7 +38,7 @@ pub(super) fn run(
     } else {
         out.line(format_args!("node {leader} leads group {group}"))?;
     }
-    Ok(())
+    Ok(leader)
 }
 
 /// Moves leaderships from the nodes with the most to those with the fewest.
@@ -41,31 +47,32 @@ pub(super) fn rebalance(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let Rebalanced {
-        mut moved,
-        mut stuck,
-        ..
-    } = Rebalanced::default();
-    super::retry::all_groups(hosts)?;
+    let census = Census::new(retry::all_groups(hosts)?);
+    census.store_or_warn(hosts, census.roster(&BTreeSet::new()));
     // A group that finds no leader holds back no other in the end.
-    let _ = super::retry::survey_until(hosts, |survey| {
-        let mut groups = survey.by_group().into_iter();
-        let leaderless = groups.find(|(group, part)| part.leader(*group).is_none());
-        leaderless.map_or(Ok(()), |(group, _)| {
-            Err(AdminError::TimedOut(format!("group {group} has no leader")))
-        })
-    });
+    let _ = retry::survey_until(hosts, check_leaders);
+    let (mut moved, mut stuck, mut rounds) = (BTreeMap::new(), BTreeMap::new(), 0);
     let outcome = hosts.retry(|hosts| {
-        let round = hosts.rebalance()?;
-        moved.extend(round.moved);
+        // The last round moves nothing, so its survey shows the result.
+        let (round, survey) = loop {
+            let survey = hosts.survey(false)?;
+            let round = hosts.rebalance_from(&survey);
+            moved.extend(round.moved.clone());
+            if round.moved.is_empty() || !round.stuck.is_empty() {
+                break (round, survey);
+            }
+            rounds += 1;
+            if rounds > MAX_ROUNDS {
+                let why = "the leaders keep moving; see `status`, and repeat the command";
+                return Err(AdminError::Refused(why.into()));
+            }
+        };
         stuck = round.stuck;
         // A failed transfer has stopped the writes for a moment, so it is not repeated.
-        let why = stuck
-            .values()
-            .next()
-            .filter(|_| !round.has_failed_transfer)
-            .cloned();
-        why.map_or(Ok(()), |why| Err(AdminError::TimedOut(why)))
+        match stuck.values().next().filter(|_| !round.has_failed_transfer) {
+            Some(why) => Err(AdminError::TimedOut(why.clone())),
+            None => check_leaders(survey),
+        }
     });
     if stuck.is_empty() {
         outcome?;
@@ -77,6 +84,8 @@ pub(super) fn rebalance(
         out.json(&moves.collect())?;
     } else if moved.is_empty() && stuck.is_empty() {
         out.line("the leaders are distributed evenly already")?;
+    } else if out.summarises(moved.len()) {
+        out.line(format_args!("{} groups have a new leader", moved.len()))?;
     } else {
         for (group, to) in &moved {
             out.line(format_args!("node {to} leads group {group}"))?;
@@ -90,4 +99,15 @@ pub(super) fn rebalance(
     }
     let why = "the leaders are still uneven; repeat the command when these groups are ready";
     Err(AdminError::Refused(why.into()).into())
+}
+
+/// Fails unless the survey has every group, and each with a leader.
+fn check_leaders(survey: Survey) -> Result<(), AdminError> {
+    let census = Census::new(survey);
+    census.check(&BTreeSet::new())?;
+    let mut groups = census.groups.iter();
+    match groups.find(|(group, part)| part.leader(**group).is_none()) {
+        Some((group, _)) => Err(AdminError::TimedOut(format!("group {group} has no leader"))),
+        None => Ok(()),
+    }
 }

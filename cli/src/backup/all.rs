@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use ringraft::admin::{AdminError, Hosts, Restorer, Survey};
+use ringraft::admin::{AdminError, Hosts, Restorer, Roster, Survey};
 use ringraft::compat::Config;
 use ringraft::{Member, NodeId};
 use serde_json::{Value, json};
@@ -17,6 +17,7 @@ use storage::Backup;
 use storage::lock::{Condvar, Mutex};
 
 use super::{BackupArgs, RestoreArgs, STREAM, hosts, print_made, write};
+use crate::admin::census::Census;
 use crate::admin::{Failure, all, retry};
 use crate::new_file::{NewFile, folder_of};
 use crate::out::{self, Output};
@@ -43,6 +44,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
             "{shown} has a complete backup; choose another name"
         )));
     }
+    out.allow_summary(!args.json);
     let mut hosts = hosts(args)?;
     let source = Source::find(args, &mut hosts)?;
     let cannot_write = |error: io::Error| refused(format!("cannot write to {shown}: {error}"));
@@ -106,7 +108,7 @@ impl Source {
     fn find(args: &BackupArgs, hosts: &mut Hosts) -> Result<Self, Failure> {
         let source = match &args.data {
             Some(data) => Self::of_directory(data)?,
-            None => Self::of_cluster(&retry::all_groups(hosts)?, args.node),
+            None => Self::of_cluster(Census::new(retry::all_groups(hosts)?), args.node),
         };
         if source.groups.is_empty() {
             return Err(refused("there is no group to back up".into()));
@@ -132,19 +134,15 @@ impl Source {
         })
     }
 
-    fn of_cluster(survey: &Survey, node: Option<u32>) -> Self {
-        let mut groups = survey.by_group();
+    fn of_cluster(census: Census, node: Option<u32>) -> Self {
+        let doubt = census.gap(&BTreeSet::new()).filter(|_| node.is_none());
+        let doubt =
+            doubt.map(|why| format!("the backup may lack groups, and has no manifest: {why}"));
+        let Census { survey, mut groups } = census;
         let count = groups.len();
         if let Some(node) = node {
             groups.retain(|group, part| part.group(*group).any(|(id, _)| id == node));
         }
-        let reports = survey.hosts.values().flat_map(|host| &host.groups);
-        let sizes = reports.map(|report| report.members.list.len());
-        let smallest = sizes.filter(|size| *size > 0).min().unwrap_or(1);
-        let doubt = (node.is_none() && smallest <= survey.silent.len()).then(|| {
-            let silent = Vec::from_iter(survey.silent.keys().map(String::as_str)).join(", ");
-            format!("the backup may lack groups that only these silent nodes have: {silent}")
-        });
         Self {
             passed_over: count - groups.len(),
             origin: match node {
@@ -266,9 +264,13 @@ pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failur
     }
     let digests = read_manifest(&args.file)?;
     let (count, node) = (digests.len(), NodeId(args.id));
-    let mut jobs = BTreeMap::new();
+    let (mut jobs, mut roster) = (BTreeMap::new(), Roster::default());
+    roster.set_groups(&digests.keys().copied().collect());
     for (position, (group, digest)) in digests.into_iter().enumerate() {
         let members = founders(&hosts, replicas, position);
+        members
+            .iter()
+            .for_each(|it| roster.set_host(it.id.0, &it.addr, None));
         if members.iter().any(|member| member.id == node) {
             jobs.insert(group, (members, digest));
         }
@@ -300,7 +302,12 @@ pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failur
         Ok(())
     };
     let workers = vec![(); args.parallel.unwrap_or(all::PARALLEL).into()];
-    all::run(&jobs, count - jobs.len(), workers, out, work)
+    out.allow_summary(!args.json);
+    all::run(&jobs, count - jobs.len(), workers, out, work)?;
+    // The hosts may share no group.
+    restorer
+        .set_roster(&roster)
+        .map_err(|error| refused(error.to_string()))
 }
 
 /// The hosts of the group at this position of the manifest. Every host has to find the same ones.

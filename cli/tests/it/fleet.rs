@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::{Sender, SyncSender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use ringraft::{
     Batch, Builder, CapturedState, Consistency, Host, Member, Node, NodeId, Pending, Role,
     StateMachine,
 };
+use test_support::ports::Ports;
 use test_support::wait::{until, until_some};
 
 use super::text;
@@ -52,19 +54,35 @@ impl StateMachine for Counter {
     }
 }
 
+/// Gets the id of a host that is about to open a new replica. The host waits until the sender is
+/// dropped.
+type Openings = SyncSender<(u32, Sender<()>)>;
+
 /// The embedder's program on one host.
 #[derive(Default)]
 pub(super) struct Program {
     pub(super) nodes: Mutex<BTreeMap<u32, Node>>,
     pub(super) hangs: Arc<AtomicBool>,
+    /// Further groups need more space than any volume has.
+    pub(super) is_full: AtomicBool,
     /// The groups of which the state machine has files of its own.
     pub(super) files: Mutex<BTreeSet<u32>>,
 }
 
 impl Program {
-    fn open(&self, id: u32, group: Builder<Group>) -> Result<Node, ringraft::error::StartError> {
+    pub(super) fn open(
+        &self,
+        id: u32,
+        group: Builder<Group>,
+    ) -> Result<Node, ringraft::error::StartError> {
         let hangs = self.hangs.clone();
-        let group = group.one_of_many().segment_bytes(1 << 20);
+        let mut group = group
+            .one_of_many()
+            .segment_bytes(1 << 20)
+            .trailing_entries(0);
+        if self.is_full.load(SeqCst) {
+            group = group.snapshot_every_bytes(1 << 60);
+        }
         let node = group.start(Counter { count: 0, hangs })?;
         self.files.lock().expect("a lock").insert(id);
         self.nodes.lock().expect("a lock").insert(id, node.clone());
@@ -74,18 +92,29 @@ impl Program {
 
 pub(super) struct Fleet {
     pub(super) running: BTreeMap<u32, (Host, Arc<Program>)>,
-    /// Each host's port stays bound, so a stopped host is silent and does not refuse.
+    /// The zones that the programs give their hosts.
+    pub(super) zones: BTreeMap<u32, &'static str>,
+    /// The port of a killed host stays bound, so it is silent and does not refuse.
     listeners: BTreeMap<u32, TcpListener>,
+    addrs: BTreeMap<u32, String>,
+    openings: Arc<Mutex<Option<Openings>>>,
+    ports: Ports,
     dir: tempfile::TempDir,
 }
 
 impl Fleet {
     /// Prepares the hosts 1 to `count`, and starts none.
     pub(super) fn stopped(count: u32) -> Self {
-        let listener = |id| (id, TcpListener::bind("127.0.0.1:0").expect("a port"));
+        let mut ports = Ports::claim();
+        let addrs = (1..=count).map(|id| (id, format!("127.0.0.1:{}", ports.next())));
+        let addrs = BTreeMap::from_iter(addrs);
         Self {
             running: BTreeMap::new(),
-            listeners: (1..=count).map(listener).collect(),
+            zones: BTreeMap::new(),
+            listeners: addrs.iter().map(|(id, addr)| (*id, bind(addr))).collect(),
+            addrs,
+            openings: Arc::default(),
+            ports,
             dir: tempfile::tempdir().expect("a temporary directory"),
         }
     }
@@ -121,8 +150,15 @@ impl Fleet {
 
     /// Starts a host without groups, and without a function for replicas.
     pub(super) fn start_bare(&mut self, id: u32) {
-        let listener = self.listeners[&id].try_clone().expect("a descriptor");
-        let host = Host::builder(NodeId(id), self.path(id), self.addr(id), "fleet");
+        let listener = self
+            .listeners
+            .entry(id)
+            .or_insert_with(|| bind(&self.addrs[&id]));
+        let listener = listener.try_clone().expect("a descriptor");
+        let mut host = Host::builder(NodeId(id), self.path(id), self.addr(id), "fleet");
+        if let Some(zone) = self.zones.get(&id) {
+            host = host.zone(*zone);
+        }
         let host = host.listener(listener).start().expect("it starts");
         self.running.insert(id, (host, Arc::default()));
     }
@@ -135,7 +171,17 @@ impl Fleet {
             self.open(id, group);
         }
         let (opener, cleaner) = (program.clone(), program.clone());
-        host.accept_replicas(move |id, group| Ok(opener.open(id, group)?));
+        let openings = self.openings.clone();
+        host.accept_replicas(move |number, group| {
+            let (openings, (release, released)) =
+                (openings.lock().expect("a lock").clone(), channel());
+            openings
+                .into_iter()
+                .for_each(|it| drop(it.send((id, release.clone()))));
+            drop(release);
+            let _ = released.recv();
+            Ok(opener.open(number, group)?)
+        });
         host.on_replica_removed(move |id| {
             cleaner.nodes.lock().expect("a lock").remove(&id);
             cleaner.files.lock().expect("a lock").remove(&id);
@@ -159,9 +205,30 @@ impl Fleet {
         let _ = host.shutdown();
     }
 
+    /// Like [`kill`](Self::kill), but the port refuses connections, so no survey waits for it.
+    pub(super) fn stop(&mut self, id: u32) {
+        self.kill(id);
+        self.listeners.remove(&id);
+    }
+
+    /// Gives a stopped host a new disk.
+    pub(super) fn erase(&self, id: u32) {
+        // A request of the tool may still be removing or creating files.
+        until("the directory is gone", || {
+            std::fs::remove_dir_all(self.path(id)).is_ok()
+        });
+    }
+
+    pub(super) fn announce_openings(&self, to: Option<Openings>) {
+        *self.openings.lock().expect("a lock") = to;
+    }
+
     pub(super) fn addr(&self, id: u32) -> String {
-        let addr = self.listeners[&id].local_addr();
-        addr.expect("it is bound").to_string()
+        self.addrs[&id].clone()
+    }
+
+    pub(super) fn unused_addr(&mut self) -> String {
+        format!("127.0.0.1:{}", self.ports.next())
     }
 
     /// These hosts as `ID=HOST:PORT,...`.
@@ -229,6 +296,11 @@ impl Fleet {
         assert!(is_right, "{line}: {}: {text}", done.status);
         text
     }
+}
+
+/// A child process of another test may have a copy of the last listener for a moment.
+fn bind(addr: &str) -> TcpListener {
+    until_some("the port is free", || TcpListener::bind(addr).ok())
 }
 
 impl Drop for Fleet {

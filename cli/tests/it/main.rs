@@ -3,9 +3,11 @@
 
 mod all;
 mod backup;
+mod faults;
 mod fleet;
 mod journal;
 mod ownership;
+mod placement;
 mod probe;
 mod replicas;
 mod running;

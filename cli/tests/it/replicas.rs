@@ -13,7 +13,7 @@ use super::fleet::Fleet;
 
 /// Checks that the hosts have exactly the replicas of the voters, and returns their numbers.
 #[track_caller]
-fn loads(fleet: &Fleet, groups: u32) -> Vec<usize> {
+pub(super) fn loads(fleet: &Fleet, groups: u32) -> Vec<usize> {
     let members = Vec::from_iter((1..=groups).map(|group| (group, fleet.members(group))));
     for (group, (voters, learners)) in &members {
         assert_eq!((voters.len(), learners.len()), (3, 0), "group {group}");
@@ -93,7 +93,7 @@ fn three_hosts_grow_to_six_and_back_under_load() {
 }
 
 #[test]
-fn a_learner_that_does_not_apply_gets_no_vote_and_the_move_continues_after_its_restart() {
+fn a_learner_that_does_not_apply_gets_no_vote_and_is_removed() {
     let mut fleet = Fleet::new(4, 4, |_| vec![1, 2, 3]);
     fleet.running[&4].1.hangs.store(true, SeqCst);
     let grow = format!("admin rebalance-replicas --add {}", fleet.list(&[4]));
@@ -103,12 +103,10 @@ fn a_learner_that_does_not_apply_gets_no_vote_and_the_move_continues_after_its_r
         "keeps its voters",
     );
     assert!(
-        text.contains("0 of 3 groups done, 2 failed, 1 not begun"),
+        text.contains("0 of 3 groups done, 3 left to the next plan"),
         "{text}"
     );
-    let members = Vec::from_iter((1..=4).map(|group| fleet.members(group)));
-    assert!(members.iter().all(|(voters, _)| *voters == [1, 2, 3]));
-    assert_eq!(members.iter().filter(|it| it.1 == [4]).count(), 2);
+    assert!((1..=4).all(|group| fleet.members(group) == (vec![1, 2, 3], vec![])));
 
     fleet.kill(4);
     fleet.says(
@@ -117,8 +115,7 @@ fn a_learner_that_does_not_apply_gets_no_vote_and_the_move_continues_after_its_r
         "Start it, or move its replicas away",
     );
     fleet.start(4);
-    let text = fleet.says(&grow, 0, "3 moves");
-    assert!(!text.contains("leftover"), "{text}");
+    fleet.says(&grow, 0, "3 moves");
     assert_eq!(loads(&fleet, 4), [3; 4]);
 }
 
@@ -153,8 +150,7 @@ fn a_run_continues_after_the_tool_and_a_host_were_killed_and_a_dead_host_is_drai
 
     // Its replicas have missed their removal.
     fleet.start(5);
-    let peers = format!("--peers {},{}", fleet.addr(1), fleet.addr(5));
-    let text = fleet.says(&format!("admin rebalance-replicas {peers}"), 0, "");
+    let text = fleet.says("admin rebalance-replicas --drain 5", 0, "");
     assert_eq!(text.matches("removed the leftover").count(), 3, "{text}");
     assert!(
         fleet.running[&5]
@@ -200,8 +196,8 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
         1,
         "2 groups (1-2): node 3 stays a voter",
     );
-    says(&fleet, "--zone a=1,2 --zone b=3", 0, "the loss of one zone");
     says(&fleet, "--zone a=1,2", 1, "node 3 is in no zone");
+    says(&fleet, "--zone a=1,2 --zone b=3", 0, "the loss of one zone");
     says(
         &fleet,
         "--zone a=1 --zone b=2 --zone c=3,9",
@@ -227,12 +223,13 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
         2,
         "in --add and in --drain",
     );
+    says(&fleet, "--zone none=1,2,3", 0, "no replica has to move");
     says(&fleet, &format!("--add {wrong}"), 1, "not node 5");
     let taken = format!("--add 2={}", fleet.addr(4));
     says(&fleet, &taken, 1, "not node 2");
     fleet.kill(4);
     let peers = format!("--peers {},{}", fleet.addr(1), fleet.addr(4));
-    says(&fleet, &peers, 0, "does not answer, so groups");
+    says(&fleet, &peers, 0, "does not answer: ");
     // A host of an earlier release reports the same.
     fleet.start_bare(4);
     says(

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringraft::admin::{AdminError, GroupReport, Hosts, MemberReport, Survey};
+use ringraft::admin::{AdminError, GroupReport, Hosts, MemberReport, Roster, Survey};
 
-use super::ReplicaArgs;
 use super::planner::{Group, Host};
+use super::setbacks::Setbacks;
+use super::{NO_ZONE, ReplicaArgs};
+use crate::admin::census::{self, Census};
 use crate::admin::retry;
 use crate::admin::selection::{settled_leader, warn_of_silent};
 
@@ -26,14 +28,17 @@ pub(super) struct Layout {
     pub(super) hosts: Vec<Host>,
     pub(super) groups: Vec<Group>,
     pub(super) draining: BTreeSet<u32>,
-    /// The hosts that answer, are members of a group, or are in `--add`.
+    /// The hosts that answer, are members of a group, or are in the roster or in `--add`.
     pub(super) known: BTreeSet<u32>,
     /// The addresses of the hosts that answer and accept replicas. Only these open or delete one.
     pub(super) addrs: BTreeMap<u32, String>,
     /// Why a group cannot move.
-    pub(super) pinned: BTreeMap<u32, &'static str>,
-    /// Each group's part of the survey.
-    pub(super) surveys: BTreeMap<u32, Survey>,
+    pub(super) pinned: BTreeMap<u32, String>,
+    pub(super) census: Census,
+    /// The zones of the known hosts, with those of `--zone`.
+    zones: BTreeMap<u32, String>,
+    /// The addresses of the hosts over which the voters are spread.
+    staying: BTreeMap<u32, String>,
 }
 
 impl Layout {
@@ -42,88 +47,59 @@ impl Layout {
         hosts: &mut Hosts,
         wishes: &ReplicaArgs,
         timeout: Duration,
+        is_first: bool,
     ) -> Result<Self, AdminError> {
-        wishes.add.iter().for_each(|new| hosts.include(&new.addr));
-        let mut survey = retry::all_groups(hosts)?;
-        let deadline = Instant::now() + timeout;
-        // The survey knows the hosts by their ids, so it would hide a wrong address.
-        for new in wishes.add.iter().filter(|it| is_ready(&survey, it.id.0)) {
-            wait_for_host(hosts, new.id.0, &new.addr, deadline)?;
+        let census = take_census(hosts, wishes, timeout);
+        if let (Ok(census), true) = (&census, is_first) {
+            warn_of_silent(&census.survey);
         }
-        // A busy host may miss any one survey, also the one after a wait.
-        loop {
-            let mut late = staying_hosts(&survey.by_group(), wishes);
-            late.retain(|node, _| !is_ready(&survey, *node));
-            if late.is_empty() {
-                break;
-            }
-            for (node, addr) in &late {
-                wait_for_host(hosts, *node, addr, deadline)?;
-            }
-            survey = retry::all_groups(hosts)?;
-            if deadline < Instant::now() {
-                break;
-            }
-        }
-        warn_of_silent(&survey);
-        let mut surveys = survey.by_group();
-        settle(&mut hosts.fork(), &mut surveys, timeout);
-        Self::new(&survey, surveys, wishes)
+        let layout = census.and_then(|census| Self::new(census, wishes));
+        let more = if is_first { ". Nothing was moved" } else { "" };
+        layout.map_err(|error| match error {
+            AdminError::Refused(why) => AdminError::Refused(why + more),
+            AdminError::TimedOut(why) => AdminError::TimedOut(why + more),
+            other => other,
+        })
     }
 
-    fn new(
-        survey: &Survey,
-        surveys: BTreeMap<u32, Survey>,
-        wishes: &ReplicaArgs,
-    ) -> Result<Self, AdminError> {
-        let staying = staying_hosts(&surveys, wishes);
+    fn new(census: Census, wishes: &ReplicaArgs) -> Result<Self, AdminError> {
+        let survey = &census.survey;
+        let staying = staying_hosts(&census.groups, wishes);
         let draining = BTreeSet::from_iter(wishes.drain.iter().copied());
         let mut known = BTreeSet::from_iter(survey.hosts.keys().chain(staying.keys()).copied());
-        for (group, part) in &surveys {
-            known.extend(members(part, *group).iter().map(|member| member.id));
-        }
-        check_zones(wishes, &known)?;
+        known.extend(census.silent_hosts().into_keys());
+        let zones = zones(survey, wishes, &known)?;
         let mut addrs = BTreeMap::new();
         for node in survey.hosts.keys().filter(|node| is_ready(survey, **node)) {
             let addr = staying.get(node).map(String::as_str).or(survey.addr(*node));
             addrs.extend(addr.map(|addr| (*node, addr.to_owned())));
         }
-        let (mut zones, mut hosts) = (Vec::new(), Vec::new());
+        let has_zones = staying.keys().any(|node| zones.contains_key(node));
+        let (mut names, mut hosts) = (Vec::new(), Vec::new());
         for &id in BTreeSet::from_iter(staying.keys().chain(&draining)) {
-            let (zone, is_draining) = (wishes.zone_of(id), draining.contains(&id));
+            let (zone, is_draining) = (zones.get(&id), draining.contains(&id));
             if !is_draining && !addrs.contains_key(&id) {
                 return Err(silent(id, "it has left meanwhile"));
             }
-            if !is_draining && zone.is_none() && !wishes.zones.is_empty() {
+            if !is_draining && zone.is_none() && has_zones {
                 return Err(AdminError::Refused(format!(
-                    "node {id} is in no zone: name every host that stays in a --zone. Nothing was moved"
+                    "node {id} is in no zone, and other hosts have one: name it in a --zone"
                 )));
             }
-            let index = zones.iter().position(|other| *other == zone);
-            zones.extend(index.is_none().then_some(zone));
+            let index = names.iter().position(|other| *other == zone);
+            names.extend(index.is_none().then_some(zone));
             hosts.push(Host {
                 id,
-                zone: index.unwrap_or(zones.len() - 1),
+                zone: index.unwrap_or(names.len() - 1),
                 is_draining,
-                is_down: !survey.hosts.contains_key(&id),
+                is_refusing: false,
             });
         }
-        let pinned = surveys.iter();
-        let pinned = pinned.filter_map(|(id, part)| Some((*id, why_pinned(part, *id)?)));
+        let pinned = census.groups.iter();
+        let pinned = pinned.filter_map(|(id, part)| Some((*id, why_pinned(part, *id)?.into())));
         let pinned = BTreeMap::from_iter(pinned);
-        let groups = surveys.iter().map(|(&id, part)| {
-            let with = |is_wanted: fn(&MemberReport) -> bool| {
-                let wanted = members(part, id).iter().filter(|member| is_wanted(member));
-                wanted.map(|member| member.id).collect()
-            };
-            Group {
-                id,
-                voters: with(|member| member.votes),
-                learners: with(|member| !member.votes && !is_incoming(member)),
-                incoming: with(is_incoming),
-                is_pinned: pinned.contains_key(&id),
-            }
-        });
+        let groups = census.groups.iter();
+        let groups = groups.map(|(id, part)| group(part, *id, pinned.contains_key(id)));
         Ok(Self {
             hosts,
             groups: groups.collect(),
@@ -131,26 +107,143 @@ impl Layout {
             known,
             addrs,
             pinned,
-            surveys,
+            census,
+            zones,
+            staying,
         })
+    }
+
+    /// Keeps the next plan from repeating the setbacks of earlier ones.
+    pub(super) fn avoid(&mut self, setbacks: &Setbacks) {
+        for host in &mut self.hosts {
+            host.is_refusing = setbacks.refusing.contains_key(&host.id);
+        }
+        for group in &mut self.groups {
+            if let Some(why) = setbacks.held.get(&group.id) {
+                group.is_pinned = true;
+                self.pinned.insert(group.id, why.clone());
+            }
+        }
+    }
+
+    pub(super) fn zone(&self, node: u32) -> Option<&str> {
+        self.zones.get(&node).map(String::as_str)
+    }
+
+    /// Whether the plan may give the host a replica.
+    pub(super) fn takes_replicas(&self, node: u32) -> bool {
+        let found = self.hosts.binary_search_by_key(&node, |host| host.id);
+        found.is_ok_and(|at| !self.hosts[at].is_draining && !self.hosts[at].is_refusing)
+    }
+
+    /// The roster with the new hosts and zones.
+    pub(super) fn roster(&self) -> Roster {
+        let mut roster = self.census.roster(&self.draining);
+        let listed = roster.hosts().map(|(node, addr)| (node, addr.to_owned()));
+        let mut addrs = BTreeMap::from_iter(listed);
+        addrs.extend(self.staying.clone());
+        for (node, addr) in &addrs {
+            roster.set_host(*node, addr, self.zone(*node));
+        }
+        roster
     }
 }
 
-/// Refuses a zone with an unknown host. One of `--drain` may be unknown, because the command is
-/// repeated after that host has lost its last replica.
-fn check_zones(wishes: &ReplicaArgs, known: &BTreeSet<u32>) -> Result<(), AdminError> {
-    let is_unknown = |node: &&u32| !known.contains(*node) && !wishes.drain.contains(*node);
-    for zone in &wishes.zones {
-        if let Some(node) = zone.hosts.iter().find(is_unknown) {
-            return Err(AdminError::Refused(format!(
-                "node {node} of zone {} is unknown: the known hosts are {}. Correct the id, or name a new host in --add. \
-                 Nothing was moved",
-                zone.name,
-                list(known)
-            )));
+fn take_census(
+    hosts: &mut Hosts,
+    wishes: &ReplicaArgs,
+    timeout: Duration,
+) -> Result<Census, AdminError> {
+    wishes.add.iter().for_each(|new| hosts.include(&new.addr));
+    let mut survey = retry::all_groups(hosts)?;
+    // A host that has left the roster may run, and still have files to delete.
+    let former = wishes
+        .drain
+        .iter()
+        .filter(|node| !survey.hosts.contains_key(node));
+    let former = former.filter_map(|node| Some((*node, survey.roster().former_addr(*node)?)));
+    let running =
+        former.filter(|(node, addr)| hosts.host_at(addr).is_ok_and(|it| it.node == *node));
+    let running = Vec::from_iter(running.map(|(_, addr)| addr));
+    if !running.is_empty() {
+        running.iter().for_each(|addr| hosts.include(addr));
+        survey = retry::all_groups(hosts)?;
+    }
+    let deadline = Instant::now() + timeout;
+    // The survey knows the hosts by their ids, so it would hide a wrong address.
+    for new in wishes.add.iter().filter(|it| is_ready(&survey, it.id.0)) {
+        wait_for_host(hosts, new.id.0, &new.addr, deadline)?;
+    }
+    // A busy host may miss any one survey, also the one after a wait.
+    loop {
+        let mut late = staying_hosts(&survey.by_group(), wishes);
+        late.retain(|node, _| !is_ready(&survey, *node));
+        if late.is_empty() {
+            break;
+        }
+        for (node, addr) in &late {
+            wait_for_host(hosts, *node, addr, deadline)?;
+        }
+        survey = retry::all_groups(hosts)?;
+        if deadline < Instant::now() {
+            break;
         }
     }
-    Ok(())
+    let mut census = Census::new(survey);
+    settle(&mut hosts.fork(), &mut census.groups, timeout);
+    Ok(census)
+}
+
+fn group(survey: &Survey, id: u32, is_pinned: bool) -> Group {
+    let voters = Vec::from_iter(census::voters(survey, id).map(|member| member.id));
+    let is_missing = |it: &&MemberReport| !it.votes || census::lacks_replica(survey, id, it.id);
+    let missing = census::voters(survey, id).filter(is_missing);
+    let others = census::members(survey, id)
+        .iter()
+        .filter(|it| !voters.contains(&it.id));
+    let (incoming, learners): (Vec<_>, Vec<_>) = others.partition(|it| is_incoming(it));
+    Group {
+        id,
+        missing: missing.map(|member| member.id).collect(),
+        learners: learners.iter().map(|member| member.id).collect(),
+        incoming: incoming.iter().map(|member| member.id).collect(),
+        voters,
+        is_pinned,
+    }
+}
+
+/// The zones that the hosts have, changed by `--zone`. A host of `--drain` may be unknown, because
+/// the command is repeated after that host has lost its last replica.
+fn zones(
+    survey: &Survey,
+    wishes: &ReplicaArgs,
+    known: &BTreeSet<u32>,
+) -> Result<BTreeMap<u32, String>, AdminError> {
+    let stored = known
+        .iter()
+        .filter_map(|node| Some((*node, survey.zone(*node)?.to_owned())));
+    let mut zones = BTreeMap::from_iter(stored);
+    for zone in &wishes.zones {
+        let name = &zone.name;
+        for node in &zone.hosts {
+            if !known.contains(node) && !wishes.drain.contains(node) {
+                return Err(AdminError::Refused(format!(
+                    "node {node} of zone {name} is unknown: the known hosts are {}. Correct the id, or name a new host in --add",
+                    list(known)
+                )));
+            }
+            match survey.hosts.get(node).and_then(|host| host.zone.as_ref()) {
+                Some(own) if own != name => {
+                    return Err(AdminError::Refused(format!(
+                        "node {node} has the zone {own} from its program, not {name}: change it there, or leave the node out of --zone"
+                    )));
+                }
+                None if name == NO_ZONE => zones.remove(node),
+                _ => zones.insert(*node, name.clone()),
+            };
+        }
+    }
+    Ok(zones)
 }
 
 /// The ids, separated by commas.
@@ -162,18 +255,13 @@ pub(super) fn is_incoming(member: &MemberReport) -> bool {
     !member.votes && member.priority == Some(INCOMING)
 }
 
-/// The members as the leader knows them; without a leader, the latest ones.
-pub(super) fn members(survey: &Survey, group: u32) -> &[MemberReport] {
-    let latest = || survey.group(group).max_by_key(|it| it.1.members.index);
-    let found = survey.leader(group).or_else(latest);
-    found.map_or(&[], |(_, report)| &report.members.list)
-}
-
 /// The hosts over which the voters are spread, with the addresses that the members have for them.
 fn staying_hosts(surveys: &BTreeMap<u32, Survey>, wishes: &ReplicaArgs) -> BTreeMap<u32, String> {
     let mut hosts = BTreeMap::from_iter(wishes.add.iter().map(|it| (it.id.0, it.addr.clone())));
-    let members = surveys.iter().flat_map(|(id, part)| members(part, *id));
-    for voter in members.filter(|member| member.votes) {
+    for voter in surveys
+        .iter()
+        .flat_map(|(id, part)| census::voters(part, *id))
+    {
         hosts.insert(voter.id, voter.addr.clone());
     }
     hosts.retain(|node, _| !wishes.drain.contains(node));
@@ -197,7 +285,7 @@ fn wait_for_host(
         let error = match hosts.host_at(addr) {
             Ok(host) if host.node != node => {
                 return Err(AdminError::Refused(format!(
-                    "node {} answers at {addr}, not node {node}. Nothing was moved",
+                    "node {} answers at {addr}, not node {node}",
                     host.node
                 )));
             }
@@ -205,7 +293,7 @@ fn wait_for_host(
             Ok(host) if host.opening.is_empty() => {
                 let refusal = AdminError::Refused(format!(
                     "node {node} takes no replicas: its program has to call Host::accept_replicas, which releases before 0.1.4 lack \
-                     (it runs {}). Nothing was moved",
+                     (it runs {})",
                     host.version
                 ));
                 if was_starting.elapsed() > START_TIME {
@@ -233,7 +321,7 @@ fn wait_for_host(
 fn silent(node: u32, why: &str) -> AdminError {
     AdminError::TimedOut(format!(
         "node {node} does not answer ({why}). Start it, or move its replicas away with --drain {node}; a host without \
-         replicas can be left out of --add. Nothing was moved"
+         replicas can be left out of --add"
     ))
 }
 

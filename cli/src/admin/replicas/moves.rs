@@ -1,31 +1,41 @@
 //! Makes the moves of one group, by the usual change of the members.
 //!
-//! 1. The new host opens the group, and the leader adds it as a learner.
+//! 1. The new host opens the group and gets its holds, and the leader adds it as a learner.
 //! 2. The tool waits until the learner itself reports that it is healthy and has applied the log.
 //! 3. One joint change lets it take the place of the old voter. So the group never has fewer
 //!    healthy voters than before.
 //! 4. The old host deletes its replica.
 //!
 //! An interruption leaves an empty replica, a marked learner, or a replica that is no member. The
-//! next run continues with each of these, or removes it as a *leftover*.
+//! next plan continues with each of these, or removes it as a *leftover*.
+//!
+//! A *refill* gives a voter that has lost its replica a new one. That replica asks for its seat,
+//! and the leader makes all further steps (`docs/life-cycle-rules.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::MutexGuard;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringraft::admin::{AdminError, Command, GroupReport, Hosts, Request, Survey};
+use ringraft::admin::{
+    AdminError, Command, GroupReport, Hosts, MemberReport, ReplicaOffer, Request, Survey,
+};
 use ringraft::{Member, MemberChange, NodeId};
 use storage::lock::Mutex;
 
+use super::holds::{self, LastCopy};
 use super::layout::{INCOMING, Layout, is_incoming};
 use super::planner::Move;
+use super::setbacks::Setbacks;
+use crate::CliError;
 use crate::admin::selection::settled_leader;
-use crate::admin::{Failure, retry, wait};
-use crate::out::{self, Output};
+use crate::admin::{AdminArgs, Failure, all, census, retry, wait};
+use crate::out::Output;
 
 /// The pauses between two looks at a learner double from the first to the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(200)];
+/// A move waits so long for a hold to advance. A subscriber that runs soon passes the beginning of
+/// the new replica's log, and one that is down must not cost each group the whole timeout.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The work on one group.
 #[derive(Debug)]
@@ -33,64 +43,44 @@ pub(super) struct Job {
     group: u32,
     /// The nodes with a replica or a marked learner that the group does not need.
     pub(super) leftovers: BTreeSet<u32>,
+    /// The voters that stay, and lack their replicas.
+    pub(super) refills: Vec<u32>,
     pub(super) moves: Vec<Move>,
 }
 
-/// The replicas that their hosts have not deleted. That stops no move: a host is often drained
-/// because it hangs.
-#[derive(Default)]
-pub(super) struct Undeleted(Mutex<BTreeMap<u32, Kept>>);
-
-/// The undeleted replicas of one host.
-struct Kept {
-    groups: BTreeSet<u32>,
-    first_error: AdminError,
-    /// The host has let a deletion time out, so it is not asked again.
-    is_stuck: bool,
+/// Why a job ends early.
+enum Stop {
+    /// This host has not taken its new replica.
+    Target(u32, AdminError),
+    Held(LastCopy),
+    /// The group is not as the plan had it.
+    Conflict(AdminError),
+    /// This ends the run.
+    Failure(Failure),
 }
 
-impl Undeleted {
-    /// Deletes a replica, or records why not. Returns whether it is gone.
-    fn delete(&self, hosts: &mut Hosts, layout: &Layout, group: u32, node: u32) -> bool {
-        if let Some(kept) = self.lock().get_mut(&node).filter(|kept| kept.is_stuck) {
-            kept.groups.insert(group);
-            return false;
+impl From<AdminError> for Stop {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Refused(_) | AdminError::Unfit(_) => Self::Conflict(error),
+            _ => Self::Failure(error.into()),
         }
-        let Err(error) = delete_replica(hosts, layout, group, node) else {
-            return true;
-        };
-        let is_stuck = !matches!(error, AdminError::Refused(_));
-        let mut all = self.lock();
-        let kept = all.entry(node).or_insert(Kept {
-            groups: BTreeSet::new(),
-            first_error: error,
-            is_stuck,
-        });
-        kept.groups.insert(group);
-        kept.is_stuck |= is_stuck;
-        false
     }
+}
 
-    /// A line for each host.
-    pub(super) fn lines(&self) -> Vec<String> {
-        let line = |(node, kept): (&u32, &Kept)| {
-            format!(
-                "{}: node {node} is no member, and keeps its files ({}); repeat the command, or use `delete-group --node {node} --close`",
-                out::groups(&kept.groups),
-                kept.first_error
-            )
-        };
-        self.lock().iter().map(line).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Kept>> {
-        self.0.lock()
+impl From<CliError> for Stop {
+    fn from(error: CliError) -> Self {
+        Self::Failure(error.into())
     }
 }
 
 impl Job {
     /// The jobs of the groups that need any, by group.
-    pub(super) fn for_plan(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, Self> {
+    pub(super) fn for_plan(
+        layout: &Layout,
+        moves: &[Move],
+        setbacks: &Setbacks,
+    ) -> BTreeMap<u32, Self> {
         let mut moves_by_group = BTreeMap::<u32, Vec<Move>>::new();
         for step in moves {
             moves_by_group.entry(step.group).or_default().push(*step);
@@ -99,98 +89,373 @@ impl Job {
             let moves = moves_by_group.remove(&it.id).unwrap_or_default();
             let is_target = |node: &u32| moves.iter().any(|step| step.to == *node);
             let members = [&it.voters, &it.learners, &it.incoming];
-            let strays = layout.surveys[&it.id].group(it.id).filter(|(node, own)| {
-                let is_member = members.iter().any(|ids| ids.contains(node));
-                let is_of_use = own.last == 0 && is_target(node) && !own.is_excluded();
-                !is_member && !is_of_use && layout.addrs.contains_key(node)
-            });
+            let strays = layout.census.groups[&it.id]
+                .group(it.id)
+                .filter(|(node, own)| {
+                    let is_member = members.iter().any(|ids| ids.contains(node));
+                    let is_of_use = own.last == 0 && is_target(node) && !own.is_excluded();
+                    let is_given_up = setbacks.is_undeleted(it.id, *node) && !is_target(node);
+                    !is_member && !is_of_use && !is_given_up && layout.addrs.contains_key(node)
+                });
             let abandoned = it.incoming.iter().copied().filter(|node| !is_target(node));
+            let stays = |node: &u32| moves.iter().all(|step| step.from != *node);
+            let missing = it.missing.iter().copied().filter(stays);
             Self {
                 group: it.id,
                 leftovers: strays.map(|(node, _)| node).chain(abandoned).collect(),
+                refills: missing
+                    .filter(|node| layout.takes_replicas(*node))
+                    .collect(),
                 moves,
             }
         });
-        let jobs = jobs.filter(|job| !job.moves.is_empty() || !job.leftovers.is_empty());
+        let jobs = jobs.filter(|it| it.moves.len() + it.leftovers.len() + it.refills.len() > 0);
         jobs.map(|job| (job.group, job)).collect()
     }
 
+    /// Returns false if a setback leaves the rest of the job to the next plan.
     pub(super) fn run(
         &self,
         hosts: &mut Hosts,
         layout: &Layout,
-        undeleted: &Undeleted,
-        timeout: Duration,
+        setbacks: &Mutex<Setbacks>,
+        args: &AdminArgs,
         out: &mut Output,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let group = self.group;
-        hosts.focus(group, &layout.surveys[&group]);
-        for &node in &self.leftovers {
-            let leader = leader_report(hosts, group)?;
-            let mut members = leader.members.list.iter();
-            if members.any(|member| member.id == node && is_incoming(member)) {
-                let removal = MemberChange::Remove(NodeId(node));
-                hosts.change_members(group, &removal, Some(leader.members.index))?;
+        hosts.focus(group, &layout.census.groups[&group]);
+        let mut worker = Worker {
+            group,
+            hosts,
+            layout,
+            setbacks,
+            args,
+        };
+        let Err(stop) = self.run_steps(&mut worker, out) else {
+            return Ok(true);
+        };
+        let mut setbacks = setbacks.lock();
+        match stop {
+            Stop::Failure(failure) => return Err(failure),
+            Stop::Target(node, error) => {
+                setbacks.refusing.entry(node).or_insert(error);
             }
+            Stop::Held(copy) => {
+                let why = format!(
+                    "{}. Let its subscriber catch up and move the hold, or release it; then repeat the command",
+                    copy.why()
+                );
+                setbacks.held.insert(group, why);
+            }
+            Stop::Conflict(error) => {
+                setbacks.conflict = Some(all::name_group(group, error.to_string()))
+            }
+        }
+        Ok(false)
+    }
+
+    fn run_steps(&self, worker: &mut Worker<'_>, out: &mut Output) -> Result<(), Stop> {
+        let group = self.group;
+        for &node in &self.leftovers {
+            worker.remove_incoming(node)?;
             if self.moves.iter().any(|step| step.to == node) {
-                delete_replica(hosts, layout, group, node)?;
-            } else if !undeleted.delete(hosts, layout, group, node) {
+                worker.delete(node)?;
+            } else if !worker.delete_or_note(node)? {
                 continue;
             }
             out.line(format_args!(
                 "group {group}: removed the leftover replica on node {node}"
             ))?;
         }
+        for &node in &self.refills {
+            worker.refill(node)?;
+            out.line(format_args!("group {group}: refilled node {node}"))?;
+        }
         for &step @ Move { from, to, .. } in &self.moves {
-            add_learner(hosts, step, &layout.addrs[&to])?;
-            let leader = wait_until_healthy(hosts, step, timeout)?;
-            swap(hosts, step, &leader)?;
+            worker.add_learner(step)?;
+            let survey = worker.wait_until_healthy(to, |survey| check_planned(survey, step))?;
+            let survey = worker.wait_for_holds(from, survey)?;
+            worker.swap(step, &survey)?;
             out.line(format_args!(
                 "group {group}: moved from node {from} to node {to}"
             ))?;
-            undeleted.delete(hosts, layout, group, from);
+            worker.delete_or_note(from)?;
         }
         Ok(())
     }
 }
 
-/// The report of the leader, once its members are final and committed.
-fn leader_report(hosts: &mut Hosts, group: u32) -> Result<GroupReport, AdminError> {
-    hosts.retry(|hosts| {
-        let survey = hosts.survey(false)?;
-        settled_leader(&survey, group).cloned().ok_or_else(|| {
-            AdminError::TimedOut(format!(
-                "group {group} has no leader, or a change of its members is in progress"
-            ))
-        })
-    })
+/// Makes the steps of a job.
+struct Worker<'a> {
+    group: u32,
+    hosts: &'a mut Hosts,
+    layout: &'a Layout,
+    setbacks: &'a Mutex<Setbacks>,
+    args: &'a AdminArgs,
 }
 
-/// Lets `node` open the group of which `known` is a report.
+impl Worker<'_> {
+    /// A survey in which the members are final and committed, and the leader's report in it.
+    fn settled(&mut self) -> Result<(Survey, GroupReport), AdminError> {
+        let group = self.group;
+        self.hosts.retry(|hosts| {
+            let survey = hosts.survey(false)?;
+            let leader = settled_leader(&survey, group).cloned().ok_or_else(|| {
+                AdminError::TimedOut(format!(
+                    "group {group} has no leader, or a change of its members is in progress"
+                ))
+            })?;
+            Ok((survey, leader))
+        })
+    }
+
+    fn remove_incoming(&mut self, node: u32) -> Result<(), AdminError> {
+        let members = self.settled()?.1.members;
+        if members
+            .list
+            .iter()
+            .any(|it| it.id == node && is_incoming(it))
+        {
+            let removal = MemberChange::Remove(NodeId(node));
+            self.hosts
+                .change_members(self.group, &removal, Some(members.index))?;
+        }
+        Ok(())
+    }
+
+    /// Lets `node` open a replica with the holds of that on `like`. With members, it rejoins them.
+    fn open(
+        &mut self,
+        survey: &Survey,
+        node: u32,
+        like: u32,
+        rejoin: Vec<MemberReport>,
+    ) -> Result<(), Stop> {
+        let earlier = self.setbacks.lock().refusing.get(&node).cloned();
+        let offer = ReplicaOffer {
+            rejoin,
+            ..offer(survey, self.group, self.args)
+        };
+        let addr = &self.layout.addrs[&node];
+        let opened = earlier.map_or_else(
+            || open_replica(self.hosts, survey, self.group, node, addr, offer),
+            Err,
+        );
+        opened.map_err(|error| Stop::Target(node, error))?;
+        for hold in holds::copies(survey, self.group, like) {
+            match retry::ask(self.hosts, node, &Request::new(hold).of_group(self.group)) {
+                // A release before 0.1.5 refuses. Its replica then counts as no copy.
+                Ok(_) | Err(AdminError::Refused(_)) => {}
+                Err(error) => return Err(Stop::Target(node, error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn refill(&mut self, node: u32) -> Result<(), Stop> {
+        let group = self.group;
+        if self.layout.census.survey.hosts[&node].roster.is_none() {
+            let why = format!("node {node} has lost replicas, and a refill needs 0.1.5 there");
+            return Err(Stop::Target(node, AdminError::Refused(why)));
+        }
+        let check = |survey: &Survey| {
+            let is_voter = census::voters(survey, group).any(|it| it.id == node);
+            is_voter.then_some(()).ok_or_else(changed_meanwhile)
+        };
+        let (survey, leader) = self.settled()?;
+        check(&survey)?;
+        if census::lacks_replica(&survey, group, node) {
+            if survey.group(group).any(|(id, _)| id == node) {
+                // With these members, the host deletes no replica that has become one of them.
+                let (founding, members) = (leader.founding, 0);
+                let removal = Request::new(Command::RemoveReplica { founding, members });
+                retry::ask(self.hosts, node, &removal.of_group(group))?;
+            }
+            let mut members = leader.members.list;
+            members.iter_mut().for_each(|it| it.votes |= it.id == node);
+            self.open(&survey, node, node, members)?;
+        }
+        self.wait_until_healthy(node, check).map(drop)
+    }
+
+    fn add_learner(&mut self, step: Move) -> Result<(), Stop> {
+        let (survey, _) = self.settled()?;
+        check_planned(&survey, step)?;
+        self.open(&survey, step.to, step.from, Vec::new())?;
+        let learner = Member::learner(NodeId(step.to), &self.layout.addrs[&step.to]);
+        let change = MemberChange::Add(learner.with_priority(INCOMING));
+        Ok(self.hosts.change_members(step.group, &change, None)?)
+    }
+
+    /// Waits for a new replica as long as it makes progress, and the members pass `check`. Returns
+    /// the survey of that moment.
+    fn wait_until_healthy(
+        &mut self,
+        node: u32,
+        check: impl Fn(&Survey) -> Result<(), AdminError>,
+    ) -> Result<Survey, Stop> {
+        let group = self.group;
+        let (mut goal, mut pause) = (None, PAUSES[0]);
+        let (mut progress, mut since) = (None, Instant::now());
+        loop {
+            // The hosts may be restarting, so a survey that fails is like one without answers.
+            let survey = self.hosts.survey(false).unwrap_or_default();
+            let own = survey.hosts.get(&node).map(|host| host.group(group));
+            let leader = settled_leader(&survey, group);
+            if let Some(leader) = leader {
+                check(&survey)?;
+                let is_member = leader.members.list.iter().any(|it| it.id == node);
+                if !is_member || matches!(own, Some(None)) {
+                    let why = format!("node {node} has lost its new replica");
+                    return Err(Stop::Conflict(AdminError::Refused(why)));
+                }
+            }
+            let Err(why) = check_healthy(&survey, group, node, &mut goal) else {
+                return Ok(survey);
+            };
+            // The log grows under load, also that of a learner whose state machine hangs.
+            let now = own.flatten().map(|own| {
+                let received = own.snapshot.receiving.as_ref().map(|it| it.bytes);
+                (goal.map(|goal| own.applied.min(goal.index)), received)
+            });
+            if now.is_some() && now != progress {
+                (progress, since) = (now, Instant::now());
+            } else if since.elapsed() > self.args.timeout() {
+                let error = AdminError::TimedOut(format!("group {group} keeps its voters: {why}"));
+                return Err(match leader {
+                    Some(_) => Stop::Target(node, error),
+                    None => error.into(),
+                });
+            }
+            thread::sleep(pause);
+            pause = PAUSES[1].min(2 * pause);
+        }
+    }
+
+    /// Waits until the replica on `node` has the last copy for no hold.
+    fn wait_for_holds(&mut self, node: u32, mut survey: Survey) -> Result<Survey, Stop> {
+        let (mut needed, mut since) = (0, Instant::now());
+        while let Some(copy) = LastCopy::find(&survey, self.group, node) {
+            if needed < copy.needed {
+                (needed, since) = (copy.needed, Instant::now());
+            } else if since.elapsed() > HOLD_TIMEOUT.min(self.args.timeout()) {
+                return Err(Stop::Held(copy));
+            }
+            thread::sleep(PAUSES[1]);
+            let (now, _) = self.settled()?;
+            // A holder that has missed one survey is not dead, and its replica would be deleted.
+            if now.group(self.group).any(|(id, _)| id == node) {
+                survey = now;
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Lets the learner take the place of the old voter. A leader that leaves hands over by itself.
+    fn swap(&mut self, step: Move, survey: &Survey) -> Result<(), AdminError> {
+        check_planned(survey, step)?;
+        let leader = settled_leader(survey, step.group).ok_or_else(changed_meanwhile)?;
+        let mut members = Vec::from_iter(leader.members.list.iter().map(Member::from));
+        let old = members.extract_if(.., |it| it.id.0 == step.from).next();
+        let new = members.iter_mut().find(|member| member.id.0 == step.to);
+        let (old, new) = old.zip(new).ok_or_else(changed_meanwhile)?;
+        new.votes = true;
+        new.priority = old.priority;
+        let change = MemberChange::Set(members);
+        self.hosts
+            .change_members(step.group, &change, Some(leader.members.index))
+    }
+
+    /// Deletes the replica of a node that is no member, if its host can be asked to.
+    fn delete(&mut self, node: u32) -> Result<(), Stop> {
+        let Some(addr) = self.layout.addrs.get(&node) else {
+            return Ok(());
+        };
+        let failed = |error| Stop::Target(node, error);
+        if let Some(error) = self.setbacks.lock().why_stuck(node) {
+            return Err(failed(error));
+        }
+        self.hosts.include(addr);
+        let (survey, leader) = self.settled()?;
+        if leader.members.list.iter().any(|member| member.id == node) {
+            return Err(changed_meanwhile().into());
+        }
+        // Only the host's own report shows its holds.
+        let survey = if survey.hosts.contains_key(&node) {
+            survey
+        } else {
+            let silent = || AdminError::Unreachable(format!("node {node} does not answer"));
+            let answered = self.hosts.retry(|hosts| {
+                let survey = hosts.survey(false)?;
+                survey
+                    .hosts
+                    .contains_key(&node)
+                    .then_some(survey)
+                    .ok_or_else(silent)
+            });
+            answered.map_err(failed)?
+        };
+        if let Some(copy) = LastCopy::find(&survey, self.group, node) {
+            return Err(failed(AdminError::Refused(copy.why())));
+        }
+        let command = Command::RemoveReplica {
+            founding: leader.founding,
+            members: leader.members.index,
+        };
+        let request = Request::new(command).of_group(self.group);
+        retry::ask(self.hosts, node, &request)
+            .map(drop)
+            .map_err(failed)
+    }
+
+    /// Deletes a replica, or records why its host has not. Returns whether it is gone.
+    fn delete_or_note(&mut self, node: u32) -> Result<bool, Stop> {
+        match self.delete(node) {
+            Err(Stop::Target(_, error)) => {
+                self.setbacks.lock().note_undeleted(self.group, node, error);
+                Ok(false)
+            }
+            deleted => deleted.map(|()| true),
+        }
+    }
+}
+
+/// The offer of a new replica of the group.
+pub(in crate::admin) fn offer(survey: &Survey, group: u32, args: &AdminArgs) -> ReplicaOffer {
+    let sizes = survey.group(group).map(|(_, report)| report.snapshot.bytes);
+    ReplicaOffer {
+        snapshot_bytes: sizes.max().unwrap_or(0),
+        overcommit: args.overcommit,
+        rejoin: Vec::new(),
+    }
+}
+
+/// Lets `node` open a replica of the group.
 pub(in crate::admin) fn open_replica(
     hosts: &mut Hosts,
-    known: &GroupReport,
+    survey: &Survey,
+    group: u32,
     node: u32,
     addr: &str,
+    offer: ReplicaOffer,
 ) -> Result<(), AdminError> {
-    let generation = known.generation.unwrap_or(0);
-    let request = Request::new(Command::OpenReplica { generation });
+    let generation = census::latest(survey, group)
+        .and_then(|it| it.generation)
+        .unwrap_or(0);
+    let mut request = Request::new(Command::OpenReplica { generation }).of_group(group);
+    request.offer = Some(offer);
     hosts.include(addr);
-    retry::ask(hosts, node, &request.of_group(known.group)).map(drop)
-}
-
-fn add_learner(hosts: &mut Hosts, step: Move, addr: &str) -> Result<(), AdminError> {
-    let leader = leader_report(hosts, step.group)?;
-    check_planned(step, &leader)?;
-    open_replica(hosts, &leader, step.to, addr)?;
-    let learner = Member::learner(NodeId(step.to), addr).with_priority(INCOMING);
-    hosts.change_members(step.group, &MemberChange::Add(learner), None)
+    retry::ask(hosts, node, &request).map(drop)
 }
 
 /// Refuses if someone else has changed the members since the plan was made.
-fn check_planned(step: Move, leader: &GroupReport) -> Result<(), AdminError> {
-    let member = |id: u32| leader.members.list.iter().find(|member| member.id == id);
-    if member(step.from).is_some_and(|it| it.votes) && member(step.to).is_none_or(is_incoming) {
+fn check_planned(survey: &Survey, step: Move) -> Result<(), AdminError> {
+    let target = census::members(survey, step.group)
+        .iter()
+        .find(|it| it.id == step.to);
+    if census::voters(survey, step.group).any(|it| it.id == step.from)
+        && target.is_none_or(is_incoming)
+    {
         Ok(())
     } else {
         Err(changed_meanwhile())
@@ -198,89 +463,20 @@ fn check_planned(step: Move, leader: &GroupReport) -> Result<(), AdminError> {
 }
 
 fn changed_meanwhile() -> AdminError {
-    AdminError::Refused("its members were changed meanwhile; repeat the command".into())
+    AdminError::Refused("its members were changed meanwhile".into())
 }
 
-/// Waits for the learner as long as it makes progress. Returns the leader's report of that moment.
-fn wait_until_healthy(
-    hosts: &mut Hosts,
-    step: Move,
-    timeout: Duration,
-) -> Result<GroupReport, AdminError> {
-    let Move { group, to, .. } = step;
-    let (mut goal, mut pause) = (None, PAUSES[0]);
-    let (mut progress, mut since) = (None, Instant::now());
-    loop {
-        // The hosts may be restarting, so a survey that fails is like one without answers.
-        let survey = hosts.survey(false).unwrap_or_default();
-        let why = match check_healthy(&survey, step, &mut goal) {
-            Ok(leader) => return Ok(leader.clone()),
-            Err(why) => why,
-        };
-        // The log grows under load, also that of a learner whose state machine hangs.
-        let now = own_report(&survey, step).map(|own| {
-            let received = own.snapshot.receiving.as_ref().map(|it| it.bytes);
-            (goal.map(|goal| own.applied.min(goal.index)), received)
-        });
-        if now.is_some() && now != progress {
-            (progress, since) = (now, Instant::now());
-        } else if since.elapsed() > timeout {
-            return Err(AdminError::TimedOut(format!(
-                "group {group} keeps its voters, and node {to} as a learner: {why}"
-            )));
-        }
-        thread::sleep(pause);
-        pause = PAUSES[1].min(2 * pause);
-    }
-}
-
-fn own_report(survey: &Survey, step: Move) -> Option<&GroupReport> {
-    survey.hosts.get(&step.to)?.group(step.group)
-}
-
-fn check_healthy<'a>(
-    survey: &'a Survey,
-    step: Move,
-    goal: &mut Option<wait::Goal>,
-) -> Result<&'a GroupReport, String> {
-    if let Some(problem) = own_report(survey, step).and_then(|own| own.problems.first()) {
-        return Err(format!("node {}: {problem}", step.to));
-    }
-    wait::check_member(survey, step.group, step.to, goal)?;
-    settled_leader(survey, step.group).ok_or("a change of the members is in progress".into())
-}
-
-/// Lets the learner take the place of the old voter. A leader that leaves hands over by itself.
-fn swap(hosts: &mut Hosts, step: Move, leader: &GroupReport) -> Result<(), AdminError> {
-    check_planned(step, leader)?;
-    let mut members = Vec::from_iter(leader.members.list.iter().map(Member::from));
-    let old = members.extract_if(.., |it| it.id.0 == step.from).next();
-    let new = members.iter_mut().find(|member| member.id.0 == step.to);
-    let (old, new) = old.zip(new).ok_or_else(changed_meanwhile)?;
-    new.votes = true;
-    new.priority = old.priority;
-    let change = MemberChange::Set(members);
-    hosts.change_members(step.group, &change, Some(leader.members.index))
-}
-
-/// Deletes the replica of a node that is no member, if its host can be asked to.
-fn delete_replica(
-    hosts: &mut Hosts,
-    layout: &Layout,
+fn check_healthy(
+    survey: &Survey,
     group: u32,
     node: u32,
-) -> Result<(), AdminError> {
-    let Some(addr) = layout.addrs.get(&node) else {
-        return Ok(());
-    };
-    hosts.include(addr);
-    let leader = leader_report(hosts, group)?;
-    if leader.members.list.iter().any(|member| member.id == node) {
-        return Err(changed_meanwhile());
+    goal: &mut Option<wait::Goal>,
+) -> Result<(), String> {
+    let own = survey.hosts.get(&node).and_then(|host| host.group(group));
+    if let Some(problem) = own.and_then(|own| own.problems.first()) {
+        return Err(format!("node {node}: {problem}"));
     }
-    let command = Command::RemoveReplica {
-        founding: leader.founding,
-        members: leader.members.index,
-    };
-    retry::ask(hosts, node, &Request::new(command).of_group(group)).map(drop)
+    wait::check_member(survey, group, node, goal)?;
+    let settled = settled_leader(survey, group).map(drop);
+    settled.ok_or("a change of the members is in progress".into())
 }

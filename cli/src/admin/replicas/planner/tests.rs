@@ -29,7 +29,8 @@ fn after(hosts: &[Host], groups: &[Group], moves: &[Move]) -> Vec<Group> {
     let mut groups = groups.to_vec();
     for step in moves {
         let group = &mut groups[step.group as usize];
-        assert!(!group.is_pinned && !hosts[step.to as usize].is_draining);
+        let target = &hosts[step.to as usize];
+        assert!(!group.is_pinned && !target.is_draining && !target.is_refusing);
         assert!(!group.voters.contains(&step.to) && !group.learners.contains(&step.to));
         let voter = group.voters.iter_mut().find(|it| **it == step.from);
         *voter.expect("the source has a voter") = step.to;
@@ -62,13 +63,18 @@ fn crowding(hosts: &[Host], group: &Group) -> usize {
 /// The goals in their order, from their definitions. Lower is better.
 fn score(hosts: &[Host], before: &[Group], now: &[Group]) -> [usize; 5] {
     let loads = loads(hosts, now);
-    let draining = hosts.iter().zip(&loads).filter(|it| it.0.is_draining);
+    let stranded = now.iter().flat_map(|group| {
+        group.voters.iter().filter(|id| {
+            let host = &hosts[**id as usize];
+            host.is_draining || host.is_refusing && group.missing.contains(id)
+        })
+    });
     let arrivals = before.iter().zip(now).flat_map(|(before, now)| {
         let new = now.voters.iter().filter(|it| !before.voters.contains(it));
         new.map(|host| before.incoming.contains(host))
     });
     [
-        draining.map(|(_, load)| load).sum(),
+        stranded.count(),
         now.iter().map(|group| crowding(hosts, group)).sum(),
         loads.iter().map(|load| load * load).sum(),
         arrivals.clone().count(),
@@ -82,7 +88,8 @@ fn best_score(hosts: &[Host], before: &[Group], now: &mut [Group], at: usize) ->
         return score(hosts, before, now);
     };
     let is_allowed = |id: &u32| {
-        let is_free = !hosts[*id as usize].is_draining && !group.learners.contains(id);
+        let host = &hosts[*id as usize];
+        let is_free = !host.is_draining && !host.is_refusing && !group.learners.contains(id);
         group.voters.contains(id) || is_free && !group.is_pinned
     };
     let sets =
@@ -98,12 +105,13 @@ fn best_score(hosts: &[Host], before: &[Group], now: &mut [Group], at: usize) ->
 /// Any hosts, and any groups on them.
 fn clusters(max_hosts: usize, max_groups: usize) -> impl Strategy<Value = (Vec<Host>, Vec<Group>)> {
     (2..=max_hosts, 1..4_usize).prop_flat_map(move |(count, zones)| {
-        let host = (0..zones, prop::bool::weighted(0.2));
+        let host = (0..zones, 0..10_u8);
         let group = (vec(0..10_u8, count), prop::bool::weighted(0.1));
         (vec(host, count), vec(group, 1..=max_groups)).prop_map(|(kinds, groups)| {
             let mut hosts = hosts(kinds.iter().map(|(zone, _)| *zone));
-            for (host, (_, is_draining)) in hosts.iter_mut().zip(kinds) {
-                host.is_draining = is_draining;
+            for (host, (_, kind)) in hosts.iter_mut().zip(kinds) {
+                host.is_draining = kind < 2;
+                host.is_refusing = kind == 2;
             }
             let groups = groups.into_iter().zip(0..).map(|((roles, is_pinned), id)| {
                 let with = |wanted: std::ops::Range<u8>| {
@@ -114,6 +122,7 @@ fn clusters(max_hosts: usize, max_groups: usize) -> impl Strategy<Value = (Vec<H
                 Group {
                     id,
                     voters: with(0..4),
+                    missing: with(0..1),
                     learners: with(4..5),
                     incoming: with(5..6),
                     is_pinned,
@@ -148,6 +157,8 @@ proptest! {
 
     #[test]
     fn no_step_is_worse_for_the_zones_than_both_ends((hosts, groups) in clusters(8, 12)) {
+        // A missing voter moves first, whatever that does to the zones.
+        let groups = Vec::from_iter(groups.into_iter().map(|it| Group { missing: Vec::new(), ..it }));
         let moves = plan(&hosts, &groups);
         let end = after(&hosts, &groups, &moves);
         for (made, step) in moves.iter().enumerate() {
@@ -183,6 +194,69 @@ fn a_new_host_among_many_gets_its_share_and_nothing_else_moves() {
 fn a_dead_voter_is_replaced_first() {
     let mut hosts = hosts([0; 6]);
     hosts[..3].iter_mut().for_each(|it| it.is_draining = true);
-    hosts[2].is_down = true;
-    assert_eq!(plan(&hosts, &on_first_three(1))[0].from, 2);
+    let mut groups = on_first_three(1);
+    groups[0].missing = vec![2];
+    assert_eq!(plan(&hosts, &groups)[0].from, 2);
+}
+
+/// The most groups that a pair of hosts has in common.
+fn most_in_common(groups: &[Group]) -> usize {
+    let mut pairs = std::collections::BTreeMap::<[u32; 2], usize>::new();
+    for voters in groups.iter().map(|group| &group.voters) {
+        for pair in voters.iter().flat_map(|a| voters.iter().map(|b| [*a, *b])) {
+            *pairs.entry(pair).or_default() += usize::from(pair[0] < pair[1]);
+        }
+    }
+    pairs.into_values().max().unwrap_or(0)
+}
+
+/// Takes a cluster to `count` hosts in several ways, and repairs it. Prints the time of each plan.
+fn check_scattering(count: usize, group_count: u32) {
+    let even = 6.0 * f64::from(group_count) / (count * (count - 1)) as f64;
+    let step = |name: &str, hosts: &[Host], groups: &[Group]| {
+        let begin = std::time::Instant::now();
+        let moves = plan(hosts, groups);
+        let (time, groups) = (begin.elapsed(), after(hosts, groups, &moves));
+        let (most, moved) = (most_in_common(&groups), moves.len());
+        println!("{name}: {moved} moves in {time:.2?}; a pair shares up to {most} groups");
+        let is_scattered = hosts.len() < count || most as f64 <= 3.0 * even;
+        assert!(is_scattered, "{name}: the even part is {even}");
+        (groups, moves)
+    };
+    let (plain, first) = (hosts(vec![0; count]), on_first_three(group_count));
+    let zoned = hosts((0..count).map(|id| id % 3));
+    for (name, hosts) in [("no zones", &plain), ("three zones", &zoned)] {
+        let mut grown = first.clone();
+        for size in [count / 8, count / 3, count - 1, count] {
+            grown = step(&format!("{name}, to {size}"), &hosts[..size], &grown).0;
+        }
+        let (groups, _) = step(&format!("{name}, at once"), hosts, &first);
+        let mut hosts = hosts.clone();
+        hosts[4].is_draining = true;
+        let (_, repair) = step(&format!("{name}, repair"), &hosts, &groups);
+        for host in hosts
+            .iter()
+            .filter(|it| it.zone == hosts[4].zone && !it.is_draining)
+        {
+            assert!(repair.iter().any(|it| it.to == host.id), "{host:?} idles");
+        }
+    }
+    let (groups, _) = step("before the zones", &plain, &first);
+    step("new zones", &zoned, &groups);
+    step("racks", &hosts((0..count).map(|id| id / 4)), &groups);
+}
+
+#[test]
+fn no_pair_of_hosts_shares_more_than_three_times_its_even_part() {
+    // Three teams of three would share 16 groups each.
+    let (nine, groups) = (hosts([0; 9]), on_first_three(48));
+    assert!(most_in_common(&after(&nine, &groups, &plan(&nine, &groups))) <= 12);
+    check_scattering(24, 1200);
+}
+
+/// The figures of `docs/scaling.md`.
+#[test]
+#[ignore = "takes minutes without --release"]
+fn a_hundred_hosts_with_33000_groups_are_scattered() {
+    check_scattering(100, 33_000);
 }
