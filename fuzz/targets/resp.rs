@@ -1,9 +1,10 @@
-//! Fuzzes the parsing of requests to the counter server.
+//! Fuzzes the parsing of requests to the counter server, and its state machine.
 //!
 //! Checked: how a request is split changes nothing; its arguments lie within it, in order; encoded
-//! commands decode to themselves; a number is parsed as Rust parses it, or refused.
+//! commands decode to themselves; a number is parsed as Rust parses it, or refused. Each argument
+//! is also applied as an entry, on two nodes that have to agree.
 
-use counter::fuzzing::{MAX_ARGS, Parser, ProtocolError, number};
+use counter::fuzzing::{MAX_ARGS, Parser, ProtocolError, check_entries, number};
 
 use super::input::Input;
 
@@ -24,6 +25,11 @@ pub(super) fn check(data: &[u8]) {
         // Unlike Rust, Redis refuses a plus sign, leading zeros and negative zero.
         let plain = text.parse().ok().filter(|n: &i64| n.to_string() == text);
         assert_eq!(number(argument), plain, "{text:?}");
+    }
+    // The state machines cost more than all the rest, so few inputs get them.
+    if let [_, pause_ms, 0] = pieces[..] {
+        let entries = whole.0.into_iter().flatten().map(|entry| (pause_ms, entry));
+        check_entries(&Vec::from_iter(entries));
     }
 }
 
@@ -94,5 +100,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     ];
     let raw = streams.map(|stream| [&[2, 0, 9, 1][..], stream].concat());
     let made = b"\x02\x05\x01\x00\x02\x04INCR\x03abc\x01\x04PING\x03\x03SET\x01k\x02-1".to_vec();
-    raw.into_iter().chain([made]).collect()
+    // `SET k 1 PX 5` and `INCR k` as entries, 9 ms apart.
+    let entries = b"\x02\x09\x00\x00\x02\x17\x0d\x01\0\0\0\0\0\0\0\x01\0k\0\0\x02\x05\0\0\0\0\0\0\0\x0c\x02\x01\0\0\0\0\0\0\0\x01\0k";
+    raw.into_iter().chain([made, entries.to_vec()]).collect()
 }

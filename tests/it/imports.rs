@@ -145,9 +145,13 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/counter/src",
         order: &[
-            "access cluster guard join limits reservations resp saves servers store",
-            "machine members reply table",
-            "demo own_node transaction",
+            "access cluster guard join limits pattern resp saves servers store unsupported",
+            "keyspace members reply table",
+            "encoding help own_node",
+            "answer reservations syntax",
+            "listing transaction",
+            "machine",
+            "demo machine_check",
             "administration client",
             "connection info",
             "local",

@@ -175,16 +175,18 @@ impl Users {
                 continue;
             }
             // As a user, such a line would have a password that is easy to guess.
-            if [&b"//"[..], b";", b"--"]
-                .iter()
-                .any(|mark| line.starts_with(mark))
-            {
+            if has_foreign_comment_mark(line) {
                 tracing::warn!("line {at} of --users is skipped as a comment. Begin it with #");
                 continue;
             }
             let space = line.iter().position(u8::is_ascii_whitespace);
             let (name, password) =
                 line.split_at(space.ok_or_else(|| format!("line {at} is not `USER PASSWORD`"))?);
+            if looks_like_comment(password) {
+                tracing::warn!(
+                    "line {at} of --users seems to end with a comment, which counts as part of the password. Give a comment a line of its own"
+                );
+            }
             let password = password.trim_ascii().to_vec();
             let is_rule = |word: &[u8]| matches!(word, b"on" | b"off");
             if name == b"user"
@@ -224,6 +226,19 @@ impl Users {
         }
         login
     }
+}
+
+/// Whether the text begins like a comment of another file format.
+fn has_foreign_comment_mark(text: &[u8]) -> bool {
+    [&b"//"[..], b";", b"--"]
+        .iter()
+        .any(|mark| text.starts_with(mark))
+}
+
+/// Whether a word of a password begins like a comment.
+fn looks_like_comment(password: &[u8]) -> bool {
+    let mut words = password.split(u8::is_ascii_whitespace);
+    words.any(|word| word.starts_with(b"#") || has_foreign_comment_mark(word))
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use ringraft::admin::{self, AdminError, GroupReport, Hosts, MemberReport};
 use ringraft::session::{self, Request};
 use ringraft::{Consistency, Guard, MemberChange, Node, Status};
 
-use crate::machine::{Answer, Command as Entry};
+use crate::answer::Answer;
+use crate::encoding::{Command as Entry, Read};
 use crate::members::{Command, unfit};
 use crate::own_node;
 use crate::reply::Reply;
@@ -229,7 +230,7 @@ fn describe(member: &MemberReport, report: &GroupReport, servers: &Servers) -> S
 fn servers(node: &Node) -> Servers {
     let mut query = Vec::new();
     Request::Plain.encode(&mut query);
-    Entry::Servers.encode(&mut query);
+    Read::Servers.encode(&mut query);
     let read = node.read(&query, Consistency::Stale);
     let Ok(reply) = read.and_then(|pending| pending.wait()) else {
         return Servers::default(); // Busy or stopping.

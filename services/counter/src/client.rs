@@ -5,6 +5,7 @@ use ringraft::{Consistency, Node};
 
 use crate::access::{Access, Login};
 use crate::limits::{ClientStats, Limits};
+use crate::machine::KeyCounts;
 use crate::saves::Saves;
 use crate::transaction::{Transaction, Watches};
 
@@ -55,6 +56,7 @@ impl Default for Client {
 pub struct Context<'a> {
     pub node: &'a Node,
     pub sessions: &'a SessionMetrics,
+    pub key_counts: &'a KeyCounts,
     pub saves: &'a Saves,
     pub clients: ClientStats,
     pub limits: &'a Limits,

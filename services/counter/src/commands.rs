@@ -1,4 +1,4 @@
-//! The commands: parsing, and the action each one requires. Error texts are those of Redis.
+//! The commands: the action that each one requires, and its reply. Error texts are those of Redis.
 //!
 //! `SESSION id seq [acked] COMMAND …` applies a command once, however often and to whichever server
 //! it is sent, and always returns the first reply (`ringraft::session`).
@@ -8,12 +8,15 @@
 
 use ringraft::session::{self, Request};
 
+use crate::answer::{Answer, values};
 use crate::client::{Client, Context};
+use crate::encoding::{Command, Keys, Read, encode_transaction};
+use crate::help;
 use crate::local;
-use crate::machine::{Answer, Command, encode_transaction, replies, values};
 use crate::members;
 use crate::resp::{Writer, number};
-use crate::table::{NOT_A_NUMBER, look_up};
+use crate::syntax;
+use crate::table::look_up;
 use crate::transaction::{Transaction, WATCHED_BYTES, Watches};
 
 /// How the server completes a request.
@@ -86,6 +89,13 @@ pub fn dispatch(
         return Action::Replied;
     }
     encoded.clear();
+    if client.transaction.is_none()
+        && let Some(lines) = help::lines(name, rest)
+    {
+        reply.array(lines.len());
+        lines.iter().for_each(|line| reply.simple(line));
+        return Action::Replied;
+    }
     let done = match name {
         "multi" | "exec" | "discard" | "watch" | "unwatch" | "session" => {
             handle_transaction(name, rest, client, context, encoded, &mut reply)
@@ -98,22 +108,26 @@ pub fn dispatch(
             local::answer(name, rest, client, context, reply);
             Ok(Action::Replied)
         }
-        "raft" if client.transaction.is_none() => handle_raft(rest, &mut reply),
+        "raft" if client.transaction.is_none() => {
+            members::Command::parse(rest).map(Action::Members)
+        }
         _ if client.transaction.is_some() => {
             queue(name, rest, client, context, encoded, &mut reply)
         }
         _ => {
             Request::Plain.encode(encoded);
-            match parse_counter_command(name, rest) {
-                Some(Ok((command, action))) => {
-                    command.encode(encoded);
-                    if matches!(action, Action::Write) {
-                        client.watches.touch(written_keys(name, rest));
-                    }
-                    Ok(action)
+            match syntax::parse(name, rest) {
+                Ok(Some(Command::Read(read))) => {
+                    read.encode(encoded);
+                    Ok(Action::Read)
                 }
-                Some(Err(text)) => Err(text.to_owned()),
-                None => {
+                Ok(Some(command)) => {
+                    command.encode(encoded);
+                    client.watches.touch(written_keys(name, rest));
+                    Ok(Action::Write)
+                }
+                Err(text) => Err(text),
+                Ok(None) => {
                     local::answer(name, rest, client, context, reply);
                     Ok(Action::Replied)
                 }
@@ -185,7 +199,7 @@ fn handle_transaction(
                 ));
             }
             Request::Plain.encode(encoded);
-            Command::GetMany { keys: args }.encode(encoded);
+            Read::Watch { keys: args }.encode(encoded);
             return Ok(Action::Watch);
         }
         (_, None) => client.watches = Watches::default(),
@@ -244,10 +258,10 @@ fn queue(
     let Some(transaction) = &mut client.transaction else {
         unreachable!("the caller checked that a transaction is open");
     };
-    let command = match parse_counter_command(name, args) {
-        Some(Ok((command, _))) => Ok(command),
-        Some(Err(text)) => Err(text.to_owned()),
-        None => Err(format!(
+    let command = match syntax::parse(name, args) {
+        Ok(Some(command)) => Ok(command),
+        Err(text) => Err(text),
+        Ok(None) => Err(format!(
             "ERR {} is not allowed in a transaction, only commands for counters are",
             name.to_uppercase()
         )),
@@ -269,82 +283,12 @@ fn queue(
     Ok(Action::Replied)
 }
 
-/// `RAFT …`: the members of the group.
-fn handle_raft(args: &[&[u8]], reply: &mut Writer<'_>) -> Result<Action, String> {
-    if args[0].eq_ignore_ascii_case(b"help") {
-        reply.array(members::HELP.len());
-        members::HELP.iter().for_each(|line| reply.simple(line));
-        return Ok(Action::Replied);
-    }
-    members::Command::parse(args).map(Action::Members)
-}
-
 /// The keys that a counter command names.
 fn written_keys<'b, 'a>(name: &str, args: &'b [&'a [u8]]) -> &'b [&'a [u8]] {
     match name {
         "del" => args,
         _ => &args[..args.len().min(1)],
     }
-}
-
-/// Parses a counter command; `None` for any other command.
-fn parse_counter_command<'a, 'b>(
-    name: &str,
-    rest: &'b [&'a [u8]],
-) -> Option<Result<(Command<'a, 'b>, Action), &'static str>> {
-    let command = match name {
-        "get" => return Some(Ok((Command::Get { key: rest[0] }, Action::Read))),
-        "mget" => return Some(Ok((Command::GetMany { keys: rest }, Action::Read))),
-        "exists" => return Some(Ok((Command::Exists { keys: rest }, Action::Read))),
-        "dbsize" => return Some(Ok((Command::Size, Action::Read))),
-        "set" if rest.len() > 2 => Err("ERR syntax error"),
-        "set" => with_number(number(rest[1]), |value| Command::Set {
-            key: rest[0],
-            value,
-        }),
-        "getset" => with_number(number(rest[1]), |value| Command::GetSet {
-            key: rest[0],
-            value,
-        }),
-        "incr" => Ok(Command::Add {
-            key: rest[0],
-            delta: 1,
-        }),
-        "decr" => Ok(Command::Add {
-            key: rest[0],
-            delta: -1,
-        }),
-        "incrby" => with_number(number(rest[1]), |delta| Command::Add {
-            key: rest[0],
-            delta,
-        }),
-        "decrby" => match number(rest[1]).map(i64::checked_neg) {
-            Some(Some(delta)) => Ok(Command::Add {
-                key: rest[0],
-                delta,
-            }),
-            Some(None) => Err("ERR decrement would overflow"),
-            None => Err(NOT_A_NUMBER),
-        },
-        "del" => Ok(Command::Delete { keys: rest }),
-        "cas" => {
-            let expected = if rest[1].eq_ignore_ascii_case(b"nil") {
-                Some(None)
-            } else {
-                number(rest[1]).map(Some)
-            };
-            match (expected, number(rest[2])) {
-                (Some(expected), Some(new)) => Ok(Command::CompareAndSet {
-                    key: rest[0],
-                    expected,
-                    new,
-                }),
-                _ => Err(NOT_A_NUMBER),
-            }
-        }
-        _ => return None,
-    };
-    Some(command.map(|command| (command, Action::Write)))
 }
 
 const SESSION_USAGE: &str = "ERR usage: SESSION OPEN, SESSION CLOSE id, SESSION KEEP id acked, or SESSION id seq [acked] COMMAND";
@@ -409,22 +353,14 @@ fn session_request<'a, 'b>(
     let (name, rest) = command.split_first().ok_or(SESSION_USAGE)?;
     let lower = String::from_utf8_lossy(name).to_ascii_lowercase();
     let known = look_up(&lower, command)?;
-    match parse_counter_command(known, rest) {
-        Some(Ok((encodable, _))) => {
+    match syntax::parse(known, rest)? {
+        Some(encodable) => {
             encodable.encode(encoded);
             Ok((request, command))
         }
-        Some(Err(text)) => Err(text.to_owned()),
         None if known == "exec" => Err("ERR EXEC without MULTI".to_owned()),
         None => Err(format!("ERR {known} is not allowed in a session")),
     }
-}
-
-fn with_number<'a, 'b>(
-    value: Option<i64>,
-    make: impl FnOnce(i64) -> Command<'a, 'b>,
-) -> Result<Command<'a, 'b>, &'static str> {
-    value.map(make).ok_or(NOT_A_NUMBER)
 }
 
 /// Writes the cluster's reply.
@@ -466,15 +402,35 @@ fn write_answer(answer: Answer<'_>, out: &mut Vec<u8>, resp3: bool) {
             values.for_each(|value| reply.value(value));
         }
         Answer::Overflow => reply.error("ERR increment or decrement would overflow"),
-        Answer::Replies(bytes) => {
-            reply.array(replies(bytes).count());
-            replies(bytes).for_each(|answer| write_answer(answer, reply.out, resp3));
+        Answer::Replies(replies) => {
+            reply.array(replies.clone().count());
+            replies.for_each(|answer| write_answer(Answer::decode(answer), reply.out, resp3));
         }
         Answer::Aborted => reply.null_array(),
-        Answer::Malformed | Answer::Servers(_) => {
+        Answer::Type { exists } => reply.simple(if exists { "string" } else { "none" }),
+        Answer::Names(keys) => write_keys(keys, &mut reply),
+        Answer::Page { cursor, keys } => {
+            reply.array(2);
+            reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
+            write_keys(keys, &mut reply);
+        }
+        Answer::TooManyKeys => reply.error(
+            "ERR the listing exceeds the limits of one command, 32 MiB of keys or a search of a few million: use SCAN, outside of a transaction",
+        ),
+        // This server has encoded the command, so only its version can be the cause.
+        Answer::Malformed => reply.error(
+            "ERR not applied: lifetimes, options of SET and listings work once all servers run 0.1.5 or later, without --max-command-version 0. \
+             INFO raft on the leader names the server that is missing",
+        ),
+        Answer::Servers(_) | Answer::Counters(_) => {
             reply.error("ERR the command in the log is malformed");
         }
     }
+}
+
+fn write_keys(keys: Keys<'_>, reply: &mut Writer<'_>) {
+    reply.array(keys.iter().count());
+    keys.iter().for_each(|key| reply.bulk(key));
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 //!
 //! A connection also observes its own requests in order. No write is submitted while a read is
 //! outstanding, since the read might see it; a read that follows outstanding writes goes through
-//! the log, behind them.
+//! the log, behind them. A read that has met a key with a lifetime needs a log time, so it is
+//! repeated through the log, and so are the outstanding reads behind it.
 //!
 //! A request that the cluster refused, usually because it lost its leader, was not applied and is
 //! submitted again, so clients do not notice most elections. This must not reorder requests either:
@@ -19,10 +20,10 @@ use std::time::Instant;
 use common::event_loop::Socket;
 use common::fairness::Pace;
 use ringraft::session::{self, Request};
-use ringraft::{Consistency, RequestError};
+use ringraft::{Consistency, ProposeError, RequestError};
 
+use crate::answer::{Answer, BY_WALL_CLOCK, MALFORMED};
 use crate::client::Client;
-use crate::machine::Answer;
 use crate::resp::Parser;
 
 /// Limit of outstanding requests per connection; at the limit it is not read further.
@@ -93,6 +94,14 @@ pub struct Connection {
     pub closing: bool,
     /// The part of [`memory`](Self::memory) that the server has accounted for.
     pub accounted_bytes: usize,
+}
+
+/// Whether a read of this consistency is answered from this node's state, without a leader.
+pub fn may_be_stale(consistency: Consistency) -> bool {
+    matches!(
+        consistency,
+        Consistency::Stale | Consistency::BoundedStaleness { .. }
+    )
 }
 
 impl AsMut<Socket> for Connection {
@@ -241,6 +250,43 @@ impl Connection {
         self.in_flight -= 1;
         self.refused_since = None;
         self.set_reply(at, submitted, true, write);
+    }
+
+    /// Turns request `number` into a command for the log, if it is a read whose `reply` the client
+    /// must not get. It is then submitted again like a refused request. Returns whether it will be.
+    #[inline]
+    pub fn repeats_in_log(&mut self, number: u32, reply: &[u8]) -> bool {
+        if self.pending_reads == 0 {
+            return false;
+        }
+        let at = self.position(number);
+        let Some(Pending::InFlight(submitted)) = self.pending.get_mut(at) else {
+            return false;
+        };
+        // Reads and writes are outstanding together only after a read was turned into a command.
+        let follows_repeated = self.pending_writes > 0;
+        let needs_log = match session::Answer::decode(reply) {
+            session::Answer::Applied([BY_WALL_CLOCK, ..]) => !may_be_stale(submitted.consistency),
+            // A read may overtake the entry that raises the version, as in a new cluster.
+            session::Answer::Applied([MALFORMED]) => true,
+            _ => false,
+        };
+        if !submitted.is_read || !(follows_repeated || needs_log) {
+            return false;
+        }
+        submitted.is_read = false;
+        self.pending_reads -= 1;
+        self.pending_writes += 1;
+        if !follows_repeated {
+            // Only reads can have overtaken this one. They had no effect that forbids a repetition.
+            for later in self.pending.range_mut(at..) {
+                if let Pending::Replied { done, .. } = later {
+                    *done = false;
+                }
+            }
+        }
+        self.refuse(number, ProposeError::Busy.into());
+        true
     }
 
     /// Updates the watched keys from the reply to request `number`; `answer` is `None` for an

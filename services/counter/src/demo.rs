@@ -21,7 +21,9 @@ use ringraft::{
     CompletionQueue, Consistency, Member, Node, NodeId, ProposeError, RequestError, Role,
 };
 
-use crate::machine::{Answer, Command, Counters};
+use crate::answer::Answer;
+use crate::encoding::{Command, Read};
+use crate::machine::Counters;
 
 /// The speed of an unoptimised build would mislead.
 const SHOWS_SPEED: bool = !cfg!(debug_assertions);
@@ -217,7 +219,7 @@ fn check(cluster: &Cluster, counts: &Counts) -> Result<(), Failure> {
     let nodes: Vec<Node> = read(&cluster.nodes).iter().flatten().cloned().collect();
     let mut query = Vec::new();
     Request::Plain.encode(&mut query);
-    Command::Get { key: KEY }.encode(&mut query);
+    Read::Get { key: KEY }.encode(&mut query);
     let mut answers = Vec::new();
     for node in &nodes {
         let value = until("a linearizable read succeeds", || {

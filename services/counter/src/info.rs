@@ -1,10 +1,13 @@
 //! `INFO`: the sections of Redis where they apply, and the state of the node.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringraft::{Role, Status, TransferStatus};
 
 use crate::client::Context;
+use crate::keyspace::wall_clock_ms;
+use crate::machine::KeyCounts;
 
 /// The Redis version whose commands and texts this server follows.
 pub const REDIS_VERSION: &str = "7.0.15";
@@ -24,7 +27,7 @@ type Section<'a> = &'a dyn Fn(&mut String) -> std::fmt::Result;
 /// Renders the requested sections; all if none is named.
 pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
     let status = context.node.status();
-    let sections: [(&str, Section<'_>); 8] = [
+    let sections: [(&str, Section<'_>); 9] = [
         ("Server", &|out| {
             writeln!(out, "redis_version:{REDIS_VERSION}\r")?;
             writeln!(out, "redis_mode:standalone\r")?;
@@ -81,6 +84,7 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
         }),
         ("Snapshot", &|out| snapshot(&status, out)),
         ("Raft", &|out| raft(&status, out)),
+        ("Keyspace", &|out| keyspace(context.key_counts, out)),
     ];
     let mut out = String::new();
     let is_all = |name: &Vec<u8>| matches!(&name[..], b"all" | b"everything" | b"default");
@@ -95,6 +99,21 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
         }
     }
     out
+}
+
+/// The keys that this node stores. As in Redis, an expired key counts until it is removed, and an
+/// empty database has no line.
+fn keyspace(counts: &KeyCounts, out: &mut String) -> std::fmt::Result {
+    let keys = counts.keys.load(Relaxed);
+    if keys == 0 {
+        return Ok(());
+    }
+    let expires = counts.with_lifetime.load(Relaxed);
+    let mean_ttl_ms = (counts.mean_deadline_ms.load(Relaxed) - wall_clock_ms()).max(0);
+    writeln!(
+        out,
+        "db0:keys={keys},expires={expires},avg_ttl={mean_ttl_ms}\r"
+    )
 }
 
 fn raft(status: &Status, out: &mut String) -> std::fmt::Result {
@@ -150,6 +169,10 @@ fn raft(status: &Status, out: &mut String) -> std::fmt::Result {
     writeln!(out, "lost_by_followers:{}\r", status.lost_by_followers)?;
     writeln!(out, "format_level:{}\r", status.format_level)?;
     writeln!(out, "common_format_level:{}\r", status.common_format_level)?;
+    writeln!(out, "command_version:{}\r", status.version_in_force)?;
+    if let Some(node) = status.version_held_back_by {
+        writeln!(out, "command_version_held_back_by:{node}\r")?;
+    }
     if status.removed {
         writeln!(out, "removed:1\r")?;
     }

@@ -4,24 +4,33 @@
 //! `ringraft-counter cluster` three of them on this machine; see `--help`. Without arguments the
 //! program runs a demo: three nodes in this process under load, whose leader is killed halfway.
 //!
-//! Read `machine` first (the replicated state), then `server` (the path of a request), `connection`
-//! and `commands`. `members` and `administration` change the members of the cluster.
+//! Read `machine` first (the replicated state, with `keyspace` for its lifetimes), then `server`
+//! (the path of a request), `connection` and `commands`. `members` and `administration` change the
+//! members of the cluster.
 
 mod access;
 mod administration;
+mod answer;
 mod client;
 mod cluster;
 mod commands;
 mod connection;
 mod demo;
+mod encoding;
 mod guard;
+mod help;
 mod info;
 mod join;
+mod keyspace;
 mod limits;
+mod listing;
 mod local;
 mod machine;
+#[cfg(any(test, feature = "fuzzing"))]
+mod machine_check;
 mod members;
 mod own_node;
+mod pattern;
 mod reply;
 mod reservations;
 mod resp;
@@ -29,13 +38,17 @@ mod saves;
 mod server;
 mod servers;
 mod store;
+mod syntax;
 mod table;
 mod transaction;
+mod unsupported;
 
-/// The parser of requests, for the fuzz target. Not part of the interface.
+/// The parser of requests and a check of the state machine, for the fuzz target. Not part of the
+/// interface.
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing {
+    pub use crate::machine_check::check_entries;
     pub use crate::resp::{MAX_ARGS, Parser, ProtocolError, number};
 }
 
@@ -200,6 +213,10 @@ struct ServeArgs {
     /// keeps stalling it.
     #[arg(long, help_heading = RAFT)]
     no_batch_pause: bool,
+    /// Keep the cluster from switching to a later version of the commands, so that a downgrade
+    /// stays possible. Version 1 adds lifetimes and the listing of keys.
+    #[arg(long, help_heading = RAFT, value_name = "VERSION")]
+    max_command_version: Option<u16>,
 
     /// How log writes are flushed to disk.
     #[arg(long, help_heading = STORAGE, value_name = "BACKEND", value_enum,
@@ -342,6 +359,9 @@ impl ServeArgs {
         }
         if self.no_batch_pause {
             node = node.batch_pause(false);
+        }
+        if let Some(version) = self.max_command_version {
+            node = node.max_version(version);
         }
         let flush = match (self.no_sync, self.flush) {
             (true, _) => Flush::Never,
@@ -617,7 +637,9 @@ fn start(
 ) -> Result<Option<Started>, StartError> {
     let builder = || args.builder(own).guard(guard.clone());
     let start = |builder: Builder| {
-        let machine = Sessions::new(machine::Counters::default(), SessionLimits::default());
+        let counters = machine::Counters::default();
+        let key_counts = counters.counts();
+        let machine = Sessions::new(counters, SessionLimits::default());
         let sessions = machine.metrics();
         let (node, driver) = if args.threads.is_driven() {
             let (node, driver) = builder.driven().start(machine)?;
@@ -629,6 +651,7 @@ fn start(
             node,
             driver,
             sessions,
+            key_counts,
         })
     };
     match start(builder()) {

@@ -162,7 +162,7 @@ fn client_command(args: &[&[u8]], client: &mut Client, reply: &mut Writer<'_>) {
             );
             reply.verbatim(&line);
         }
-        (b"id" | b"getname" | b"setname" | b"setinfo" | b"info", _) => {
+        (b"id" | b"getname" | b"setname" | b"setinfo" | b"info" | b"no-evict" | b"no-touch", _) => {
             let sub = String::from_utf8_lossy(args[0]).to_lowercase();
             reply.error(&wrong_arity(&format!("client|{sub}")));
         }

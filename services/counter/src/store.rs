@@ -6,6 +6,9 @@
 //! keys, whose bytes stay shared), unless the snapshot has released it by then. Between snapshots
 //! the map owns its shards, and a write does not check any reference count.
 //!
+//! A key is in the same shard on every node, so that a scan can continue on another one. Only the
+//! hash within a shard has a random seed.
+//!
 //! ```text
 //! "COUNTERS" │ count: u64 │ for each counter, sorted by key:  length: u16 │ key │ value: i64
 //! ```
@@ -22,7 +25,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub const MAX_KEY_BYTES: usize = u16::MAX as usize;
 pub const MAGIC: &[u8; 8] = b"COUNTERS";
 /// With a million keys, a shard has about 250, which bounds what a write has to copy.
-const SHARDS: usize = 4096;
+pub const SHARDS: usize = 4096;
+/// Clients in JavaScript keep a cursor in a number, which has 53 bits.
+const POSITION_BITS: u32 = 48;
+const BITS_WITHIN_SHARD: u32 = POSITION_BITS - SHARDS.ilog2();
 const WRITE_BYTES: usize = 64 << 10;
 
 type Table = HashTable<(Arc<[u8]>, i64)>;
@@ -51,6 +57,39 @@ impl Shard {
             Self::Own(table) => table,
             Self::Shared(_) => unreachable!("replaced by an owned shard above"),
         }
+    }
+}
+
+/// The place of a key in the order of a scan. Clients keep it across upgrades, as their cursor.
+pub fn position(key: &[u8]) -> u64 {
+    position_of(xxh3_64(key))
+}
+
+fn position_of(fixed_hash: u64) -> u64 {
+    fixed_hash >> (64 - POSITION_BITS)
+}
+
+/// The shard of a position; [`SHARDS`] or more for a number that is no position.
+pub fn shard_of(position: u64) -> usize {
+    (position >> BITS_WITHIN_SHARD) as usize
+}
+
+pub fn first_position(shard: usize) -> u64 {
+    (shard as u64) << BITS_WITHIN_SHARD
+}
+
+/// The hashes of a key.
+#[derive(Clone, Copy)]
+struct Place {
+    /// The same on every node.
+    fixed_hash: u64,
+    /// For the shard's table.
+    hash: u64,
+}
+
+impl Place {
+    fn shard(self) -> usize {
+        shard_of(position_of(self.fixed_hash))
     }
 }
 
@@ -87,76 +126,106 @@ impl Store {
     }
 
     /// Keeps the digest up to date. `None`: the key is missing.
-    fn note_change(&mut self, key: &[u8], old: Option<i64>, new: Option<i64>) {
-        let seed = xxh3_64(key);
-        let hash = |value: i64| xxh3_64_with_seed(&value.to_le_bytes(), seed);
+    fn note_change(&mut self, place: Place, old: Option<i64>, new: Option<i64>) {
+        let hash = |value: i64| xxh3_64_with_seed(&value.to_le_bytes(), place.fixed_hash);
         let of = |value: Option<i64>| value.map_or(0, hash);
         self.digest = self.digest.wrapping_sub(of(old)).wrapping_add(of(new));
     }
 
-    /// The hash of a key and its shard, which is selected by other bits than the table uses first.
-    fn locate(&self, key: &[u8]) -> (u64, usize) {
-        let hash = self.hasher.hash_one(key);
-        (hash, (hash >> 32) as usize % SHARDS)
+    #[inline]
+    fn locate(&self, key: &[u8]) -> Place {
+        Place {
+            fixed_hash: xxh3_64(key),
+            hash: self.hasher.hash_one(key),
+        }
+    }
+
+    fn find(&self, key: &[u8]) -> Option<&(Arc<[u8]>, i64)> {
+        let place = self.locate(key);
+        self.shards[place.shard()]
+            .table()
+            .find(place.hash, |(k, _)| **k == *key)
     }
 
     pub fn get(&self, key: &[u8]) -> Option<i64> {
-        let (hash, shard) = self.locate(key);
-        let found = self.shards[shard].table().find(hash, |(k, _)| **k == *key);
-        found.map(|&(_, value)| value)
+        self.find(key).map(|&(_, value)| value)
     }
 
-    fn get_mut(&mut self, key: &[u8]) -> Option<&mut i64> {
-        let (hash, shard) = self.locate(key);
-        let table = self.shards[shard].table_mut();
+    /// The map's own copy of a key.
+    pub fn shared_key(&self, key: &[u8]) -> Option<&Arc<[u8]>> {
+        self.find(key).map(|(key, _)| key)
+    }
+
+    /// The keys of a shard, in an order that differs between nodes.
+    pub fn keys(&self, shard: usize) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.shards[shard].table().iter().map(|(key, _)| &**key)
+    }
+
+    #[inline]
+    fn get_mut(&mut self, place: Place, key: &[u8]) -> Option<&mut i64> {
+        let table = self.shards[place.shard()].table_mut();
         table
-            .find_mut(hash, |(k, _)| **k == *key)
+            .find_mut(place.hash, |(k, _)| **k == *key)
             .map(|(_, value)| value)
     }
 
     /// Adds to a counter, which begins with 0. Returns the sum; `None` if it would overflow.
     pub fn add(&mut self, key: &[u8], delta: i64) -> Option<i64> {
-        let Some(slot) = self.get_mut(key) else {
-            self.insert(key, delta);
+        let place = self.locate(key);
+        let Some(slot) = self.get_mut(place, key) else {
+            self.insert_new(place, key.into(), delta);
             return Some(delta);
         };
         let sum = slot.checked_add(delta)?;
         let old = std::mem::replace(slot, sum);
-        self.note_change(key, Some(old), Some(sum));
+        self.note_change(place, Some(old), Some(sum));
         Some(sum)
     }
 
     /// Returns the previous value.
     pub fn insert(&mut self, key: &[u8], value: i64) -> Option<i64> {
-        let old = self.get_mut(key).map(|slot| std::mem::replace(slot, value));
-        self.note_change(key, old, Some(value));
-        if old.is_some() {
-            return old;
-        }
-        let (hash, shard) = self.locate(key);
-        let hasher = &self.hasher;
-        self.shards[shard]
-            .table_mut()
-            .insert_unique(hash, (key.into(), value), |(key, _)| {
-                hasher.hash_one(&**key)
-            });
-        self.len += 1;
-        None
+        self.insert_with(key, value, || key.into())
     }
 
-    /// Returns whether the key existed.
-    pub fn remove(&mut self, key: &[u8]) -> bool {
-        let (hash, shard) = self.locate(key);
-        let table = self.shards[shard].table_mut();
-        match table.find_entry(hash, |(k, _)| **k == *key) {
-            Ok(found) => {
-                let ((_, old), _) = found.remove();
-                self.note_change(key, Some(old), None);
-                self.len -= 1;
-                true
-            }
-            Err(_) => false,
-        }
+    /// Like [`insert`](Self::insert), without a copy of the key.
+    pub fn insert_shared(&mut self, key: &Arc<[u8]>, value: i64) -> Option<i64> {
+        self.insert_with(key, value, || key.clone())
+    }
+
+    fn insert_with(
+        &mut self,
+        key: &[u8],
+        value: i64,
+        owned: impl FnOnce() -> Arc<[u8]>,
+    ) -> Option<i64> {
+        let place = self.locate(key);
+        let Some(slot) = self.get_mut(place, key) else {
+            self.insert_new(place, owned(), value);
+            return None;
+        };
+        let old = std::mem::replace(slot, value);
+        self.note_change(place, Some(old), Some(value));
+        Some(old)
+    }
+
+    fn insert_new(&mut self, place: Place, key: Arc<[u8]>, value: i64) {
+        let (hasher, table) = (&self.hasher, self.shards[place.shard()].table_mut());
+        table.insert_unique(place.hash, (key, value), |(key, _)| hasher.hash_one(&**key));
+        self.note_change(place, None, Some(value));
+        self.len += 1;
+    }
+
+    /// Returns the key and its value, if the key existed.
+    pub fn remove(&mut self, key: &[u8]) -> Option<(Arc<[u8]>, i64)> {
+        let place = self.locate(key);
+        let table = self.shards[place.shard()].table_mut();
+        let (removed, _) = table
+            .find_entry(place.hash, |(k, _)| **k == *key)
+            .ok()?
+            .remove();
+        self.note_change(place, Some(removed.1), None);
+        self.len -= 1;
+        Some(removed)
     }
 
     /// Captures the current state, to be written while the map changes.
@@ -175,36 +244,43 @@ impl Store {
         }
     }
 
-    /// Reads what [`Captured::write`] wrote, and requires the end of input after it.
-    pub fn read(from: &mut dyn Read) -> io::Result<Self> {
-        let mut from = io::BufReader::with_capacity(WRITE_BYTES, from);
-        let mut magic = [0; 8];
-        read_exact(&mut from, &mut magic, 0, "the header")?;
-        if magic != *MAGIC {
-            return Err(invalid(0, "the header of a counter snapshot is missing"));
-        }
-        let mut number = [0; 8];
-        read_exact(&mut from, &mut number, 0, "the header")?;
-        let count = u64::from_le_bytes(number);
+    /// Reads what [`Captured::write`] wrote, and nothing after it.
+    pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let mut store = Self::default();
-        let (mut key, mut previous) = (Vec::new(), Vec::new());
-        for at in 0..count {
-            let mut len = [0; 2];
-            read_exact(&mut from, &mut len, at, "the length of a key")?;
-            key.resize(u16::from_le_bytes(len) as usize, 0);
-            read_exact(&mut from, &mut key, at, "a key")?;
-            read_exact(&mut from, &mut number, at, "a value")?;
-            if at > 0 && previous >= key {
-                return Err(invalid(at, "its key is not greater than the previous one"));
-            }
-            store.insert(&key, i64::from_le_bytes(number));
-            std::mem::swap(&mut key, &mut previous);
-        }
-        if from.read(&mut [0])? != 0 {
-            return Err(invalid(count, "unexpected data after the last counter"));
-        }
+        read_each(from, |key, value| {
+            store.insert(key, value);
+            Ok(())
+        })?;
         Ok(store)
     }
+}
+
+/// Passes each counter that [`Captured::write`] wrote to `take`, whose error says what is wrong.
+pub fn read_each(
+    from: &mut impl Read,
+    mut take: impl FnMut(&[u8], i64) -> Result<(), &'static str>,
+) -> io::Result<()> {
+    let mut magic = [0; 8];
+    read_exact(from, &mut magic, 0, "the header")?;
+    if magic != *MAGIC {
+        return Err(invalid(0, "the header of a counter snapshot is missing"));
+    }
+    let mut number = [0; 8];
+    read_exact(from, &mut number, 0, "the header")?;
+    let (mut key, mut previous) = (Vec::new(), Vec::new());
+    for at in 0..u64::from_le_bytes(number) {
+        let mut len = [0; 2];
+        read_exact(from, &mut len, at, "the length of a key")?;
+        key.resize(u16::from_le_bytes(len) as usize, 0);
+        read_exact(from, &mut key, at, "a key")?;
+        read_exact(from, &mut number, at, "a value")?;
+        if at > 0 && previous >= key {
+            return Err(invalid(at, "its key is not greater than the previous one"));
+        }
+        take(&key, i64::from_le_bytes(number)).map_err(|what| invalid(at, what))?;
+        std::mem::swap(&mut key, &mut previous);
+    }
+    Ok(())
 }
 
 fn read_exact(from: &mut impl Read, into: &mut [u8], at: u64, what: &str) -> io::Result<()> {
@@ -216,7 +292,7 @@ fn read_exact(from: &mut impl Read, into: &mut [u8], at: u64, what: &str) -> io:
     }
 }
 
-fn invalid(at: u64, what: &str) -> io::Error {
+pub fn invalid(at: u64, what: &str) -> io::Error {
     let text = format!("invalid counter snapshot, at counter {at}: {what}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
@@ -279,7 +355,7 @@ mod tests {
         for n in 0..10_000 {
             match n % 3 {
                 0 => assert_eq!(store.add(&key(n), 1), Some(n as i64 + 1)),
-                1 => assert!(store.remove(&key(n))),
+                1 => assert!(store.remove(&key(n)).is_some()),
                 _ => assert_eq!(store.insert(&key(n + 10_000), 7), None),
             }
         }
@@ -307,7 +383,7 @@ mod tests {
             let n = step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 50;
             let key = key(n);
             match step % 4 {
-                0 => assert_eq!(store.remove(&key), model.remove(&key).is_some()),
+                0 => assert_eq!(store.remove(&key).map(|it| it.1), model.remove(&key)),
                 1 => assert_eq!(store.get(&key), model.get(&key).copied()),
                 _ => assert_eq!(
                     store.insert(&key, step as i64),
@@ -348,9 +424,6 @@ mod tests {
             Ok(store) => panic!("{} counters", store.len()),
             Err(error) => error.to_string(),
         };
-        let mut longer = bytes.clone();
-        longer.push(0);
-        assert!(error_of(&longer).contains("after the last counter"));
         assert!(error_of(b"COUNTERZ\0\0\0\0\0\0\0\0").contains("header"));
         let mut edited = bytes.clone();
         let at = edited.len() - 9;

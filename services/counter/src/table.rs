@@ -1,8 +1,9 @@
-//! The command table: the names of all commands, the errors for unsupported ones, and the replies
+//! The command table: the names of all commands, the errors for other names, and the replies
 //! to `COMMAND`.
 
 use crate::resp::Writer;
 use crate::store::MAX_KEY_BYTES;
+use crate::unsupported;
 
 pub const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 
@@ -45,12 +46,28 @@ const TABLE: &[(&str, i64)] = &[
     ("readonly", 1),
     ("readwrite", 1),
     ("asking", 1),
+    ("expire", -3),
+    ("pexpire", -3),
+    ("expireat", -3),
+    ("pexpireat", -3),
+    ("persist", 2),
+    ("ttl", 2),
+    ("pttl", 2),
+    ("expiretime", 2),
+    ("pexpiretime", 2),
+    ("setnx", 3),
+    ("setex", 4),
+    ("psetex", 4),
+    ("type", 2),
+    ("scan", -2),
+    ("keys", 2),
 ];
 
 /// Looks up a command, and checks the number and length of its arguments.
 pub fn look_up(lower: &str, args: &[&[u8]]) -> Result<&'static str, String> {
     let Some(&(name, arity)) = TABLE.iter().find(|entry| entry.0 == lower) else {
-        return Err(unknown_command(args[0], &args[1..]));
+        let refusal = unsupported::command(args[0]);
+        return Err(refusal.unwrap_or_else(|| unknown_command(args[0], &args[1..])));
     };
     if !arity_fits(args.len(), arity) {
         return Err(wrong_arity(name));
@@ -89,7 +106,11 @@ fn unknown_command(name: &[u8], args: &[&[u8]]) -> String {
     text
 }
 
+/// The error for a subcommand that this server lacks.
 pub fn unknown_subcommand(sub: &[u8], of: &str) -> String {
+    if let Some(refusal) = unsupported::subcommand(sub, of) {
+        return refusal;
+    }
     let sub = String::from_utf8_lossy(&sub[..sub.len().min(128)]);
     format!("ERR unknown subcommand '{sub}'. Try {of} HELP.")
 }
@@ -121,10 +142,13 @@ pub fn command(args: &[&[u8]], reply: &mut Writer<'_>) {
 /// key specifications and subcommands.
 fn describe(&(name, arity): &(&str, i64), reply: &mut Writer<'_>) {
     let (flag, first, last) = match name {
-        "get" => (Some("readonly"), 1, 1),
+        "get" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "type" => (Some("readonly"), 1, 1),
         "exists" | "mget" => (Some("readonly"), 1, -1),
-        "dbsize" => (Some("readonly"), 0, 0),
-        "set" | "incr" | "incrby" | "decr" | "decrby" | "getset" | "cas" => (Some("write"), 1, 1),
+        "dbsize" | "scan" | "keys" => (Some("readonly"), 0, 0),
+        "set" | "incr" | "incrby" | "decr" | "decrby" | "getset" | "cas" | "setnx" | "setex"
+        | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => {
+            (Some("write"), 1, 1)
+        }
         "del" => (Some("write"), 1, -1),
         "watch" => (None, 1, -1),
         _ => (None, 0, 0),

@@ -4,17 +4,19 @@
 //! one log entry, which the state machine applies atomically: all of them, or none if one could not
 //! be queued or a watched key has changed.
 //!
-//! `WATCH` reads the values of its keys. The transaction's entry contains them, and the state
-//! machine compares them before it applies anything. This comparison misses a value that changed
-//! and changed back, so the client must not have seen the value in between: if a read of this
-//! connection returns another value of a watched key than `WATCH` did ([`Watches::observe`]), the
-//! transaction is void. The same holds if a command of this connection names a watched key.
+//! `WATCH` reads the values and deadlines of its keys. The transaction's entry contains them, and
+//! the state machine compares them before it applies anything. This comparison misses a value that
+//! changed and changed back, so the client must not have seen the value in between: if a read of
+//! this connection contradicts what `WATCH` read ([`Watches::observe`]), the transaction is void.
+//! The same holds if a command of this connection names a watched key.
 //!
 //! Limits: the queued commands together with the watched keys must fit into one log entry.
 
 use std::collections::BTreeMap;
 
-use crate::machine::{Answer, Query, query_keys, values};
+use crate::answer::{Answer, values};
+use crate::encoding::{LIFETIMES, Read, decode_counters};
+use crate::keyspace::Counter;
 
 /// Memory and encoding overhead of a watched key, in bytes.
 pub const WATCHED_BYTES: usize = 64;
@@ -71,7 +73,7 @@ impl Transaction {
 /// The watched keys of a connection, with the values that `WATCH` read.
 #[derive(Debug, Default)]
 pub struct Watches {
-    keys: BTreeMap<Box<[u8]>, Option<i64>>,
+    keys: BTreeMap<Box<[u8]>, Option<Counter>>,
     bytes: usize,
     /// A `WATCH` is outstanding.
     pub pending: bool,
@@ -94,7 +96,7 @@ impl Watches {
     }
 
     /// The watched keys and their values, sorted by key.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<i64>)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<Counter>)> {
         self.keys.iter().map(|(key, &value)| (&**key, value))
     }
 
@@ -108,13 +110,13 @@ impl Watches {
     /// Handles the reply to the query of a `WATCH`. Returns true if its keys are now watched.
     pub fn watched(&mut self, query: &[u8], answer: Option<Answer<'_>>) -> bool {
         self.pending = false;
-        let (Some((Query::GetMany, keys)), Some(Answer::Values(bytes))) =
-            (query_keys(query), answer)
+        let (Some(Read::Watch { keys }), Some(Answer::Counters(bytes))) =
+            (Read::decode(query, LIFETIMES), answer)
         else {
             self.failed = true;
             return false;
         };
-        for (key, value) in keys.zip(values(bytes)) {
+        for (key, value) in keys.iter().zip(decode_counters(bytes)) {
             match self.keys.get(key) {
                 Some(&before) => self.changed |= before != value,
                 None => {
@@ -131,19 +133,32 @@ impl Watches {
         if self.keys.is_empty() {
             return;
         }
-        let Some((query, mut keys)) = query_keys(query) else {
+        let Some(read) = Read::decode(query, LIFETIMES) else {
             return;
         };
-        let differs = match (query, answer) {
-            (Query::Get, Answer::Value(value)) => {
-                keys.any(|key| self.keys.get(key).is_some_and(|&watched| watched != value))
+        let differs_from = |key: &[u8], value: Option<i64>| {
+            let watched = self.keys.get(key);
+            watched.is_some_and(|watched| watched.map(|it| it.value) != value)
+        };
+        let differs = match (read, answer) {
+            (Read::Get { key }, Answer::Value(value)) => differs_from(key, value),
+            (Read::GetMany { keys }, Answer::Values(bytes)) => {
+                let mut found = keys.iter().zip(values(bytes));
+                found.any(|(key, value)| differs_from(key, value))
             }
-            (Query::GetMany, Answer::Values(bytes)) => keys
-                .zip(values(bytes))
-                .any(|(key, value)| self.keys.get(key).is_some_and(|&watched| watched != value)),
-            (Query::Exists, Answer::Integer(count)) => {
+            (Read::Type { key }, Answer::Type { exists }) => {
+                self.keys.get(key).is_some_and(|it| it.is_some() != exists)
+            }
+            (Read::Ttl { key, .. }, Answer::Integer(ttl)) => {
+                self.keys.get(key).is_some_and(|watched| match watched {
+                    None => ttl != -2,
+                    Some(counter) if counter.deadline_ms.is_none() => ttl != -1,
+                    Some(_) => ttl < 0,
+                })
+            }
+            (Read::Exists { keys }, Answer::Integer(count)) => {
                 let (mut least, mut most) = (0, 0);
-                for key in keys {
+                for key in keys.iter() {
                     let watched = self.keys.get(key);
                     least += i64::from(watched.is_some_and(Option::is_some));
                     most += i64::from(watched.is_none_or(Option::is_some));
@@ -171,11 +186,10 @@ impl Watches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Command;
 
-    fn query(command: Command<'_, '_>) -> Vec<u8> {
+    fn query(read: Read<'_>) -> Vec<u8> {
         let mut bytes = Vec::new();
-        command.encode(&mut bytes);
+        read.encode(&mut bytes);
         bytes
     }
 
@@ -193,14 +207,18 @@ mod tests {
             ..Watches::default()
         };
         assert!(watches.any());
-        let asked = query(Command::GetMany {
+        let asked = query(Read::Watch {
             keys: &[b"a", b"b"],
         });
         let read = [value(Some(5)), value(None)].concat();
-        assert!(watches.watched(&asked, Some(Answer::Values(&read))));
+        assert!(watches.watched(&asked, Some(Answer::Counters(&read))));
         assert!(watches.any() && !watches.pending && !watches.failed && !watches.changed);
         let all: Vec<_> = watches.iter().collect();
-        assert_eq!(all, [(&b"a"[..], Some(5)), (b"b", None)]);
+        let five = Counter {
+            value: 5,
+            deadline_ms: None,
+        };
+        assert_eq!(all, [(&b"a"[..], Some(five)), (b"b", None)]);
         watches
     }
 
@@ -208,7 +226,14 @@ mod tests {
     fn a_read_of_another_value_voids_the_transaction() {
         let (a, c): (&[u8], &[u8]) = (b"a", b"c");
         let many: &[&[u8]] = &[b"a", b"b", b"c"];
-        let get = |key| query(Command::Get { key });
+        let get = |key| query(Read::Get { key });
+        let ttl = |key| {
+            query(Read::Ttl {
+                key,
+                in_seconds: true,
+                is_absolute: false,
+            })
+        };
         let [five, none, nine] = [value(Some(5)), value(None), value(Some(9))];
         let (same, later) = ([five, none, nine].concat(), [five, five, nine].concat());
         for (asked, answer, changed) in [
@@ -217,39 +242,44 @@ mod tests {
             (get(a), Answer::Value(None), true),
             (get(c), Answer::Value(Some(6)), false),
             (
-                query(Command::GetMany { keys: many }),
+                query(Read::GetMany { keys: many }),
                 Answer::Values(&same),
                 false,
             ),
             (
-                query(Command::GetMany { keys: many }),
+                query(Read::GetMany { keys: many }),
                 Answer::Values(&later),
                 true,
             ),
+            (query(Read::Exists { keys: many }), Answer::Integer(0), true),
             (
-                query(Command::Exists { keys: many }),
-                Answer::Integer(0),
-                true,
-            ),
-            (
-                query(Command::Exists { keys: many }),
+                query(Read::Exists { keys: many }),
                 Answer::Integer(1),
                 false,
             ),
             (
-                query(Command::Exists { keys: many }),
+                query(Read::Exists { keys: many }),
                 Answer::Integer(2),
                 false,
             ),
+            (query(Read::Exists { keys: many }), Answer::Integer(3), true),
+            (ttl(a), Answer::Integer(-1), false),
+            (ttl(a), Answer::Integer(9), true),
+            (ttl(b"b"), Answer::Integer(-1), true),
             (
-                query(Command::Exists { keys: many }),
-                Answer::Integer(3),
+                query(Read::Type { key: a }),
+                Answer::Type { exists: true },
+                false,
+            ),
+            (
+                query(Read::Type { key: a }),
+                Answer::Type { exists: false },
                 true,
             ),
-            (query(Command::Size), Answer::Integer(3), false),
+            (query(Read::Size), Answer::Integer(3), false),
         ] {
             let mut watches = watching();
-            watches.observe(&asked, answer);
+            watches.observe(&asked, answer.clone());
             assert_eq!(watches.changed, changed, "{asked:?}: {answer:?}");
         }
     }
@@ -263,8 +293,8 @@ mod tests {
         assert!(watches.changed, "the connection's own command");
 
         let mut watches = watching();
-        let again = query(Command::GetMany { keys: &[b"a"] });
-        assert!(watches.watched(&again, Some(Answer::Values(&value(Some(6))))));
+        let again = query(Read::Watch { keys: &[b"a"] });
+        assert!(watches.watched(&again, Some(Answer::Counters(&value(Some(6))))));
         assert!(watches.changed, "a second WATCH read another value");
 
         let mut watches = watching();

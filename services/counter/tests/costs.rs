@@ -27,6 +27,13 @@ fn inputs(command: &str) -> &'static [&'static str] {
     match command {
         "ping" | "echo" | "select" | "get" | "incr" | "decr" => &["$ #", "$ K *"],
         "set" | "incrby" | "decrby" | "getset" => &["$ # 1", "$ x #", "$ x 1 *"],
+        "ttl" | "pttl" | "expiretime" | "pexpiretime" | "persist" | "type" => &["$ #", "$ K *"],
+        "expire" | "pexpire" | "expireat" | "pexpireat" => &["$ x 1 xx …", "$ x 1 #", "$ x 1 *"],
+        "setnx" => &["$ # 1", "$ x 1 *"],
+        "setex" | "psetex" => &["$ # 99999 1", "$ x 99999 1 *"],
+        // The keys that a listing finds have limits of their own.
+        "scan" => &["$ 0 match #", "$ 0 match K count 99 *"],
+        "keys" => &["$ #", "$ K *"],
         "cas" => &["$ # nil 1", "$ x 1 2 *"],
         "mget" | "exists" | "watch" => &["$ K …", "$ K *"],
         "del" => &["$ x …"],

@@ -13,6 +13,7 @@ mod submit;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use common::clients;
@@ -30,6 +31,7 @@ use crate::commands::{Action, dispatch};
 use crate::connection::{Connection, NUMBER_BITS};
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
+use crate::machine::KeyCounts;
 use crate::members;
 use crate::reservations::Reservations;
 use crate::resp::Writer;
@@ -69,6 +71,7 @@ pub struct Started {
     /// Set if the node has no threads of its own.
     pub driver: Option<Driver>,
     pub sessions: SessionMetrics,
+    pub key_counts: Arc<KeyCounts>,
 }
 
 pub struct Server {
@@ -79,6 +82,7 @@ pub struct Server {
     reservations: Reservations,
     watch: Watch,
     sessions: SessionMetrics,
+    key_counts: Arc<KeyCounts>,
     saves: Saves,
     administration: Administration,
     completions: CompletionQueue,
@@ -230,6 +234,7 @@ impl Server {
             node,
             driver,
             sessions,
+            key_counts,
         } = started;
         let listener = Listener::bind(addr, access.tls().cloned())?;
         let port = listener.addr().port();
@@ -249,6 +254,7 @@ impl Server {
             gathered: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
             reservations: Reservations::new(limits.client_memory),
             sessions,
+            key_counts,
             saves: Saves::default(),
             administration,
             completions,
@@ -399,6 +405,7 @@ impl Server {
                     return true;
                 }
             };
+            let had_listing = self.reservations.has_whole_listing();
             if !self.handle_request(connection, index) {
                 return false;
             }
@@ -407,7 +414,7 @@ impl Server {
                 + connection.parser.args().len() * ARGUMENT_WORK;
             self.encoded.clear();
             self.work += work;
-            if work >= HEAVY_WORK {
+            if work >= HEAVY_WORK || !had_listing && self.reservations.has_whole_listing() {
                 connection.share.note_heavy(&self.light, now);
             } else {
                 connection.share.note_request(&mut self.light, now);
@@ -449,6 +456,7 @@ impl Server {
         let context = Context {
             node: &self.node,
             sessions: &self.sessions,
+            key_counts: &self.key_counts,
             saves: &self.saves,
             clients: ClientStats {
                 connected: self.slots.len(),

@@ -8,7 +8,7 @@ use common::outbox::may_resubmit;
 use ringraft::{Consistency, Index, ProposeError, ReadError, RequestError};
 
 use crate::commands::write_reply;
-use crate::connection::Connection;
+use crate::connection::{Connection, may_be_stale};
 use crate::resp::Writer;
 use crate::server::{Server, connection_of, tag, untag};
 
@@ -103,10 +103,7 @@ impl Server {
 
     /// Refuses a request that needs a leader while there is none. `consistency`: that of a read.
     fn check_leader(&self, consistency: Option<Consistency>) -> Result<(), RequestError> {
-        let needs_leader = !matches!(
-            consistency,
-            Some(Consistency::Stale | Consistency::BoundedStaleness { .. })
-        );
+        let needs_leader = !consistency.is_some_and(may_be_stale);
         if needs_leader && self.node.leader().is_none() && !self.watch.state().removed {
             return Err(match consistency {
                 Some(_) => ReadError::NotLeader { leader: None }.into(),
@@ -145,6 +142,7 @@ pub(super) fn answer(
     let resp3 = connection.client.resp3;
     match outcome {
         Err(error) if may_resubmit(&error) => connection.refuse(number, error),
+        Ok(_) if connection.repeats_in_log(number, reply) => {}
         _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
             connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
         }

@@ -82,7 +82,8 @@ fn commands_and_errors_match_redis() {
                 vec!["GET".into()],
                 "wrong number of arguments for 'get' command",
             ),
-            (vec!["FLUSHALL".into()], "unknown command 'FLUSHALL'"),
+            (vec!["FLUSHALL".into()], "does not support FLUSHALL"),
+            (vec!["FLUSHAL".into()], "unknown command 'FLUSHAL'"),
             (
                 vec!["SELECT".into(), "1".into()],
                 "DB index is out of range",

@@ -85,3 +85,48 @@ fn info_has_all_sections_that_are_named() {
     assert!(sections("INFO").len() > 5);
     assert_eq!(sections("INFO"), sections("INFO server everything"));
 }
+
+/// Redis has these commands, and other texts for `HELP`.
+#[test]
+fn a_missing_command_is_refused_as_such_and_help_answers() {
+    let cluster = Cluster::start(1);
+    for (commands, name) in [
+        ("evalsha_ro 0 0", "EVALSHA_RO"),
+        ("CLIENT tracking on", "CLIENT TRACKING"),
+        ("SESSION 1 1 HSET a b 1", "HSET"),
+    ] {
+        let reply = replies(&cluster, commands);
+        assert!(
+            reply.starts_with(&format!("-ERR this server does not support {name}: ")),
+            "{reply}"
+        );
+    }
+    for name in ["CLIENT", "COMMAND", "CONFIG", "RAFT", "READMODE", "SESSION"] {
+        let reply = replies(&cluster, &format!("{name} help"));
+        assert!(
+            reply
+                .lines()
+                .nth(1)
+                .is_some_and(|it| it.starts_with(&format!("+{name} "))),
+            "{reply}"
+        );
+    }
+    assert_eq!(replies(&cluster, "INCR help"), ":1\r\n");
+}
+
+#[test]
+fn a_comment_after_a_password_is_named_and_stays_part_of_it() {
+    let mut cluster = Cluster::prepare(1);
+    let file = cluster.path().join("users");
+    let users = "ann a#b\ndefault s3cret # the shop\nbob pass // old\n";
+    std::fs::write(&file, users).expect("written");
+    cluster.start_with_more(1, &["--users", &file.display().to_string()]);
+    let log = cluster.until_logs(1, "clients accepted");
+    let is_named = |line| log.contains(&format!("line {line} of --users"));
+    assert_eq!([1, 2, 3].map(is_named), [false, true, true], "{log}");
+    assert!(
+        !log.contains("s3cret") && !log.contains("the shop"),
+        "{log}"
+    );
+    assert_eq!(replies(&cluster, "AUTH 's3cret # the shop'"), "+OK\r\n");
+}

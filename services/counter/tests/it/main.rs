@@ -1,19 +1,21 @@
 //! Tests of the counter server as real processes, and through it of the library beneath.
 //!
-//! The servers answer commands (`counter`, `handshake`, `ordinary`, `reads`), are killed, paused
-//! and starved of disk (`faults`), lose their directories (`rejoin`) or single bits (`corruption`),
-//! meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`), join and leave
-//! (`members`), and are administered (`admin`, `patience`, `monitoring`, `alarms`, `runbook`).
-//! `load` and `test_support::counters` are the tools for that. `local_cluster` tests the command
-//! `cluster`. This file runs the suite that every server passes.
+//! The servers answer commands (`counter`, `handshake`, `lifetimes`, `ordinary`, `reads`) as Redis
+//! does (`differential`), are killed, paused and starved of disk (`faults`), lose their directories
+//! (`rejoin`) or single bits (`corruption`), meet garbage and foreign nodes (`intruders`), compact
+//! their logs (`snapshots`), join and leave (`members`), and are administered (`admin`, `patience`,
+//! `monitoring`, `alarms`, `runbook`). `load` and `test_support::counters` are the tools for that.
+//! `local_cluster` tests the command `cluster`. This file runs the suite that every server passes.
 
 mod admin;
 mod alarms;
 mod corruption;
 mod counter;
+mod differential;
 mod faults;
 mod handshake;
 mod intruders;
+mod lifetimes;
 mod load;
 mod local_cluster;
 mod members;

@@ -113,3 +113,17 @@ fn a_client_sends_its_queue_behind_its_password() {
     let commands = std::iter::once("AUTH secret".into()).chain(queue);
     assert_eq!(pipeline(&mut cluster.client(1), commands).len(), 1001);
 }
+
+#[test]
+fn many_keys_with_lifetimes_are_listed_at_once_and_in_steps() {
+    let (cluster, keys) = (Cluster::start(1), keys(30_000));
+    let client = &mut cluster.client(1);
+    pipeline(client, keys.iter().map(|key| format!("SETEX {key} 1000 1")));
+    let mut listed: Vec<String> = cluster.ask(1, &["KEYS", "*its:*"]);
+    listed.sort();
+    assert!(listed == keys);
+    let (_, page): (u64, Vec<String>) = cluster.ask(1, &["SCAN", "0", "COUNT", "10000"]);
+    assert!((9_000..=10_000).contains(&page.len()), "{}", page.len());
+    let steps = pipeline(client, (0..100).map(|_| "SCAN 0".into()));
+    assert!(steps == vec![steps[0].clone(); 100]);
+}

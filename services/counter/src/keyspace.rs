@@ -1,0 +1,286 @@
+//! The counters with their lifetimes. A *deadline* is the last millisecond of log time in which a
+//! key exists.
+//!
+//! An *expired* key is past its deadline and still stored. No command finds it, so no result
+//! depends on when a *sweep* removes it. Sweeps take the keys in the order of deadline and name, so
+//! all nodes store the same keys at each index. A key without a lifetime is only in `values`.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use crate::store::{self, Store};
+
+/// The removal of a key takes about as long as hashing this many further bytes of its name.
+const REMOVAL_BYTES: usize = 64;
+const READ_BYTES: usize = 64 << 10;
+
+/// The state of one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counter {
+    pub value: i64,
+    pub deadline_ms: Option<i64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Keyspace {
+    values: Store,
+    /// The deadlines of those keys in `values` that have one.
+    deadlines: Store,
+    /// The content of `deadlines`, the earliest first. All three share the bytes of a key.
+    by_deadline: BTreeSet<(i64, Arc<[u8]>)>,
+    deadline_sum_ms: i128,
+    /// The log time of the last entry. It is 0 after a restore, until the next entry.
+    now_ms: i64,
+    /// The number of deadlines before `now_ms`.
+    expired_count: usize,
+}
+
+/// This machine's time since the Unix epoch. `apply` must not use it.
+pub fn wall_clock_ms() -> i64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed();
+    elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64)
+}
+
+impl Keyspace {
+    pub fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
+    /// Moves on to the log time of the next entry.
+    #[inline]
+    pub fn advance(&mut self, now_ms: i64) {
+        if self.now_ms < now_ms {
+            if self.earliest_deadline_ms().is_some_and(|it| it < now_ms) {
+                let passed = (self.now_ms, Arc::default())..(now_ms, Arc::default());
+                self.expired_count += self.by_deadline.range(passed).count();
+            }
+            self.now_ms = now_ms;
+        }
+    }
+
+    /// The number of keys, without the expired ones.
+    pub fn len(&self) -> usize {
+        self.values.len() - self.expired_count
+    }
+
+    /// The number of stored keys, also the expired ones.
+    pub fn stored_count(&self) -> usize {
+        self.values.len()
+    }
+
+    /// The number of stored keys with a lifetime.
+    pub fn lifetime_count(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    #[inline]
+    pub fn earliest_deadline_ms(&self) -> Option<i64> {
+        self.by_deadline
+            .first()
+            .map(|(deadline_ms, _)| *deadline_ms)
+    }
+
+    pub fn mean_deadline_ms(&self) -> Option<i64> {
+        let mean = self
+            .deadline_sum_ms
+            .checked_div(self.deadlines.len() as i128);
+        mean.map(|mean| mean as i64)
+    }
+
+    /// Differs if the stored keys, values or deadlines do. Without lifetimes it is the digest of
+    /// version 0.
+    pub fn digest(&self) -> u64 {
+        let deadlines = self.deadlines.digest().rotate_left(32);
+        self.values.digest().wrapping_add(deadlines)
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<Counter> {
+        self.view(self.now_ms).get(key)
+    }
+
+    /// The keys that exist at `now_ms`, if that is not before the last entry.
+    pub fn view(&self, now_ms: i64) -> View<'_> {
+        View {
+            keyspace: self,
+            now_ms: now_ms.max(self.now_ms),
+            depends_on_time: false,
+        }
+    }
+
+    /// Adds to a counter, which begins with 0 and keeps its lifetime. Returns the sum; `None` if it
+    /// would overflow.
+    #[inline]
+    pub fn add(&mut self, key: &[u8], delta: i64) -> Option<i64> {
+        self.remove_if_expired(key);
+        self.values.add(key, delta)
+    }
+
+    /// Sets a counter, which keeps its lifetime. Returns the previous value.
+    pub fn set(&mut self, key: &[u8], value: i64) -> Option<i64> {
+        self.remove_if_expired(key);
+        self.values.insert(key, value)
+    }
+
+    /// Returns whether the key existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.remove_if_expired(key);
+        self.remove_stored(key)
+    }
+
+    /// Sets the deadline of a key that exists. A deadline that has passed removes the key.
+    pub fn set_deadline(&mut self, key: &[u8], deadline_ms: i64) {
+        if deadline_ms < self.now_ms {
+            self.remove_stored(key);
+            return;
+        }
+        let shared = self.values.shared_key(key).expect("the key exists").clone();
+        if let Some(old_ms) = self.deadlines.insert_shared(&shared, deadline_ms) {
+            self.unlist(old_ms, shared.clone());
+        }
+        self.by_deadline.insert((deadline_ms, shared));
+        self.deadline_sum_ms += i128::from(deadline_ms);
+        // With this, keys are removed faster than any load can create them.
+        self.sweep(2 * (REMOVAL_BYTES + key.len()));
+    }
+
+    /// Lets a key live for ever. Returns whether it had a deadline.
+    pub fn clear_deadline(&mut self, key: &[u8]) -> bool {
+        if self.deadlines.len() == 0 {
+            return false;
+        }
+        let Some((shared, deadline_ms)) = self.deadlines.remove(key) else {
+            return false;
+        };
+        self.unlist(deadline_ms, shared);
+        true
+    }
+
+    /// Removes expired keys until they amount to `bytes`, with [`REMOVAL_BYTES`] extra for each.
+    pub fn sweep(&mut self, mut bytes: usize) {
+        while self.expired_count > 0 && bytes > 0 {
+            let (deadline_ms, key) = self.by_deadline.pop_first().expect("an expired key");
+            self.deadline_sum_ms -= i128::from(deadline_ms);
+            self.expired_count -= 1;
+            self.deadlines.remove(&key);
+            self.values.remove(&key);
+            bytes = bytes.saturating_sub(REMOVAL_BYTES + key.len());
+        }
+    }
+
+    #[inline]
+    fn remove_if_expired(&mut self, key: &[u8]) {
+        if self.expired_count > 0 && self.deadlines.get(key).is_some_and(|it| it < self.now_ms) {
+            self.remove_stored(key);
+        }
+    }
+
+    fn remove_stored(&mut self, key: &[u8]) -> bool {
+        self.clear_deadline(key);
+        self.values.remove(key).is_some()
+    }
+
+    fn unlist(&mut self, deadline_ms: i64, key: Arc<[u8]>) {
+        self.by_deadline.remove(&(deadline_ms, key));
+        self.deadline_sum_ms -= i128::from(deadline_ms);
+        self.expired_count -= usize::from(deadline_ms < self.now_ms);
+    }
+
+    /// Captures the values, and with `has_lifetimes` the deadlines. The result writes them.
+    pub fn capture(
+        &mut self,
+        has_lifetimes: bool,
+    ) -> impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<> {
+        let values = self.values.capture();
+        let deadlines = has_lifetimes.then(|| self.deadlines.capture());
+        move |to| {
+            values.write(to)?;
+            deadlines.map_or(Ok(()), |deadlines| deadlines.write(to))
+        }
+    }
+
+    /// Reads what a [capture](Self::capture) wrote, and requires the end of input after it.
+    pub fn read(from: &mut dyn Read, has_lifetimes: bool) -> io::Result<Self> {
+        let mut from = io::BufReader::with_capacity(READ_BYTES, from);
+        let mut keyspace = Self {
+            values: Store::read(&mut from)?,
+            ..Self::default()
+        };
+        if has_lifetimes {
+            store::read_each(&mut from, |key, deadline_ms| {
+                if deadline_ms < 0 || keyspace.values.get(key).is_none() {
+                    return Err("its deadline is negative, or it has a deadline and no value");
+                }
+                keyspace.set_deadline(key, deadline_ms);
+                Ok(())
+            })?;
+        }
+        if from.read(&mut [0])? != 0 {
+            let count = keyspace.values.len() as u64;
+            return Err(store::invalid(
+                count,
+                "unexpected data after the last counter",
+            ));
+        }
+        Ok(keyspace)
+    }
+}
+
+/// Reads the keys as they are at one time.
+#[derive(Debug)]
+pub struct View<'a> {
+    keyspace: &'a Keyspace,
+    now_ms: i64,
+    /// A result so far might be different at another time after the last entry.
+    depends_on_time: bool,
+}
+
+impl<'a> View<'a> {
+    pub fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
+    pub fn depends_on_time(&self) -> bool {
+        self.depends_on_time
+    }
+
+    pub fn get(&mut self, key: &[u8]) -> Option<Counter> {
+        let value = self.keyspace.values.get(key)?;
+        let deadline_ms = self.deadline_ms(key);
+        self.is_alive(deadline_ms)
+            .then_some(Counter { value, deadline_ms })
+    }
+
+    /// The number of keys at the last entry.
+    pub fn len(&mut self) -> usize {
+        self.depends_on_time |= self.keyspace.lifetime_count() > self.keyspace.expired_count;
+        self.keyspace.len()
+    }
+
+    /// The stored keys of a shard, in no defined order.
+    pub fn stored_keys(&self, shard: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        self.keyspace.values.keys(shard)
+    }
+
+    /// Whether a stored key exists.
+    pub fn has_stored(&mut self, key: &[u8]) -> bool {
+        self.is_alive(self.deadline_ms(key))
+    }
+
+    fn deadline_ms(&self, key: &[u8]) -> Option<i64> {
+        let deadlines = &self.keyspace.deadlines;
+        if deadlines.len() == 0 {
+            None
+        } else {
+            deadlines.get(key)
+        }
+    }
+
+    fn is_alive(&mut self, deadline_ms: Option<i64>) -> bool {
+        deadline_ms.is_none_or(|deadline_ms| {
+            self.depends_on_time |= self.keyspace.now_ms <= deadline_ms;
+            self.now_ms <= deadline_ms
+        })
+    }
+}

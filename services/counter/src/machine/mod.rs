@@ -1,0 +1,447 @@
+//! The replicated state machine: named 64-bit counters, which may expire. It shows three features
+//! of the library:
+//!
+//! - **Log time.** Each entry's time decides which keys exist for it. A query has no log time, so
+//!   its reply says when it depends on the time, and the server repeats that read as a command.
+//! - **Timers.** One timer, set for the earliest deadline, frees the memory of expired keys. No
+//!   reply depends on when it fires.
+//! - **Versions.** Until version [`LIFETIMES`] is in force, the replies, snapshots and digests are
+//!   those of the releases before it.
+//!
+//! A [`Command`] is validated before it is proposed. `apply` nevertheless accepts any bytes: it
+//! answers what it cannot decode with `Answer::Malformed`, and changes nothing.
+//!
+//! ```text
+//! snapshot of version 0:  servers │ values
+//! later:                  "COUNTERV" │ version: u16 │ servers │ values │ deadlines
+//! ```
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::time::Duration;
+
+use ringraft::{Batch, CapturedState, Index, Service, StateDigest, StateMachine};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::answer::{self, write_integer, write_value};
+use crate::encoding::{
+    Command, ExpireIf, Keys, LIFETIMES, Lifetime, REGISTER, Read, SetOptions, SetReply,
+    TRANSACTION, decode_transaction, encode_counter,
+};
+use crate::keyspace::{Keyspace, View, wall_clock_ms};
+use crate::listing::{self, Cost};
+use crate::servers::Servers;
+use crate::store::MAGIC;
+
+/// Begins a snapshot with a version.
+const VERSIONED: &[u8; 8] = b"COUNTERV";
+/// The key of the only timer.
+const SWEEP_TIMER: u64 = 0;
+/// Sweeps begin at multiples of this time, so keys that expire one by one share entries.
+pub const SWEEP_INTERVAL_MS: i64 = 100;
+/// The work of one entry of the timer: about 6,000 short keys, in a few milliseconds. Other
+/// commands come between these entries.
+const SWEEP_BYTES: usize = 512 << 10;
+
+/// The state machine.
+#[derive(Debug, Default)]
+pub struct Counters {
+    keyspace: Keyspace,
+    servers: Servers,
+    version: u16,
+    counts: Arc<KeyCounts>,
+}
+
+/// The numbers of stored keys, for `INFO` on another thread.
+#[derive(Debug, Default)]
+pub struct KeyCounts {
+    pub keys: AtomicUsize,
+    pub with_lifetime: AtomicUsize,
+    pub mean_deadline_ms: AtomicI64,
+}
+
+impl StateMachine for Counters {
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        vec![vec![REGISTER]]
+    }
+
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        let mut earliest_ms = self.keyspace.earliest_deadline_ms();
+        while let Some((entry, reply)) = batch.next() {
+            let (time_us, is_timer) = (entry.time_us, entry.timer.is_some());
+            self.keyspace.advance((time_us / 1000) as i64);
+            if is_timer {
+                self.keyspace.sweep(SWEEP_BYTES);
+            } else if self
+                .apply_entry(entry.command, entry.local, reply)
+                .is_none()
+            {
+                reply.clear();
+                reply.push(answer::MALFORMED);
+            }
+            // The timer follows from the deadlines, so a snapshot needs no record of it.
+            let before_ms =
+                std::mem::replace(&mut earliest_ms, self.keyspace.earliest_deadline_ms());
+            if is_timer || before_ms != earliest_ms {
+                schedule_sweep(batch, earliest_ms, time_us);
+            }
+            // Before the reply leaves, so that the client's next `INFO` shows its command.
+            self.publish_counts();
+        }
+        self.publish_mean_deadline();
+        Ok(())
+    }
+
+    fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
+        let Some(read) = Read::decode(query, self.version) else {
+            return reply.push(answer::MALFORMED);
+        };
+        let has_lifetimes = self.keyspace.lifetime_count() > 0;
+        let mut view = self
+            .keyspace
+            .view(if has_lifetimes { wall_clock_ms() } else { 0 });
+        self.read(read, &mut view, &mut Cost::default(), reply);
+        if view.depends_on_time() {
+            reply.insert(0, answer::BY_WALL_CLOCK);
+        }
+    }
+
+    fn digest(&self) -> io::Result<StateDigest> {
+        let mut servers = Vec::new();
+        self.servers.encode(&mut servers);
+        let value = xxh3_64_with_seed(&servers, self.keyspace.digest());
+        Ok(StateDigest { version: 1, value })
+    }
+
+    fn service(&self) -> Service {
+        Service {
+            name: "counter",
+            version: 0,
+        }
+    }
+
+    fn newest_version(&self) -> u16 {
+        LIFETIMES
+    }
+
+    fn version_in_force(&self) -> u16 {
+        self.version
+    }
+
+    fn upgrade(&mut self, to: u16, _: Index) -> io::Result<()> {
+        self.version = to;
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let has_lifetimes = self.version >= LIFETIMES;
+        let mut head = Vec::new();
+        if has_lifetimes {
+            head.extend_from_slice(VERSIONED);
+            head.extend_from_slice(&self.version.to_le_bytes());
+        }
+        self.servers.encode(&mut head);
+        let write_keys = self.keyspace.capture(has_lifetimes);
+        Ok(Box::new(move |to| {
+            to.write_all(&head)?;
+            write_keys(to)
+        }))
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        // The memory may not suffice for two states. After an error the node stops.
+        self.keyspace = Keyspace::default();
+        common::memory::release();
+        // No list of servers is so long that it begins like one of the two marks.
+        let mut front = [0; MAGIC.len()];
+        from.read_exact(&mut front)?;
+        let (mut version, mut unread) = ([0; 2], &front[..]);
+        if front == *VERSIONED {
+            from.read_exact(&mut version)?;
+            unread = &[];
+        }
+        self.version = u16::from_le_bytes(version);
+        if self.version > LIFETIMES {
+            let text = format!(
+                "the counter snapshot has version {}: upgrade this server",
+                self.version
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        let mut from = io::Read::chain(unread, from);
+        // The snapshots of c85b340 begin with the counters.
+        self.servers = if front == *MAGIC {
+            Servers::default()
+        } else {
+            Servers::read(&mut from)?
+        };
+        self.keyspace = Keyspace::read(&mut from, self.version >= LIFETIMES)?;
+        self.publish_counts();
+        self.publish_mean_deadline();
+        Ok(())
+    }
+}
+
+/// Sets the timer for the first sweep after a deadline; at once if that has passed. The library
+/// shortens a delay of more than five years, and that entry then sets the timer again.
+fn schedule_sweep(batch: &mut Batch<'_>, deadline_ms: Option<i64>, time_us: u64) {
+    let Some(deadline_ms) = deadline_ms else {
+        batch.cancel_timer(SWEEP_TIMER);
+        return;
+    };
+    let due_ms = (deadline_ms / SWEEP_INTERVAL_MS + 1).saturating_mul(SWEEP_INTERVAL_MS);
+    let due = Duration::from_millis(due_ms as u64);
+    batch.set_timer_after(
+        SWEEP_TIMER,
+        due.saturating_sub(Duration::from_micros(time_us)),
+    );
+}
+
+impl Counters {
+    /// Take the counts before the machine is passed to the node.
+    pub fn counts(&self) -> Arc<KeyCounts> {
+        self.counts.clone()
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Applies a command or a transaction. `None` if it is malformed; then nothing has changed.
+    /// Reads are left out unless somebody `needs_reply`.
+    #[inline]
+    fn apply_entry(&mut self, entry: &[u8], needs_reply: bool, reply: &mut Vec<u8>) -> Option<()> {
+        if entry.first() == Some(&TRANSACTION) {
+            return self.apply_transaction(entry, needs_reply, reply);
+        }
+        let command = Command::decode(entry, self.version)?;
+        self.apply_command(command, needs_reply, &mut Cost::default(), reply);
+        Some(())
+    }
+
+    /// Applies a transaction, after decoding it completely. As in Redis, an overflow fails only its
+    /// own command; the others are applied.
+    #[inline(never)]
+    fn apply_transaction(
+        &mut self,
+        entry: &[u8],
+        needs_reply: bool,
+        reply: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (version, mut is_unchanged) = (self.version, true);
+        let commands = decode_transaction(entry, version, |key, watched| {
+            is_unchanged &= self.keyspace.get(key) == watched;
+        })?;
+        for command in commands.clone() {
+            if let Command::Register { .. } | Command::Read(Read::Servers) =
+                Command::decode(command, version)?
+            {
+                return None;
+            }
+        }
+        if !is_unchanged {
+            reply.push(answer::ABORTED);
+            return Some(());
+        }
+        reply.push(answer::REPLIES);
+        let mut cost = Cost::default();
+        for command in commands {
+            let at = reply.len();
+            reply.extend_from_slice(&[0; 4]);
+            let command = Command::decode(command, version)?; // Validated above.
+            self.apply_command(command, needs_reply, &mut cost, reply);
+            let len = (reply.len() - at - 4) as u32;
+            reply[at..at + 4].copy_from_slice(&len.to_le_bytes());
+        }
+        Some(())
+    }
+
+    #[inline(always)]
+    fn apply_command(
+        &mut self,
+        command: Command<'_, Keys<'_>>,
+        needs_reply: bool,
+        cost: &mut Cost,
+        reply: &mut Vec<u8>,
+    ) {
+        let keyspace = &mut self.keyspace;
+        match command {
+            Command::Add { key, delta } => match keyspace.add(key, delta) {
+                Some(sum) => write_integer(reply, sum),
+                None => reply.push(answer::OVERFLOW),
+            },
+            Command::Set { key, value } => {
+                keyspace.set(key, value);
+                keyspace.clear_deadline(key);
+                reply.push(answer::DONE);
+            }
+            Command::SetWith {
+                key,
+                value,
+                options,
+            } => set_with(keyspace, key, value, options, reply),
+            Command::GetSet { key, value } => {
+                write_value(reply, keyspace.set(key, value));
+                keyspace.clear_deadline(key);
+            }
+            Command::CompareAndSet { key, expected, new } => {
+                let is_as_expected = keyspace.get(key).map(|it| it.value) == expected;
+                if is_as_expected {
+                    keyspace.set(key, new);
+                }
+                write_integer(reply, is_as_expected.into());
+            }
+            Command::Delete { keys } => {
+                let count = keys.iter().filter(|key| keyspace.remove(key)).count();
+                write_integer(reply, count as i64);
+            }
+            Command::Expire {
+                key,
+                deadline,
+                only_if,
+            } => {
+                let deadline_ms = deadline.resolve(keyspace.now_ms());
+                write_integer(reply, expire(keyspace, key, deadline_ms, only_if).into());
+            }
+            Command::Persist { key } => {
+                let had_lifetime = keyspace.get(key).is_some() && keyspace.clear_deadline(key);
+                write_integer(reply, had_lifetime.into());
+            }
+            Command::Register { node, addr } => {
+                self.servers.set(node, addr.into());
+                reply.push(answer::DONE);
+            }
+            Command::Read(read) if needs_reply => {
+                let mut view = self.keyspace.view(self.keyspace.now_ms());
+                self.read(read, &mut view, cost, reply);
+            }
+            Command::Read(_) => {}
+        }
+    }
+
+    fn read(
+        &self,
+        read: Read<'_, Keys<'_>>,
+        view: &mut View<'_>,
+        cost: &mut Cost,
+        reply: &mut Vec<u8>,
+    ) {
+        match read {
+            Read::Get { key } => write_value(reply, view.get(key).map(|it| it.value)),
+            Read::GetMany { keys } => {
+                reply.push(answer::VALUES);
+                for key in keys.iter() {
+                    let counter = view.get(key);
+                    reply.push(u8::from(counter.is_some()));
+                    reply.extend_from_slice(&counter.map_or(0, |it| it.value).to_le_bytes());
+                }
+            }
+            Read::Exists { keys } => {
+                let count = keys.iter().filter(|key| view.get(key).is_some()).count();
+                write_integer(reply, count as i64);
+            }
+            Read::Ttl {
+                key,
+                in_seconds,
+                is_absolute,
+            } => {
+                let base_ms = if is_absolute { 0 } else { view.now_ms() };
+                let ttl = match view.get(key).map(|it| it.deadline_ms) {
+                    None => -2,
+                    Some(None) => -1,
+                    Some(Some(ms)) if in_seconds => (((ms - base_ms) as u64 + 500) / 1000) as i64,
+                    Some(Some(ms)) => ms - base_ms,
+                };
+                write_integer(reply, ttl);
+            }
+            Read::Type { key } => reply.extend([answer::TYPE, u8::from(view.get(key).is_some())]),
+            Read::Watch { keys } => {
+                reply.push(answer::COUNTERS);
+                keys.iter()
+                    .for_each(|key| encode_counter(reply, view.get(key)));
+            }
+            Read::Scan {
+                cursor,
+                count,
+                pattern,
+            } => listing::scan(view, cursor, count, pattern, cost, reply),
+            Read::Keys { pattern } => listing::keys(view, pattern, cost, reply),
+            Read::Size => write_integer(reply, view.len() as i64),
+            Read::Servers => {
+                reply.push(answer::SERVER_LIST);
+                self.servers.encode(reply);
+            }
+        }
+    }
+
+    #[inline]
+    fn publish_counts(&self) {
+        let (counts, keyspace) = (&self.counts, &self.keyspace);
+        counts.keys.store(keyspace.stored_count(), Relaxed);
+        counts
+            .with_lifetime
+            .store(keyspace.lifetime_count(), Relaxed);
+    }
+
+    fn publish_mean_deadline(&self) {
+        let mean_ms = self.keyspace.mean_deadline_ms().unwrap_or(0);
+        self.counts.mean_deadline_ms.store(mean_ms, Relaxed);
+    }
+}
+
+fn set_with(
+    keyspace: &mut Keyspace,
+    key: &[u8],
+    value: i64,
+    options: SetOptions,
+    reply: &mut Vec<u8>,
+) {
+    let old = keyspace.get(key).map(|it| it.value);
+    let is_set = options
+        .if_exists
+        .is_none_or(|wanted| wanted == old.is_some());
+    if is_set {
+        keyspace.set(key, value);
+        match options.lifetime {
+            Lifetime::Unlimited => _ = keyspace.clear_deadline(key),
+            Lifetime::Kept => {}
+            Lifetime::Until(deadline) => {
+                keyspace.set_deadline(key, deadline.resolve(keyspace.now_ms()))
+            }
+        }
+    }
+    match options.reply {
+        SetReply::Status if is_set => reply.push(answer::DONE),
+        SetReply::Status => write_value(reply, None),
+        SetReply::OldValue => write_value(reply, old),
+        SetReply::Count => write_integer(reply, is_set.into()),
+    }
+}
+
+/// Returns whether the key existed and met the conditions.
+fn expire(keyspace: &mut Keyspace, key: &[u8], deadline_ms: i64, only_if: ExpireIf) -> bool {
+    let Some(old_ms) = keyspace.get(key).map(|it| it.deadline_ms) else {
+        return false;
+    };
+    let is_in_order = match only_if.is_later {
+        None => true,
+        Some(true) => old_ms.is_some_and(|old_ms| old_ms < deadline_ms),
+        Some(false) => old_ms.is_none_or(|old_ms| deadline_ms < old_ms),
+    };
+    if !is_in_order || only_if.has_lifetime == Some(old_ms.is_none()) {
+        return false;
+    }
+    // As in Redis, `EXPIRE key 0` deletes the key, and does not leave it the current millisecond.
+    if deadline_ms <= keyspace.now_ms() {
+        keyspace.remove(key);
+    } else {
+        keyspace.set_deadline(key, deadline_ms);
+    }
+    true
+}

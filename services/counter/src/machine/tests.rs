@@ -1,0 +1,489 @@
+//! Tests of the state machine, with commands and replies as a client sees them.
+
+use ringraft::TestLog;
+use ringraft::session;
+use test_support::rng::Rng;
+
+use super::*;
+use crate::answer::{ABORTED, BY_WALL_CLOCK, MALFORMED};
+use crate::commands::write_reply;
+use crate::encoding::encode_transaction;
+use crate::keyspace::Counter;
+use crate::machine_check::check_entries;
+use crate::syntax;
+
+/// A state machine with its log, whose time begins at 1,000 s.
+struct Node {
+    log: TestLog,
+    counters: Counters,
+}
+
+impl Node {
+    fn of_version(version: u16) -> Self {
+        let (mut log, mut counters) = (TestLog::default(), Counters::default());
+        log.advance_time(Duration::from_secs(1_000));
+        counters.version = version;
+        Self { log, counters }
+    }
+
+    fn new() -> Self {
+        Self::of_version(LIFETIMES)
+    }
+
+    fn apply(&mut self, entry: &[u8]) -> Vec<u8> {
+        self.log
+            .apply(&mut self.counters, [entry])
+            .expect("applied")
+            .remove(0)
+    }
+
+    /// Applies commands that `; ` separates, and returns their replies likewise.
+    fn run(&mut self, commands: &str) -> String {
+        let replies = commands
+            .split("; ")
+            .map(|it| text(self.apply(&encoded(it))));
+        replies.collect::<Vec<_>>().join("; ")
+    }
+
+    fn query(&self, query: &str) -> Vec<u8> {
+        let mut reply = Vec::new();
+        self.counters.query(&encoded(query), &mut reply);
+        reply
+    }
+
+    /// Lets time pass, and fires no timer.
+    fn wait_ms(&mut self, ms: u64) {
+        self.log.advance_time(Duration::from_millis(ms));
+    }
+
+    /// Fires timers while any is due. Returns the number of their entries.
+    fn fire_timers(&mut self) -> usize {
+        let mut fire = || self.log.fire_timers(&mut self.counters).expect("applied");
+        (0..).take_while(|_| !fire().is_empty()).count()
+    }
+
+    fn stored(&self) -> usize {
+        self.counters.keyspace.stored_count()
+    }
+
+    fn snapshot(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.counters
+            .snapshot()
+            .and_then(|write| write(&mut bytes))
+            .expect("written");
+        bytes
+    }
+}
+
+fn encoded(command: &str) -> Vec<u8> {
+    let mut words = command.split(' ');
+    let name = words.next().expect("a name");
+    let args: Vec<&[u8]> = words.map(str::as_bytes).collect();
+    let mut bytes = Vec::new();
+    syntax::parse(name, &args)
+        .expect("valid")
+        .expect("for counters")
+        .encode(&mut bytes);
+    bytes
+}
+
+fn transaction(watched: &[(&[u8], Option<Counter>)], commands: &str) -> Vec<u8> {
+    let parts: Vec<_> = commands.split("; ").map(encoded).collect();
+    transaction_of(watched, &parts)
+}
+
+fn transaction_of(watched: &[(&[u8], Option<Counter>)], parts: &[Vec<u8>]) -> Vec<u8> {
+    let (mut queued, mut bytes) = (Vec::new(), Vec::new());
+    for part in parts {
+        queued.extend_from_slice(&(part.len() as u32).to_le_bytes());
+        queued.extend_from_slice(part);
+    }
+    encode_transaction(watched.iter().copied(), &queued, &mut bytes);
+    bytes
+}
+
+fn counter(value: i64, deadline_ms: Option<i64>) -> Option<Counter> {
+    Some(Counter { value, deadline_ms })
+}
+
+/// The reply in RESP3, without the lengths of strings. Nil is `_`.
+fn text(mut reply: Vec<u8>) -> String {
+    let mut out = Vec::new();
+    session::Answer::finish_applied(&mut reply);
+    write_reply(&reply, &mut out, true);
+    let out = String::from_utf8(out).expect("text");
+    Vec::from_iter(out.lines().filter(|line| !line.starts_with('$'))).join(" ")
+}
+
+#[test]
+fn commands_update_the_counters() {
+    for version in [0, LIFETIMES] {
+        let mut node = Node::of_version(version);
+        assert_eq!(
+            node.run("incrby a 5; decrby a 7; get a; getset a 9"),
+            ":5; :-2; -2; -2"
+        );
+        assert_eq!(
+            node.run("mget a b; exists a b; del a b; dbsize"),
+            "*2 9 _; :1; :1; :0"
+        );
+        assert_eq!(
+            node.run("cas a 0 1; cas a nil 1; cas a 1 2; cas a nil 3"),
+            ":0; :1; :1; :0"
+        );
+        let replies = node.run(&format!("set a {}; incr a; get a", i64::MAX));
+        assert!(
+            replies.ends_with(&format!("would overflow; {}", i64::MAX)),
+            "{replies}"
+        );
+    }
+}
+
+#[test]
+fn no_command_finds_a_key_after_its_deadline_although_no_timer_has_fired() {
+    for (command, before, after) in [
+        ("get a", "5", "_"),
+        ("mget a", "*1 5", "*1 _"),
+        ("exists a", ":1", ":0"),
+        ("dbsize", ":1", ":0"),
+        ("pttl a", ":0", ":-2"),
+        ("type a", "+string", "+none"),
+        ("keys *", "*1 a", "*0"),
+        ("scan 0", "*2 0 *1 a", "*2 0 *0"),
+        ("incr a; pttl a; dbsize", ":6; :0; :1", ":1; :-1; :1"),
+        ("getset a 1; pttl a", "5; :-1", "_; :-1"),
+        ("set a 1 keepttl; pttl a", "+OK; :0", "+OK; :-1"),
+        ("set a 1 xx get; dbsize", "5; :1", "_; :0"),
+        ("setnx a 1", ":0", ":1"),
+        ("cas a 5 6; pttl a", ":1; :0", ":0; :-2"),
+        ("cas a nil 6; pttl a", ":0; :0", ":1; :-1"),
+        ("del a; dbsize", ":1; :0", ":0; :0"),
+        ("persist a; exists a", ":1; :1", ":0; :0"),
+        ("expire a 9; exists a", ":1; :1", ":0; :0"),
+    ] {
+        for (ms, expected) in [(50, before), (51, after)] {
+            let mut node = Node::new();
+            node.run("set a 5 px 50");
+            node.wait_ms(ms);
+            assert_eq!(node.run(command), expected, "{command} after {ms} ms");
+        }
+    }
+}
+
+#[test]
+fn the_time_left_is_rounded_to_the_nearest_second() {
+    let mut node = Node::new();
+    assert_eq!(
+        node.run("psetex a 1500 1; ttl a; expiretime a"),
+        "+OK; :2; :1002"
+    );
+    node.wait_ms(1);
+    assert_eq!(
+        node.run("ttl a; pttl a; pexpiretime a"),
+        ":1; :1499; :1001500"
+    );
+}
+
+#[test]
+fn a_query_says_when_its_reply_depends_on_the_time() {
+    let mut node = Node::new();
+    node.run("set lasting 1; set timed 1 ex 5");
+    let is_marked = |node: &Node, query| node.query(query)[0] == BY_WALL_CLOCK;
+    let timed = [
+        "get timed",
+        "mget lasting timed",
+        "exists timed",
+        "ttl timed",
+        "type timed",
+        "keys t*",
+        "scan 0",
+        "dbsize",
+    ];
+    for query in timed {
+        assert!(is_marked(&node, query), "{query}");
+    }
+    for query in ["get lasting", "get none", "ttl lasting", "keys l*"] {
+        assert!(!is_marked(&node, query), "{query}");
+    }
+    assert_eq!(
+        text(node.query("get timed")),
+        "_",
+        "the wall clock is far beyond the deadline"
+    );
+    node.wait_ms(6_000);
+    node.run("incr lasting");
+    for query in timed {
+        assert!(
+            !is_marked(&node, query),
+            "{query}, after an entry beyond the deadline"
+        );
+    }
+}
+
+#[test]
+fn keys_that_expire_together_go_in_a_few_bounded_entries() {
+    let mut node = Node::new();
+    let sets = (0..20_000).map(|n| encoded(&format!("set key:{n} 1 ex 10")));
+    node.log.apply(&mut node.counters, sets).expect("applied");
+    node.run("set later 1 ex 20; set lasting 1");
+    node.wait_ms(10_000);
+    assert_eq!(node.fire_timers(), 0);
+    node.wait_ms(100);
+    node.log.fire_timers(&mut node.counters).expect("applied");
+    assert!(
+        (10_000..19_000).contains(&node.stored()),
+        "{}",
+        node.stored()
+    );
+    assert_eq!(node.run("dbsize"), ":2");
+    assert_eq!((node.fire_timers(), node.stored()), (2, 2));
+    node.wait_ms(10_000);
+    assert_eq!((node.fire_timers(), node.stored()), (1, 1));
+}
+
+#[test]
+fn the_timer_follows_the_earliest_deadline() {
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    let mut node = Node::new();
+    node.run(&format!(
+        "set far 1 px {}; set a 1 ex 100; expire a 1",
+        7 * YEAR_MS
+    ));
+    node.wait_ms(2_000);
+    assert_eq!((node.fire_timers(), node.stored()), (1, 1));
+    // The library's timers end after five years.
+    for stored in [1, 0] {
+        node.wait_ms(6 * YEAR_MS);
+        assert_eq!((node.fire_timers(), node.stored()), (1, stored));
+    }
+    node.run(&format!(
+        "set a 1 ex 1; persist a; set b 1 pxat {}; del b",
+        i64::MAX
+    ));
+    node.wait_ms(6 * YEAR_MS);
+    assert_eq!((node.fire_timers(), node.stored()), (0, 1));
+}
+
+#[test]
+fn a_load_that_outruns_the_timer_removes_expired_keys_itself() {
+    let mut node = Node::new();
+    for n in 0..1_000 {
+        node.run(&format!("set key:{n} 1 px 10"));
+        node.wait_ms(1);
+    }
+    assert_eq!(node.stored(), 11);
+}
+
+#[test]
+fn a_snapshot_restores_the_captured_state() {
+    let (mut node, mut register) = (Node::new(), Vec::new());
+    Command::Register {
+        node: 4,
+        addr: "localhost:6384",
+    }
+    .encode(&mut register);
+    node.apply(&register);
+    node.run("incr a; set b 1 ex 5; incr a");
+    let (digest, write) = (
+        node.counters.digest().ok(),
+        node.counters.snapshot().expect("captured"),
+    );
+    node.run("expire b 6");
+    assert_ne!(
+        node.counters.digest().ok(),
+        digest,
+        "a deadline is part of the digest"
+    );
+    node.run("incr a");
+    let mut bytes = Vec::new();
+    write(&mut bytes).expect("written to memory");
+
+    let mut other = Node::of_version(0);
+    other.run("incr gone");
+    other
+        .counters
+        .restore(&mut &bytes[..])
+        .expect("a valid snapshot");
+    assert_eq!(other.counters.version_in_force(), LIFETIMES);
+    assert_eq!(other.counters.digest().ok(), digest);
+    assert_eq!(other.counters.servers.get(4), Some("localhost:6384"));
+    assert_eq!(
+        other.run("mget a b gone; ttl a; ttl b"),
+        "*3 2 1 _; :-1; :5"
+    );
+
+    let mut error_of = |bytes: &[u8]| {
+        other
+            .counters
+            .restore(&mut &bytes[..])
+            .expect_err("invalid")
+            .to_string()
+    };
+    assert!(error_of(&bytes[..bytes.len() - 1]).contains("unexpected end of file"));
+    assert!(error_of(&[&bytes[..], &[0]].concat()).contains("after the last counter"));
+    let last_key = bytes.len() - 9;
+    bytes[last_key] = b'c';
+    assert!(error_of(&bytes).contains("a deadline and no value"));
+    bytes[VERSIONED.len()] = 2;
+    assert!(error_of(&bytes).contains("has version 2"));
+    assert_eq!(
+        other.stored(),
+        0,
+        "the old state is dropped before the snapshot is read"
+    );
+}
+
+#[test]
+fn version_0_refuses_the_later_commands_and_writes_its_own_snapshots() {
+    let mut node = Node::of_version(0);
+    node.run("set a 1");
+    for command in [
+        "set a 2 xx",
+        "setnx b 2",
+        "expire a 0",
+        "persist a",
+        "ttl a",
+        "type a",
+        "scan 0",
+        "keys *",
+    ] {
+        assert_eq!(node.apply(&encoded(command)), [MALFORMED], "{command}");
+        let both = transaction(&[], &format!("incr a; {command}"));
+        assert_eq!(node.apply(&both), [MALFORMED], "{command} in a transaction");
+    }
+    let parts: [&[u8]; 5] = [
+        &[0; 4],
+        MAGIC,
+        &1_u64.to_le_bytes(),
+        b"\x01\0a",
+        &1_i64.to_le_bytes(),
+    ];
+    assert_eq!(node.snapshot(), parts.concat());
+    let digest = node.counters.digest().ok();
+    node.counters.upgrade(LIFETIMES, 9).expect("upgraded");
+    assert_eq!(node.counters.digest().ok(), digest);
+    assert_eq!(node.run("expire a 0; dbsize"), ":1; :0");
+}
+
+#[test]
+fn a_truncated_command_is_rejected_without_a_change() {
+    let mut node = Node::new();
+    node.run("set key 1");
+    for command in [
+        "set key 2",
+        "set key 2 xx px 5",
+        "cas key 1 2",
+        "incr key",
+        "expire key 0",
+    ] {
+        let bytes = encoded(command);
+        for cut in 0..bytes.len() {
+            assert_eq!(
+                node.apply(&bytes[..cut]),
+                [MALFORMED],
+                "{command} in {cut} bytes"
+            );
+        }
+    }
+    let delete = encoded("del key other");
+    assert_eq!(node.apply(&delete[..delete.len() - 1]), [MALFORMED]);
+    assert_eq!(node.run("get key; ttl key"), "1; :-1");
+}
+
+#[test]
+fn a_transaction_is_applied_atomically_and_returns_all_replies() {
+    let mut node = Node::new();
+    node.run(&format!("set max {}", i64::MAX));
+    let reply = node.apply(&transaction(
+        &[(b"max", counter(i64::MAX, None)), (b"a", None)],
+        "incr a; incr max; incr a; mget a none; exists a none; cas a 2 7; getset a 8; dbsize; expire a 5; ttl a; keys a; del a none; set b 1",
+    ));
+    assert_eq!(
+        text(reply),
+        "*13 :1 -ERR increment or decrement would overflow :2 *2 2 _ :1 :1 7 :2 :1 :5 *1 a :1 +OK"
+    );
+    assert_eq!(node.run("mget a b"), "*2 _ 1");
+}
+
+#[test]
+fn a_transaction_changes_nothing_if_a_watched_key_has_changed() {
+    let deadline_ms = Some(1_000_050);
+    for (watched, wait_ms, is_applied) in [
+        (counter(5, deadline_ms), 50, true),
+        (counter(5, deadline_ms), 51, false),
+        (counter(6, deadline_ms), 0, false),
+        (counter(5, Some(1_000_049)), 0, false),
+        (counter(5, None), 0, false),
+        (None, 0, false),
+        (None, 51, true),
+    ] {
+        let mut node = Node::new();
+        node.run("set a 5 px 50");
+        node.wait_ms(wait_ms);
+        let reply = node.apply(&transaction(&[(b"b", None), (b"a", watched)], "incr b"));
+        assert_eq!(
+            reply != [ABORTED],
+            is_applied,
+            "{watched:?} after {wait_ms} ms"
+        );
+        assert_eq!(node.run("exists b") == ":1", is_applied);
+    }
+}
+
+/// Damage anywhere in a transaction prevents all of it.
+#[test]
+fn a_truncated_transaction_is_rejected_without_a_change() {
+    let mut node = Node::new();
+    node.run("set key 1");
+    let whole = transaction(&[(b"key", counter(1, None))], "set key 2; del key other");
+    // Valid transactions: without commands, and with only the first.
+    let ends = [19, 19 + 4 + 1 + 8 + 2 + 3];
+    for cut in (0..whole.len()).filter(|cut| !ends.contains(cut)) {
+        assert_eq!(node.apply(&whole[..cut]), [MALFORMED], "{cut}");
+    }
+    let mut reply = Vec::new();
+    node.counters.query(&whole, &mut reply);
+    assert_eq!(reply, [MALFORMED], "a transaction is not a query");
+    let nested = transaction_of(&[], &[whole]);
+    assert_eq!(
+        node.apply(&nested),
+        [MALFORMED],
+        "transactions cannot be nested"
+    );
+    assert_eq!(node.run("get key"), "1");
+}
+
+#[test]
+fn nodes_agree_on_random_and_damaged_entries() {
+    const FORMS: [&str; 10] = [
+        "set K 1 px T",
+        "set K 2 nx get px T",
+        "set K 3 keepttl",
+        "pexpire K T lt",
+        "persist K",
+        "incr K",
+        "del K",
+        "dbsize",
+        "scan 0 count 2",
+        "pttl K",
+    ];
+    for seed in 0..10 {
+        let mut rng = Rng::new(seed, "entries", 0);
+        let entry = |_| {
+            let form = FORMS[rng.below(FORMS.len())].replace('K', &rng.below(12).to_string());
+            let command = form.replace('T', &(1 + rng.below(300)).to_string());
+            let mut bytes = if rng.flip() {
+                encoded(&command)
+            } else {
+                transaction(&[], &command)
+            };
+            if rng.below(5) == 0 {
+                let at = rng.below(bytes.len());
+                bytes[at] = rng.next() as u8;
+            }
+            (rng.below(20) as u8, bytes)
+        };
+        check_entries(&Vec::from_iter((0..200).map(entry)));
+    }
+}
