@@ -118,7 +118,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
         Part("bugs-simulated", f"{BUILD}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
         Part("bugs-tested", f"{BUILD}\n{MUTANTS} --caught-by tests", CAUGHT),
-        Part("clients-redis", f"{BUILD}\nCOUNTER={COUNTER} tests/clients/run", STEP_PASSED),
+        Part("clients-redis", f"{BUILD}\nCOUNTER={COUNTER} tests/clients/run --all", STEP_PASSED),
         Part("clients-zookeeper", zookeeper, STEP_PASSED, 60),
         Part("clients-nacos", f"{BUILD}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
         Part("kubernetes", f"{BUILD}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),

@@ -1,33 +1,9 @@
 """redis-py against three servers: `redis_py.py HOST:PORT …`. `run` explains the steps."""
 
-import sys
 import time
 
 import redis
-
-NODES = [(host, int(port)) for host, port in (node.split(":") for node in sys.argv[1:])]
-
-
-class AnyNode(redis.Connection):
-    """Connects to the first server that answers."""
-
-    def connect_check_health(self, **options):
-        for self.host, self.port in NODES:
-            try:
-                return super().connect_check_health(**options)
-            except redis.ConnectionError as error:
-                failed = error
-        raise failed
-
-
-def client():
-    pool = redis.ConnectionPool(connection_class=AnyNode, decode_responses=True)
-    return redis.Redis(connection_pool=pool)
-
-
-def port(client):
-    return client.info("server")["tcp_port"]
-
+from nodes import NODES, client, port
 
 one, other = client(), client()
 assert one.ping() and port(one) == NODES[0][1]
