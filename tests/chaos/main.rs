@@ -9,7 +9,8 @@
 //! nemesis injects faults. Then all faults end, every node has to answer within a bounded time, and
 //! every key is read once more from every node. The history of each key must be linearizable
 //! (`ringraft::sim::linear`): an operation with an unknown outcome may take effect at any later
-//! time or never; a refused one must not take effect.
+//! time or never; a refused one must not take effect. On counter servers the clients also compete
+//! for keys that expire (`test_support::leases`).
 //!
 //! To see the check fail, run with `--server-arg=--no-sync`: a power cut then loses acknowledged
 //! writes. `--server` accepts a server with a planted bug.

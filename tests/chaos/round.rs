@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use test_support::error::{Error, Fallible};
 use test_support::history::{self, Record};
+use test_support::leases::{self, Outcome};
 use test_support::rng::Rng;
 
 use crate::nemesis::Nemesis;
@@ -21,6 +22,8 @@ pub(crate) struct Summary {
     ok: u64,
     unknown: u64,
     refused: u64,
+    /// Keys with a lifetime that clients have set.
+    leases: u64,
     leader_changes: u64,
     longest_write_gap: Duration,
 }
@@ -33,19 +36,21 @@ impl fmt::Display for Summary {
             ok,
             unknown,
             refused,
+            leases,
             leader_changes,
             longest_write_gap,
         } = self;
         write!(
             f,
-            "{rounds:>6} {faults:>7} {ok:>7} {unknown:>7} {refused:>7} {leader_changes:>9} {:>9.2} s",
+            "{rounds:>6} {faults:>7} {ok:>7} {unknown:>7} {refused:>7} {leases:>7} {leader_changes:>9} {:>9.2} s",
             longest_write_gap.as_secs_f64()
         )
     }
 }
 
 /// Column titles for [`Summary`].
-pub(crate) const HEADER: &str = "rounds  faults      ok unknown refused elections  write gap";
+pub(crate) const HEADER: &str =
+    "rounds  faults      ok unknown refused  leases elections  write gap";
 
 #[derive(Debug)]
 pub(crate) enum Verdict {
@@ -69,10 +74,11 @@ pub(crate) fn run(
         groups: nemesis.groups(),
         storage: nemesis.storage(),
         follows_list: nemesis.follows_list(),
+        has_true_clocks: nemesis.has_true_clocks(),
     };
     let end = Instant::now() + span;
     if let Err(error) = world.prepare(setup) {
-        return failed(world, nemesis, &[], error);
+        return failed(world, nemesis, "", error);
     }
     let mut rng = Rng::new(seed, nemesis.name(), number);
     let round = world.next_round();
@@ -86,6 +92,7 @@ pub(crate) fn run(
     let injected = injected.and_then(|()| world.cluster().check_health());
     let Observations {
         mut records,
+        lease_requests,
         refused,
         invalid_replies,
         leaders,
@@ -96,15 +103,20 @@ pub(crate) fn run(
     summary.ok += ok;
     summary.unknown += records.len() as u64 - ok;
     summary.refused += refused;
+    let acquired = lease_requests
+        .iter()
+        .filter(|it| matches!(it.outcome, Outcome::Acquired(_)));
+    summary.leases += acquired.count() as u64;
     summary.leader_changes += (leaders.len() as u64).saturating_sub(setup.groups as u64);
     let gap = history::longest_write_gap(&records, begin, Instant::now());
     summary.longest_write_gap = summary.longest_write_gap.max(gap);
+    let render = |records: &[Record]| history::render(records) + &leases::render(&lease_requests);
     if let Err(error) = injected {
-        return failed(world, nemesis, &records, error);
+        return failed(world, nemesis, &render(&records), error);
     }
     match workload::final_reads(setup.nodes, setup.groups, round) {
         Ok(last) => records.extend(last),
-        Err(what) => return failed(world, nemesis, &records, Error::Violation(what)),
+        Err(what) => return failed(world, nemesis, &render(&records), Error::Violation(what)),
     }
     let mut all = records;
     world
@@ -125,11 +137,13 @@ pub(crate) fn run(
         (_, _, Some((group, error))) => Err(format!(
             "nothing happened to group {group}, and its clients got: {error}"
         )),
-        _ => history::check(&all).map_err(|why| format!("not linearizable: {why}")),
+        _ => history::check(&all)
+            .and_then(|()| leases::check(&lease_requests, setup.has_true_clocks))
+            .map_err(|why| format!("not linearizable: {why}")),
     };
     match verdict {
         Ok(()) => Ok(Verdict::Passed),
-        Err(why) => failed(world, nemesis, &all, Error::Violation(why)),
+        Err(why) => failed(world, nemesis, &render(&all), Error::Violation(why)),
     }
 }
 
@@ -167,13 +181,13 @@ fn inject_until(
 fn failed(
     world: &mut World,
     nemesis: &dyn Nemesis,
-    records: &[Record],
+    history: &str,
     error: Error,
 ) -> Fallible<Verdict> {
     if let Error::Interrupted = error {
         return Err(error);
     }
-    let dir = world.save_artifacts(nemesis.name(), &history::render(records))?;
+    let dir = world.save_artifacts(nemesis.name(), history)?;
     world.tear_down_cluster()?;
     Ok(Verdict::Failed(format!(
         "{error}\n  history and logs: {}",

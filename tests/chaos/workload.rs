@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use ringraft::sim::linear::register::Kind;
 use test_support::history::{Operation, Record, event};
+use test_support::leases::{self, Lease, Outcome};
 use test_support::rng::Rng;
 
 use crate::cluster::{group_addr, group_status};
@@ -25,6 +26,9 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(6);
 const READ_MODES: [&str; 3] = ["index", "lease", "log"];
 const COUNTERS: usize = 2;
 const REGISTERS: usize = 4;
+/// The range of lifetimes for each key that expires, in milliseconds. The short ones end in many
+/// places, and the long ones outlast elections.
+const LIFETIMES_MS: [(u64, u64); 2] = [(1, 100), (100, 1200)];
 /// The counter of each group that spans all rounds of a cluster.
 const GLOBAL_COUNTER: &str = "total";
 /// Client number of the final reads.
@@ -34,6 +38,7 @@ const FINAL_READER: usize = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     pub(crate) records: Vec<Record>,
+    pub(crate) lease_requests: Vec<leases::Request>,
     pub(crate) refused: u64,
     /// Replies that are never valid for their request.
     pub(crate) invalid_replies: Vec<String>,
@@ -102,6 +107,7 @@ impl Workload {
         for client in self.clients.drain(..) {
             let observed = client.join().expect("a client does not panic");
             all.records.extend(observed.records);
+            all.lease_requests.extend(observed.lease_requests);
             all.refused += observed.refused;
             all.invalid_replies.extend(observed.invalid_replies);
             all.leaders.extend(observed.leaders);
@@ -144,6 +150,9 @@ struct Client {
     node: usize,
     group: usize,
     keys: Vec<String>,
+    round: u64,
+    /// Only the counter server has lifetimes, and it has one group.
+    has_leases: bool,
     rng: Rng,
     connection: Option<Connection>,
     writes: i64,
@@ -161,6 +170,8 @@ impl Client {
             node: number % nodes + 1,
             group,
             keys: keys(round, group),
+            round,
+            has_leases: groups == 1,
             rng,
             connection: None,
             writes: 0,
@@ -183,6 +194,9 @@ impl Client {
                         .ok();
             }
             match self.connection.take() {
+                Some(connection) if self.has_leases && self.rng.below(4) == 0 => {
+                    self.ask_for_lease(connection)
+                }
                 Some(connection) => self.ask(connection),
                 None => self.switch_node(),
             }
@@ -196,10 +210,67 @@ impl Client {
         std::thread::sleep(REQUEST_INTERVAL);
     }
 
+    fn unique_value(&mut self) -> i64 {
+        self.writes += 1;
+        (self.number as i64 + 1) << 32 | self.writes
+    }
+
+    /// Reads a key that expires, or tries to acquire it.
+    fn ask_for_lease(&mut self, mut connection: Connection) {
+        let at = self.rng.below(LIFETIMES_MS.len());
+        let (key, (low, high)) = (format!("r{}:lease{at}", self.round), LIFETIMES_MS[at]);
+        let ms = self.rng.millis(low, high).as_millis() as u64;
+        let wanted = Lease {
+            holder: self.unique_value(),
+            lifetime: Duration::from_millis(ms),
+        };
+        let (holder, ms) = (wanted.holder.to_string(), ms.to_string());
+        let is_write = self.rng.below(3) == 0;
+        let args: &[&str] = if is_write {
+            &["SET", &key, &holder, "NX", "GET", "PX", &ms]
+        } else {
+            &["GET", &key]
+        };
+        let call = Instant::now();
+        let reply = connection.ask(args);
+        let ret = Instant::now();
+        let unknown = is_write.then_some(Outcome::Unknown(wanted));
+        let outcome = match &reply {
+            Err(_) => unknown,
+            Ok(Reply::Error(text)) if text.starts_with("UNKNOWN") => unknown,
+            Ok(Reply::Error(text)) if text.starts_with("TRYAGAIN") => {
+                self.observed.refused += 1;
+                None
+            }
+            Ok(Reply::Bulk(None)) if is_write => Some(Outcome::Acquired(wanted)),
+            Ok(Reply::Bulk(None)) => Some(Outcome::Found(None)),
+            Ok(Reply::Bulk(Some(text))) if text.parse::<i64>().is_ok() => {
+                Some(Outcome::Found(text.parse().ok()))
+            }
+            Ok(reply) => {
+                self.observed
+                    .invalid_replies
+                    .push(format!("{args:?}: invalid reply {reply:?}"));
+                None
+            }
+        };
+        let request = outcome.map(|outcome| leases::Request {
+            key,
+            call,
+            ret,
+            outcome,
+        });
+        self.observed.lease_requests.extend(request);
+        if reply.is_ok() {
+            self.connection = Some(connection);
+        } else {
+            self.switch_node();
+        }
+    }
+
     fn ask(&mut self, mut connection: Connection) {
         let key = self.keys[self.rng.below(self.keys.len())].clone();
-        self.writes += 1;
-        let new = (self.number as i64 + 1) << 32 | self.writes;
+        let new = self.unique_value();
         let expected = self.last_values.get(&key).copied().flatten();
         let new_text = new.to_string();
         let expected_text = expected.map_or("nil".to_owned(), |value| value.to_string());

@@ -23,6 +23,8 @@ pub(crate) struct Setup {
     pub(crate) groups: usize,
     pub(crate) storage: Storage,
     pub(crate) follows_list: bool,
+    /// Log time stays wrong after a clock was, so the other nemeses get a new cluster.
+    pub(crate) has_true_clocks: bool,
 }
 
 #[derive(Debug)]

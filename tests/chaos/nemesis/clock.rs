@@ -106,6 +106,10 @@ impl Nemesis for WallClockJump {
         missing_libfaketime()
     }
 
+    fn has_true_clocks(&self) -> bool {
+        false
+    }
+
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let id = victim(world, rng);
         let times = world.dir().join(format!("time-{id}"));
@@ -152,6 +156,10 @@ impl Nemesis for SlowClock {
 
     fn missing_requirement(&self) -> Option<String> {
         missing_libfaketime().or_else(network::missing_requirement)
+    }
+
+    fn has_true_clocks(&self) -> bool {
+        false
     }
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {

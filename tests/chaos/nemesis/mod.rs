@@ -48,6 +48,11 @@ pub(crate) trait Nemesis {
         false
     }
 
+    /// Whether all wall clocks stay right, so that keys have to expire in time.
+    fn has_true_clocks(&self) -> bool {
+        true
+    }
+
     /// The kind of storage below the data directories.
     fn storage(&self) -> Storage {
         Storage::Plain

@@ -8,7 +8,7 @@ use std::time::Instant;
 use ringraft::sim::linear::{self, counter, register};
 
 /// Search limit of the register checker. A valid history needs a few thousand steps.
-const MAX_SEARCH_STEPS: u64 = 4_000_000;
+pub(crate) const MAX_SEARCH_STEPS: u64 = 4_000_000;
 
 /// Orders calls and returns: if one operation returned before another was called, its number is
 /// smaller.

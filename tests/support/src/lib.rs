@@ -9,7 +9,8 @@
 //! - With the feature `certificates`: an `authority` that issues them.
 //! - With the feature `counters`: a cluster of `counters` as processes, with a Redis client.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the
-//!   clients' `history` and of the promises during `stalls`; a transfer of `leadership`.
+//!   clients' `history`, of `leases` and of the promises during `stalls`; a transfer of
+//!   `leadership`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
 //! - With the feature `grpc`: a client of Nacos's `grpc`.
 
@@ -34,6 +35,8 @@ pub mod hangs;
 pub mod history;
 #[cfg(feature = "histories")]
 pub mod leadership;
+#[cfg(feature = "histories")]
+pub mod leases;
 pub mod network;
 mod open_files;
 pub mod ports;
