@@ -40,6 +40,11 @@ pub(crate) trait Server: Sized + Send {
     /// follows it.
     fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()>;
 
+    /// Tries the commands that the last release lacks. They work exactly if `are_all_upgraded`.
+    fn try_new_commands(&mut self, _are_all_upgraded: bool) -> Outcome<()> {
+        Ok(())
+    }
+
     /// Ends the client that has made them, and removes what the server would remove later by
     /// itself.
     fn leave(self) {}

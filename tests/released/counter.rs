@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use redis::Value as Reply;
 use serde_json::{Map, Value, json};
@@ -12,6 +13,8 @@ use crate::release::{Build, Release};
 
 /// Counters that each round sets.
 const MANY: u32 = 50;
+/// A deadline in the year 2200, in Unix seconds.
+const FAR: i64 = 7_258_118_400;
 
 pub(crate) struct Counter(redis::Connection);
 
@@ -24,6 +27,24 @@ impl Counter {
 
     fn number(&mut self, command: &str) -> Outcome<Option<i64>> {
         Ok(redis::from_redis_value(self.ask(command)?)?)
+    }
+
+    /// Makes every kind of change of version 1 of the commands.
+    fn write_lifetimes(&mut self, round: u32) -> Outcome<()> {
+        let key = |at| format!("key-{round}-{at}");
+        self.ask(&format!("SET {} 5 XX GET EXAT {FAR}", key(20)))?;
+        self.ask(&format!("SET {} 6 KEEPTTL", key(20)))?;
+        self.ask(&format!("PEXPIRE {} {FAR}000 NX", key(21)))?;
+        self.ask(&format!("SETEX {} 1000 7", key(22)))?;
+        self.ask(&format!("PERSIST {}", key(22)))?;
+        self.ask(&format!("SETNX {} 8", key(7)))?;
+        self.ask(&format!("WATCH {}", key(20)))?;
+        self.ask("MULTI")?;
+        self.ask(&format!("PEXPIRE {} 1", key(23)))?;
+        self.ask("EXEC")?;
+        // The key has to be gone before the state is recorded.
+        std::thread::sleep(Duration::from_millis(3));
+        Ok(())
     }
 }
 
@@ -79,12 +100,27 @@ impl Server for Counter {
             }
             together.exec(&mut self.0)?;
         }
+        if release.has_latest_commands() {
+            self.write_lifetimes(round)?;
+        }
         let opened = self.ask("SESSION OPEN")?;
         let id = opened.as_sequence().map_or(&opened, |fields| &fields[0]);
         let id: i64 = redis::from_redis_value(id.clone())?;
         self.ask(&format!("SET session-{round} {id}"))?;
         self.ask(&format!("SESSION {id} 1 INCRBY sum 1000"))?;
         self.ask("INCR sum").map(drop)
+    }
+
+    fn try_new_commands(&mut self, are_all_upgraded: bool) -> Outcome<()> {
+        if are_all_upgraded {
+            return self.write_lifetimes(1);
+        }
+        // An old node would not delete the key.
+        match self.ask("EXPIRE sum 0") {
+            Ok(reply) => panic!("EXPIRE was applied beside old nodes: {reply:?}"),
+            Err(error) if error.to_string().contains("once all servers run") => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     fn read_everything(&mut self) -> Outcome<Value> {
@@ -100,6 +136,10 @@ impl Server for Counter {
         }
         for key in keys {
             let value = self.number(&format!("GET {key}"))?;
+            // Version 0 of the commands has no deadlines, and answers with an error.
+            if let Ok(Some(deadline @ 0..)) = self.number(&format!("PEXPIRETIME {key}")) {
+                state.insert(format!("deadline of {key}"), json!(deadline));
+            }
             state.insert(key, json!(value));
         }
         state.insert("size".into(), json!(self.number("DBSIZE")?));

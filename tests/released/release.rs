@@ -48,6 +48,11 @@ impl Release {
         position(self.commit) >= Some(position(commit).expect("a release"))
     }
 
+    /// Whether it has version 1 of the counter's commands, as all releases after d4346154 do.
+    pub(crate) fn has_latest_commands(&self) -> bool {
+        !Self::named("d4346154").includes(self.commit)
+    }
+
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         root().join("tests/released").join(self.commit).join(name)
     }

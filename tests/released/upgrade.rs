@@ -187,6 +187,9 @@ fn upgrade<S: Server>() {
                 admin(&old, "transfer 1");
                 write_everything(1, 2);
             }
+            if id == count || !release.has_latest_commands() {
+                cluster.until(1, |mut client: S| client.try_new_commands(id == count));
+            }
             say("ringraft admin snapshot");
             take_snapshots(&cluster, &old, &peers);
             say("load");
