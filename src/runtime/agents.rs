@@ -20,6 +20,9 @@ use crate::runtime::loan::Lender;
 use crate::runtime::scheduler::{Agent, LongTurns};
 use crate::runtime::watchdog::{TurnStart, Watchdog};
 
+/// So many turns of the stages that never wait take a small part of a slice (`pass.rs`).
+const SHORT_TURNS: usize = 8;
+
 /// All stages on one thread, which sleeps in the network's poll.
 pub(crate) struct SharedAgent {
     pub(super) core: CoreAgent,
@@ -128,6 +131,7 @@ impl Agent for CoreAgent {
     const DELAYS_COMMITS: bool = true;
     const FREES_SAMPLES: bool = true;
     const KNOWS_ITS_WORK: bool = true;
+    const TURNS_PER_CLOCK_READING: usize = SHORT_TURNS;
     type Common = Connections;
 
     /// Polls in the same order as [`SharedAgent`].
@@ -173,6 +177,7 @@ impl Agent for Consensus {
     const DELAYS_COMMITS: bool = true;
     const FREES_SAMPLES: bool = true;
     const KNOWS_ITS_WORK: bool = true;
+    const TURNS_PER_CLOCK_READING: usize = SHORT_TURNS;
     type Common = ConsensusPulse;
 
     fn turn(&mut self, _: &mut ConsensusPulse, now_us: u64) -> Result<usize, Fault> {
@@ -260,6 +265,7 @@ impl HasNetwork for Network {
 impl Agent for Network {
     const DELAYS_COMMITS: bool = true;
     const KNOWS_ITS_WORK: bool = true;
+    const TURNS_PER_CLOCK_READING: usize = SHORT_TURNS;
     type Common = Connections;
 
     fn turn(&mut self, connections: &mut Connections, _: u64) -> Result<usize, Fault> {

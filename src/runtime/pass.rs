@@ -48,8 +48,21 @@ impl Pass {
         self.next(now_us)
     }
 
-    /// The next group of the slice.
-    pub(super) fn next(&mut self, now_us: u64) -> Option<usize> {
+    /// The next group of the slice. Reads the clock only for one of `turns_per_reading` groups, and
+    /// at the end of the pass.
+    pub(super) fn next_by(
+        &mut self,
+        turns_per_reading: usize,
+        clock: impl Fn() -> u64,
+    ) -> Option<usize> {
+        if self.waiting.len().is_multiple_of(turns_per_reading) {
+            self.next(clock())
+        } else {
+            self.waiting.pop_front()
+        }
+    }
+
+    fn next(&mut self, now_us: u64) -> Option<usize> {
         self.measure(now_us);
         if now_us >= self.slice_end_us {
             return None;
@@ -105,6 +118,21 @@ mod tests {
         assert!(pass.is_over());
         assert_eq!(pass.take_lag_us(90_000), 48_500);
         assert_eq!(pass.take_lag_us(99_000), 0);
+    }
+
+    #[test]
+    fn short_turns_share_a_reading_of_the_clock_and_still_end_their_slice() {
+        let (mut pass, readings) = (Pass::default(), std::cell::Cell::new(0));
+        let clock = || {
+            readings.set(readings.get() + 1);
+            readings.get() * SLICE_US / 2
+        };
+        pass.begin(0, &mut Vec::from_iter(0..20));
+        assert_eq!(pass.begin_slice(0, 0), Some(0));
+        assert!(std::iter::from_fn(|| pass.next_by(8, clock)).eq(1..12));
+        assert_eq!(pass.begin_slice(SLICE_US, SLICE_US), Some(12));
+        assert!(std::iter::from_fn(|| pass.next_by(8, clock)).eq(13..20));
+        assert_eq!((readings.get(), pass.take_lag_us(0)), (3, 3 * SLICE_US / 2));
     }
 
     #[test]

@@ -52,6 +52,9 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const DELAYS_COMMITS: bool = false;
     /// Whether the agent's thread frees the latency samples of a quiescent group. One thread does.
     const FREES_SAMPLES: bool = false;
+    /// How many turns of a pass share a reading of the clock. More than one suits an agent that
+    /// waits for nothing, and whose turn may take less time than a few readings.
+    const TURNS_PER_CLOCK_READING: usize = 1;
     const LONG_TURNS: LongTurns = LongTurns::Never;
     /// Whether [`Agent::drained`] alone decides when the agent ends, and not the group's stop.
     const ENDS_WHEN_DRAINED: bool = false;
@@ -396,7 +399,7 @@ impl<A: Agent> Groups<A> {
                 unmark(number);
             }
             self.settle(number, now_us);
-            next = self.pass.next(clock());
+            next = self.pass.next_by(A::TURNS_PER_CLOCK_READING, &clock);
         }
         if A::DELAYS_COMMITS && self.pass.is_over() {
             self.report_pass_time(clock());

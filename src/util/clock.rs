@@ -31,7 +31,7 @@ pub(crate) fn time_left(deadline: Option<Instant>) -> Duration {
 #[derive(Clone, Debug)]
 pub(crate) enum Clock {
     /// The machine's clocks.
-    System { start: Duration },
+    System { start_us: u64 },
     /// Clocks that a simulator sets.
     #[cfg(feature = "sim")]
     Simulated(crate::sim::node::clock::NodeClock),
@@ -40,14 +40,14 @@ pub(crate) enum Clock {
 impl Clock {
     pub(crate) fn system() -> Self {
         Self::System {
-            start: since_boot(),
+            start_us: since_boot_us(),
         }
     }
 
     /// Microseconds since the node started; monotonic.
     pub(crate) fn now_us(&self) -> u64 {
         match self {
-            Self::System { start } => micros(since_boot().saturating_sub(*start)),
+            Self::System { start_us } => since_boot_us().saturating_sub(*start_us),
             #[cfg(feature = "sim")]
             Self::Simulated(clock) => clock.now_us(),
         }
@@ -97,17 +97,16 @@ pub(crate) const COUNTS_SUSPENSION: bool = cfg!(any(target_os = "linux", target_
 
 /// Time since a fixed moment before this process started.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn since_boot() -> Duration {
+fn since_boot_us() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-    Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
+    now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1_000
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
-fn since_boot() -> Duration {
+fn since_boot_us() -> u64 {
     use std::sync::OnceLock;
     static FIRST_LOOK: OnceLock<Instant> = OnceLock::new();
-    FIRST_LOOK.get_or_init(Instant::now).elapsed()
+    micros(FIRST_LOOK.get_or_init(Instant::now).elapsed())
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 //!
 //! Invariant: only entries that are written back become void. `void` asserts that.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use crate::journal::health::Health;
 use crate::journal::names::NameFilter;
@@ -56,7 +57,7 @@ pub(super) struct LiveFiles<F> {
 impl<F: File> LiveFiles<F> {
     pub(super) fn new(names: Arc<NameFilter>) -> Self {
         Self {
-            files: HashMap::new(),
+            files: HashMap::default(),
             names,
             written_back: 0,
             void_below: 0,
