@@ -21,6 +21,11 @@ pub struct Property {
     pub key: String,
     /// `None` if nothing follows the name, not even `=` or `:`. Java takes that for an empty value.
     pub value: Option<String>,
+}
+
+/// An entry of a file as it was written.
+struct Entry {
+    property: Property,
     /// The value has a `#` after white space, which its author may have meant as a comment.
     has_comment: bool,
 }
@@ -32,16 +37,17 @@ pub struct Property {
 /// Names the file, and the line of a malformed escape.
 pub fn read(file: &Path) -> Result<Vec<Property>, String> {
     let text = read_text(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    let properties = parse(&text).map_err(|why| format!("{}, {why}", file.display()))?;
+    let entries = parse(&text).map_err(|why| format!("{}, {why}", file.display()))?;
     // The warning has no value, which may be a password.
-    for Property { line, key, .. } in properties.iter().filter(|it| it.has_comment) {
+    for entry in entries.iter().filter(|it| it.has_comment) {
+        let Property { line, key, .. } = &entry.property;
         tracing::warn!(
             "{}, line {line}: the value of {key} includes its # and the text after it. Put a \
              comment on a line of its own, or write \\# if the value is meant so",
             file.display()
         );
     }
-    Ok(properties)
+    Ok(entries.into_iter().map(|it| it.property).collect())
 }
 
 /// Reads a file that an operator has written. The result has no byte order mark, and `\n` for each
@@ -73,8 +79,8 @@ fn decode(bytes: &[u8]) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-fn parse(text: &str) -> Result<Vec<Property>, String> {
-    let mut properties = Vec::new();
+fn parse(text: &str) -> Result<Vec<Entry>, String> {
+    let mut entries = Vec::new();
     let mut lines = (1..).zip(text.lines().map(str::trim_start));
     while let Some((line, first)) = lines.next() {
         if matches!(first, "" | "\\") || first.starts_with(['#', '!']) {
@@ -91,15 +97,19 @@ fn parse(text: &str) -> Result<Vec<Property>, String> {
         };
         let (key, value) = split(&entry);
         let value = value.map(|value| unescape(value).ok_or_else(malformed));
-        properties.push(Property {
+        let property = Property {
             line,
             key: unescape(key).ok_or_else(malformed)?,
             value: value.transpose()?.map(|value| value.trim().into()),
-            has_comment: (entry.match_indices('#'))
-                .any(|(at, _)| entry[..at].ends_with(char::is_whitespace)),
+        };
+        let is_comment = |(at, _)| entry[..at].ends_with(char::is_whitespace);
+        let has_comment = entry.match_indices('#').any(is_comment);
+        entries.push(Entry {
+            property,
+            has_comment,
         });
     }
-    Ok(properties)
+    Ok(entries)
 }
 
 /// The name ends at the first `=`, `:` or white space that is not escaped.
@@ -149,9 +159,7 @@ mod tests {
     fn entries(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, bytes).expect("written");
-        let print = |Property {
-                         line, key, value, ..
-                     }| match value {
+        let print = |Property { line, key, value }| match value {
             Some(value) => format!("{line}:{key}={value}"),
             None => format!("{line}:{key}"),
         };
@@ -188,7 +196,7 @@ mod tests {
             (" # old\na=secret", "secret", false),
         ] {
             let found = parse(text).expect(text).remove(0);
-            assert_eq!(found.value.as_deref(), Some(value), "{text:?}");
+            assert_eq!(found.property.value.as_deref(), Some(value), "{text:?}");
             assert_eq!(found.has_comment, has_comment, "{text:?}");
         }
     }
