@@ -7,8 +7,17 @@ use crate::unsupported;
 
 pub const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 
-/// `(name, arity)` as in Redis: the name counts, and a negative arity is a minimum.
+/// `(name, arity)` as in Redis: the name counts, and a negative arity is a minimum. The search is
+/// linear, so the commonest commands come first.
 const TABLE: &[(&str, i64)] = &[
+    ("incr", 2),
+    ("get", 2),
+    ("multi", 1),
+    ("exec", 1),
+    ("expire", -3),
+    ("incrby", 3),
+    ("set", -3),
+    ("session", -2),
     ("ping", -1),
     ("echo", 2),
     ("hello", -1),
@@ -21,10 +30,6 @@ const TABLE: &[(&str, i64)] = &[
     ("reset", 1),
     ("select", 2),
     ("dbsize", 1),
-    ("get", 2),
-    ("set", -3),
-    ("incr", 2),
-    ("incrby", 3),
     ("decr", 2),
     ("decrby", 3),
     ("getset", 3),
@@ -33,11 +38,8 @@ const TABLE: &[(&str, i64)] = &[
     ("mget", -2),
     ("cas", 4),
     ("readmode", -1),
-    ("session", -2),
     ("bgsave", -1),
     ("lastsave", 1),
-    ("multi", 1),
-    ("exec", 1),
     ("discard", 1),
     ("watch", -2),
     ("unwatch", 1),
@@ -46,7 +48,6 @@ const TABLE: &[(&str, i64)] = &[
     ("readonly", 1),
     ("readwrite", 1),
     ("asking", 1),
-    ("expire", -3),
     ("pexpire", -3),
     ("expireat", -3),
     ("pexpireat", -3),
