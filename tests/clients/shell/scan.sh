@@ -8,6 +8,7 @@ keys=$(seq --format 'scan:%04g' 2000)
 
 # Half of the keys have a lifetime.
 sed 's/.*/SET & 1/; 1~2s/$/ EX 3600/' <<<"$keys" | "${leader[@]}" --pipe
+: >found # An earlier run has left its keys there.
 # The pauses between its steps let the scan outlast the leader.
 "${follower[@]}" --scan --pattern 'scan:*' -i 0.01 >found &
 scan=$!
