@@ -12,7 +12,7 @@ use ringraft::sim::linear::register::{self, Kind, Op, Verdict};
 
 use crate::history::MAX_SEARCH_STEPS;
 
-/// A leader reads its clock once for a batch, and may lose the CPU before the batch is complete.
+/// A new leader takes log time from a peer, so log time can be off by the delay of that answer.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(50);
 /// The value of a missing key. No holder has it.
 const FREE: i64 = 0;
