@@ -315,20 +315,25 @@ fn the_last_server_goes_on_alone_only_if_told_what_may_be_lost() {
     assert_eq!(cluster.incr(1, "a"), 2);
 
     // If the others were not lost after all, there are two clusters. Each server changes its own.
+    // The old majority stops once it meets the reset server, so that server is paused at first.
+    cluster.pause(1);
     for id in [2, 3] {
         cluster.start_node(id);
     }
     cluster.until_leader_of(&[2, 3]);
-    assert_eq!(raft(&cluster, 2, "PRIORITY 3 7"), Ok(Value::Okay));
-    assert_eq!(raft(&cluster, 1, "PRIORITY 1 5"), Ok(Value::Okay));
-    let priorities = [1, 2].map(|id| {
+    let priorities = |id| {
         let lines = members(&cluster, id);
         let lines = lines.iter().filter_map(|line| line.split_once("priority="));
-        lines
-            .map(|(_, priority)| priority.to_owned())
-            .collect::<Vec<_>>()
-    });
-    assert_eq!(priorities, [["5"], ["7"]]);
+        Vec::from_iter(lines.map(|(_, priority)| priority.to_owned()))
+    };
+    assert_eq!(raft(&cluster, 2, "PRIORITY 3 7"), Ok(Value::Okay));
+    assert_eq!(priorities(2), ["7"]);
+    cluster.resume(1);
+    // Whether or not the old majority still serves, its change does not reach the reset server.
+    let _ = raft(&cluster, 2, "PRIORITY 1 9");
+    assert!(priorities(1).is_empty());
+    assert_eq!(raft(&cluster, 1, "PRIORITY 1 5"), Ok(Value::Okay));
+    assert_eq!(priorities(1), ["5"]);
 }
 
 #[test]
