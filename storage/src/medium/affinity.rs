@@ -18,6 +18,10 @@ thread_local! {
     static CONFINES_WORKERS: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The entries of every ring.
+#[cfg(all(target_os = "linux", feature = "io-uring"))]
+pub(super) const RING_ENTRIES: u32 = u64::BITS;
+
 /// Call it before a thread is pinned to `core`. The threads of pools that the thread starts later
 /// get the thread's present cores, and its workers of io_uring get those other than `core`. Does
 /// nothing on other systems than Linux.
@@ -50,7 +54,8 @@ pub(super) fn confines_workers() -> bool {
 }
 
 /// The kernel keeps the cores of the workers for each thread, not for each ring. So a ring that
-/// is closed at once can set the cores before the thread's first request.
+/// is closed at once can set the cores before the thread's first request. The entries of that
+/// ring also limit the number of the thread's workers, for good.
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
 pub(super) fn set_cores_of_workers(cores: impl Iterator<Item = usize>) -> std::io::Result<()> {
     // SAFETY: a `cpu_set_t` is an array of integers, and zeros are the empty set.
@@ -59,7 +64,7 @@ pub(super) fn set_cores_of_workers(cores: impl Iterator<Item = usize>) -> std::i
         // SAFETY: the function sets one bit of `set`, and checks the index.
         unsafe { libc::CPU_SET(core, &mut set) };
     }
-    let ring = io_uring::IoUring::new(1)?;
+    let ring = io_uring::IoUring::new(RING_ENTRIES)?;
     ring.submitter().register_iowq_aff(&set)
 }
 

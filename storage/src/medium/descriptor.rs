@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use rustix::io::Errno;
 
-use crate::medium::reserve::{self, RESERVED, is_own_limit};
+use crate::medium::reserve::{RESERVED, is_own_limit};
 
 /// Descriptors that are always in use, whatever the number of logs: the lock, the reserve's own,
 /// io_uring and its eventfd.
@@ -49,14 +49,9 @@ pub fn descriptor_limit() -> Option<u64> {
 }
 
 /// A lower bound of the descriptors that this process has open, at a cost that does not grow with
-/// them. It is exact unless closed files have left many gaps. `None` if it is unknown. The reserve
-/// of further threads does not count: the threads end when their descriptors are needed.
+/// them. It is exact unless closed files have left many gaps. `None` if it is unknown.
 #[doc(hidden)]
 pub fn descriptors_in_use() -> Option<u64> {
-    Some(open_descriptors()?.saturating_sub(reserve::kept_for_threads() as u64))
-}
-
-fn open_descriptors() -> Option<u64> {
     const MAX_GAPS: RawFd = 64;
     let probe = match fs::File::open("/") {
         Ok(probe) => probe,

@@ -18,13 +18,6 @@ pub(super) fn run<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Removes the mark during `work`.
-#[cfg(all(target_os = "linux", feature = "io-uring"))]
-pub(super) fn suspend<T>(work: impl FnOnce() -> T) -> T {
-    let _before = Restore(IS_JOB.replace(false));
-    work()
-}
-
 /// Restores the mark, also in a panic.
 struct Restore(bool);
 

@@ -6,8 +6,8 @@
 //! starts only the first thread. All threads inherit the caller's priority, but not a core to which
 //! the caller is pinned (`affinity.rs`).
 //!
-//! Each further thread adds a descriptor to the reserve (`reserve.rs`). While the process has run
-//! out of descriptors, no further thread starts, and all idle threads but one end.
+//! From the third on, each thread adds a descriptor to the reserve (`reserve.rs`). While the
+//! process has run out of descriptors, no such thread starts, and all idle threads but one end.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -22,6 +22,10 @@ use crate::medium::{affinity, job};
 /// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
 /// disk.
 pub const MAX_THREADS: usize = 32;
+
+/// So many threads of each pool get by with the reserve of the logs. With two, a hung job holds up
+/// no other job even while the process has no descriptor.
+const THREADS_WITHOUT_SHARE: usize = 2;
 
 /// A thread ends after this time without a job. By then the thread's requests have left io_uring,
 /// which would cancel them.
@@ -93,11 +97,15 @@ impl<T: Send + 'static> Pool<T> {
     pub fn add(&self, job: T) {
         let mut state = self.0.state();
         state.jobs.push_back(job);
-        let is_first = state.thread_count == 0;
         if !state.lacks_spare() {
             drop(state);
-            self.0.added.notify_one();
-        } else if self.0.start_thread(state).is_err() && is_first {
+            return self.0.added.notify_one();
+        } else if self.0.start_thread(state).is_ok() {
+            return;
+        }
+        // The other threads may have ended meanwhile, and left the job to the refused one.
+        let state = self.0.state();
+        if state.thread_count == 0 && self.0.start_thread(state).is_err() {
             std::iter::from_fn(|| self.0.state().jobs.pop_front()).for_each(&self.0.run);
         }
     }
@@ -111,7 +119,7 @@ impl<T> Shared<T> {
 
 impl<T: Send + 'static> Shared<T> {
     fn start_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) -> io::Result<()> {
-        let is_further = state.thread_count >= state.min_threads.max(1);
+        let is_further = state.thread_count >= state.min_threads.max(THREADS_WITHOUT_SHARE);
         state.thread_count += 1;
         drop(state);
         let started = self.spawn(is_further);

@@ -15,10 +15,15 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
+use rustix::io::fcntl_dupfd_cloexec;
+
 use crate::lock::Mutex;
 
 /// The share of an environment: the descriptors that one log uses at times (`descriptor.rs`).
 pub(crate) const RESERVED: usize = 20;
+
+/// The descriptors that no thread's share takes. Sockets and user code cannot use the reserve.
+const KEPT_FREE: usize = 12;
 
 static RESERVE: Mutex<Reserve> = Mutex::new(Reserve {
     template: None,
@@ -44,23 +49,35 @@ impl Reserve {
         self.for_logs + self.for_threads
     }
 
-    /// Gives the reserve its size, as far as there are descriptors. Returns whether there are.
-    fn resize(&mut self) -> bool {
+    /// Gives the reserve its size, as far as there are descriptors. A process that may not open the
+    /// template has no reserve, and is not short of anything.
+    fn resize(&mut self) {
         self.spare.truncate(self.size());
+        let is_short = self.fill().is_err_and(|error| is_own_limit(&error));
+        IS_SHORT.store(is_short, Ordering::Relaxed);
+    }
+
+    fn fill(&mut self) -> io::Result<()> {
         if self.size() == 0 {
             self.template = None;
         } else if self.template.is_none() {
-            self.template = fs::File::open("/").ok().map(OwnedFd::from);
+            self.template = Some(fs::File::open("/")?.into());
         }
         while self.spare.len() < self.size()
             && let Some(template) = &self.template
-            && let Ok(copy) = rustix::io::fcntl_dupfd_cloexec(template, 0)
         {
-            self.spare.push(copy);
+            self.spare.push(fcntl_dupfd_cloexec(template, 0)?);
         }
-        let is_full = self.spare.len() == self.size();
-        IS_SHORT.store(!is_full, Ordering::Relaxed);
-        is_full
+        Ok(())
+    }
+
+    /// Whether the process has [`KEPT_FREE`] descriptors beside the reserve. Takes one at a time.
+    fn leaves_enough(&self) -> bool {
+        let Some(template) = &self.template else {
+            return !is_short();
+        };
+        let next_free = |from, _| Some(fcntl_dupfd_cloexec(template, from).ok()?.as_raw_fd() + 1);
+        !is_short() && (0..KEPT_FREE).try_fold(0, next_free).is_some()
     }
 }
 
@@ -86,9 +103,10 @@ impl Share {
         let share = Self { is_of_thread: true };
         let mut reserve = RESERVE.lock();
         reserve.for_threads += 1;
-        let is_full = reserve.resize();
+        reserve.resize();
+        let is_granted = reserve.leaves_enough();
         drop(reserve);
-        is_full.then_some(share)
+        is_granted.then_some(share)
     }
 }
 
@@ -108,8 +126,9 @@ pub(super) fn is_short() -> bool {
     IS_SHORT.load(Ordering::Relaxed)
 }
 
-/// The reserved descriptors that would be free without the further threads.
-pub(super) fn kept_for_threads() -> usize {
+/// The reserved descriptors that would be free without the further threads. These threads end when
+/// a log needs their descriptors.
+pub fn descriptors_of_threads() -> usize {
     let reserve = RESERVE.lock();
     reserve.spare.len().saturating_sub(reserve.for_logs)
 }

@@ -1,6 +1,7 @@
 //! Tests of how many descriptors a log needs, and what it does when the process has run out of
 //! them.
 
+use std::collections::HashSet;
 use std::fs::{self, File as SystemFile};
 use std::path::Path;
 use std::sync::{Arc, Barrier, mpsc};
@@ -15,6 +16,7 @@ use crate::medium::descriptor::is_exhausted;
 use crate::medium::memory::Loss;
 use crate::medium::parallel;
 use crate::medium::pool::{MAX_THREADS, Pool};
+use crate::medium::reserve::Share;
 use crate::{Disk, Env, FlushBackend, max_descriptors, min_descriptors};
 
 /// Names of the segments of the log in `dir` that this process has open.
@@ -290,6 +292,20 @@ fn the_reserve_has_a_descriptor_for_each_thread_of_a_pool() {
 }
 
 #[test]
+fn no_thread_takes_the_last_free_descriptors() {
+    if in_a_process_with(128, "no_thread_takes_the_last_free_descriptors") {
+        return;
+    }
+    let mut taken = Vec::new();
+    take_all(&mut taken);
+    taken.truncate(taken.len() - 20);
+    let shares = Vec::from_iter(std::iter::from_fn(Share::of_thread));
+    let free = Vec::from_iter(std::iter::from_fn(|| SystemFile::open("/").ok()));
+    // One more descriptor is the reserve's own.
+    assert_eq!((shares.len(), free.len()), (7, 12));
+}
+
+#[test]
 fn without_a_descriptor_no_further_thread_starts() {
     if in_a_process_with(128, "without_a_descriptor_no_further_thread_starts") {
         return;
@@ -308,7 +324,7 @@ fn without_a_descriptor_no_further_thread_starts() {
         assert_eq!(flush(()), own);
     });
 
-    // Each job waits for a message, so a pool that grows has more than one thread.
+    // Each job waits for a message, so a pool that may grow gets all its threads.
     let (report, reports) = mpsc::channel();
     let pool = Pool::new("jobs".into(), move |end: mpsc::Receiver<()>| {
         report.send(flush(())).expect("the test waits");
@@ -320,14 +336,15 @@ fn without_a_descriptor_no_further_thread_starts() {
         end
     };
     let ends = Vec::from_iter((0..200).map(|_| add()));
-    let first = reports.recv().expect("the first job runs");
+    let mut threads: HashSet<_> = reports.iter().take(2).collect();
     drop(ends);
-    assert!(reports.iter().take(199).all(|thread| thread == first));
+    threads.extend(reports.iter().take(198));
+    assert_eq!(threads.len(), 2);
 
-    // A job that hangs holds up no other job once there are descriptors again.
-    let _hung = add();
-    reports.recv().expect("it hangs");
+    // Jobs that hang hold up no other job once there are descriptors again.
+    let _hung = [add(), add()];
+    assert_eq!(reports.iter().take(2).count(), 2);
     drop(taken);
     let _next = add();
-    assert_ne!(reports.recv().expect("it runs"), first);
+    reports.recv().expect("it runs");
 }
