@@ -33,7 +33,7 @@ LOCKING = (
 TESTS = (*LOCKING, "tests")
 
 STEPS = [
-    Step("tools", "Debian's packages and the crates of others", ()),
+    Step("tools", "the tools of the gate, and the crates of others", ()),
     # It needs none of Debian's packages, and keeps the cores busy while they are installed.
     Step("build", "the build of the README's tests", (), "debug"),
     Step("format", "the formatting of Rust", ()),
