@@ -133,7 +133,12 @@ fn log_lines_name_the_node_the_group_and_the_peer_alike() {
 /// which says what to do.
 #[test]
 fn warnings_and_errors_are_in_the_document_for_operators() {
-    let document = ["docs/operating.md", "docs/zookeeper/monitoring.md"]
+    let pages = [
+        "docs/operating.md",
+        "docs/log-lines.md",
+        "docs/zookeeper/monitoring.md",
+    ];
+    let document = pages
         .map(|page| fs::read_to_string(root().join(page)).expect("the document"))
         .concat();
     let lines = log_lines().into_iter();
@@ -152,7 +157,7 @@ fn warnings_and_errors_are_in_the_document_for_operators() {
         .collect();
     assert!(
         missing.is_empty(),
-        "not in docs/operating.md or docs/zookeeper/monitoring.md:\n{}",
+        "in none of {pages:?}:\n{}",
         missing.join("\n")
     );
 }

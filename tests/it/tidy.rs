@@ -266,8 +266,13 @@ fn paths_in(text: &str) -> Vec<String> {
 #[test]
 fn paths_in_documents_exist() {
     let mut documents = files(&root().join("docs"), "md");
-    documents
-        .extend(["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(|name| root().join(name)));
+    let others = [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "tests/README.md",
+    ];
+    documents.extend(others.map(|name| root().join(name)));
     let mut seen = 0;
     for document in documents {
         let text = fs::read_to_string(&document)
@@ -377,4 +382,34 @@ fn the_index_reaches_every_page_and_links_reach_their_headings() {
         }
     }
     assert!(broken.is_empty(), "no such heading: {broken:#?}");
+}
+
+/// Log lines, errors and alert rules of released programs send their readers to these sections.
+#[test]
+fn the_sections_that_releases_name_keep_their_anchors() {
+    let released = [
+        "a-lost-or-wrong-data-directory",
+        "a-node-answers-and-does-not-work",
+        "a-node-is-reachable-but-stalled",
+        "a-node-runs-at-another-address",
+        "change-the-members",
+        "check-a-directory",
+        "check-a-directory-for-corruption",
+        "membership-changes",
+        "quorum-loss",
+        "split-brain",
+        "state-divergence",
+        "the-directory-is-empty-or-another-one",
+        "the-majority-is-lost",
+        "the-states-differ",
+        "two-groups-have-met",
+    ];
+    let page = root().join("docs/operating.md");
+    let text = fs::read_to_string(&page).expect("a document");
+    let headings = anchors_in(&page);
+    for anchor in released {
+        let is_heading = headings.iter().any(|heading| heading == anchor);
+        let is_explicit = text.contains(&format!("<a id=\"{anchor}\"></a>"));
+        assert!(is_heading || is_explicit, "operating.md lacks #{anchor}");
+    }
 }

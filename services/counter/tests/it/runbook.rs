@@ -1,5 +1,5 @@
-//! Runs the commands of docs/operating.md, from top to bottom, with a directory and two ports for
-//! each machine.
+//! Runs the commands of the pages for operators, from top to bottom, with a directory and two ports
+//! for each machine. Each page continues with the cluster that the previous page has left.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -203,8 +203,16 @@ impl Machine {
 
 #[test]
 fn the_commands_of_the_operating_manual_work_from_top_to_bottom() {
-    let document = include_str!("../../../../docs/operating.md");
-    let steps = steps(document);
+    let pages = [
+        include_str!("../../../../docs/membership.md"),
+        include_str!("../../../../docs/rebalancing.md"),
+        include_str!("../../../../docs/backups.md"),
+        include_str!("../../../../docs/health.md"),
+        include_str!("../../../../docs/tls.md"),
+        include_str!("../../../../docs/operating.md"),
+        include_str!("../../../../docs/log-lines.md"),
+    ];
+    let steps = steps(&pages.concat());
     assert!(steps.len() > 30, "{} commands found", steps.len());
     let mut machines = Machines::new(6);
     for step in &steps {
