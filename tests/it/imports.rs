@@ -121,7 +121,7 @@ const LAYERS: &[Layers] = &[
         sources: "benches/src",
         order: &[
             "announce count floor process stats timer_slack wait",
-            "load remote",
+            "load remote tasks",
             "apply_lag cluster constant_rate",
             "shape",
         ],
