@@ -134,7 +134,7 @@ impl Shards {
         }
         let groups = keys.len().min(additions);
         Ok(format!(
-            "{additions} additions in {groups} groups, each counted once"
+            "{additions} additions, each counted once, in {groups} groups"
         ))
     }
 

@@ -95,6 +95,30 @@ impl Roster {
         listed.filter(|group| !self.groups.deleted.contains(group))
     }
 
+    /// The groups that a host has deleted. Other hosts may still have them.
+    pub fn deleted_groups(&self) -> &BTreeSet<u32> {
+        &self.groups.deleted
+    }
+
+    /// Lists a group, or takes it off the list. The other groups stay as they are.
+    pub fn set_listed(&mut self, group: u32, is_listed: bool) {
+        let mut deleted = self.groups.deleted.clone();
+        deleted.remove(&group);
+        let others = self.groups().filter(|it| *it != group);
+        let groups = others.chain(is_listed.then_some(group)).collect();
+        self.set_groups_and_deleted(groups, deleted);
+    }
+
+    /// Lists exactly these groups, and these [deleted ones](Self::deleted_groups).
+    pub fn set_groups_and_deleted(&mut self, mut groups: BTreeSet<u32>, deleted: BTreeSet<u32>) {
+        let is_same = deleted == self.groups.deleted && self.groups().eq(groups.iter().copied());
+        if !is_same || !self.lists_groups() {
+            groups.extend(&deleted);
+            self.set_groups(&groups);
+            self.groups.deleted = deleted;
+        }
+    }
+
     /// Lists exactly these groups.
     pub fn set_groups(&mut self, groups: &BTreeSet<u32>) {
         let groups = Vec::from_iter(groups.iter().copied());
@@ -109,7 +133,7 @@ impl Roster {
         }
     }
 
-    /// Takes a group off the list, without a new revision: hosts do that independently.
+    /// Marks a group as deleted, without a new revision: hosts do that independently.
     pub(crate) fn forget_group(&mut self, group: u32) {
         let ranges = &self.groups.ranges;
         let range = ranges.get(ranges.partition_point(|it| it[1] < group));

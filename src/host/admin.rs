@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::admin::server::HostCommands;
-use crate::admin::{Answer, Command, HostReport, Request};
+use crate::admin::{Answer, Command, HostReport, ReplicaOffer, Request};
 use crate::config::group::GroupConfig;
 use crate::config::start::StartOptions;
 use crate::error::DeleteError;
@@ -74,7 +74,11 @@ impl HostCommands for Inner {
                 restored.map_or_else(Answer::refused, |index| done(Some(index)))
             }
             (Command::OpenReplica { generation }, Some(group)) => {
-                let offer = request.offer.clone().unwrap_or_default();
+                // A client that sends no offer has no way to ask for an overcommitment.
+                let offer = request.offer.clone().unwrap_or_else(|| ReplicaOffer {
+                    overcommit: true,
+                    ..ReplicaOffer::default()
+                });
                 Host { inner: self }.open_replica(group, *generation, &offer)
             }
             (Command::RemoveReplica { founding, members }, Some(group)) => {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, MutexGuard};
 
 use storage::lock::Mutex;
@@ -131,10 +131,12 @@ impl Host {
                 inner.room.expect(group, offer);
                 members.extend(offer.rejoin.iter().map(Member::from));
             }
-            let node = open(self, group, generation, members).map_err(|error| {
-                if is_new {
-                    self.undo_start(group);
-                }
+            let opened = catch_unwind(AssertUnwindSafe(|| open(self, group, generation, members)));
+            if is_new && !matches!(opened, Ok(Ok(_))) {
+                self.undo_start(group);
+            }
+            let opened = opened.unwrap_or_else(|panic| resume_unwind(panic));
+            let node = opened.map_err(|error| {
                 Answer::refused(format!("its program cannot open group {group}: {error}"))
             })?;
             if !inner.is_open(group) {

@@ -60,15 +60,17 @@ impl Room {
             snapshot_bytes: offer.as_ref().map_or(0, |it| it.snapshot_bytes),
         };
         let (bytes, earlier) = (need.bytes(0), state.spare.take());
-        if let Some(offer) = offer {
+        let free_bytes = || Disk::new(root).free_bytes().unwrap_or(u64::MAX);
+        // An overcommitted replica that fits needs no measurement of the other groups.
+        if offer.is_some_and(|it| !it.overcommit || free_bytes() < bytes) {
             let earlier =
                 earlier.filter(|it| it.0.elapsed() < MAX_MEASUREMENT_AGE && bytes <= it.1);
             let (measured, spare) = match earlier {
                 Some(earlier) => earlier,
                 None => {
-                    let free = Disk::new(root).free_bytes().unwrap_or(u64::MAX);
+                    let free = free_bytes();
                     let spare = free.saturating_sub(state.unused_bytes(directory));
-                    if free < bytes || spare < bytes && !offer.overcommit {
+                    if spare < bytes {
                         return Err(no_room(bytes, free, spare));
                     }
                     (Instant::now(), spare)

@@ -100,7 +100,7 @@ fn the_sharded_service_grows_restarts_loses_a_host_and_shrinks_without_an_error(
     records.extend(load.stop());
     walk.check(&records);
     walk.follow("Clean up");
-    let report = format!("in {groups} groups, each counted once");
+    let report = format!("each counted once, in {groups} groups");
     assert!(walk.output().contains(&report));
     assert!(walk.sections.is_empty(), "not run: {:?}", walk.sections);
 }

@@ -37,14 +37,23 @@ impl Census {
         known
     }
 
+    /// The groups that a host has deleted, and that may go on at a silent host. A host cannot tell
+    /// the end of a group from that of its own replica.
+    fn doubtful_groups(&self, leaving: &BTreeSet<u32>) -> BTreeSet<u32> {
+        let may_go_on = self.silent_hosts().keys().any(|it| !leaving.contains(it));
+        let deleted = self.survey.roster().deleted_groups().iter().copied();
+        let doubtful = deleted.filter(|it| may_go_on && !self.groups.contains_key(it));
+        doubtful.collect()
+    }
+
     /// Why there may be further groups, and what to do. `leaving`: the hosts that the operator
     /// gives up, and which need not answer.
     pub(crate) fn gap(&self, leaving: &BTreeSet<u32>) -> Option<String> {
         let (roster, members) = (self.survey.roster(), self.members());
         let silent = self.silent_hosts();
         let name = |(node, addr): (&u32, &&str)| format!("node {node} at {addr}");
-        let unseen =
-            BTreeSet::from_iter(roster.groups().filter(|it| !self.groups.contains_key(it)));
+        let mut unseen = self.doubtful_groups(leaving);
+        unseen.extend(roster.groups().filter(|it| !self.groups.contains_key(it)));
         if !unseen.is_empty() {
             let cause = if silent.is_empty() {
                 "A host is starting, has closed a group, or has lost its disk".into()
@@ -109,7 +118,7 @@ impl Census {
         }
         if roster.lists_groups() || self.gap(leaving).is_none() {
             let groups = roster.groups().chain(self.groups.keys().copied()).collect();
-            roster.set_groups(&groups);
+            roster.set_groups_and_deleted(groups, self.doubtful_groups(leaving));
         }
         roster
     }
@@ -132,6 +141,11 @@ impl Census {
         let request = Request::new(Command::MergeRoster { roster });
         let send = |node| Some((node, retry::ask(hosts, node, &request).err()?));
         nodes.into_iter().filter_map(send).collect()
+    }
+
+    /// Lets the hosts store the hosts and the groups of this census.
+    pub(crate) fn update_roster(&self, hosts: &mut Hosts) {
+        self.store_or_warn(hosts, self.roster(&BTreeSet::new()));
     }
 
     /// [`store`](Self::store) for a command that can do without: the other hosts have the roster.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use ringraft::Member;
-use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request, Survey};
+use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request, Roster, Survey};
 use serde_json::json;
 
 use super::census::Census;
@@ -82,12 +82,15 @@ pub(super) fn run(
         }
         HostCommand::DeleteGroup { node, close } => {
             let group = named()?;
+            let roster = survey.roster();
+            let is_listed =
+                roster.groups().any(|it| it == group) || roster.deleted_groups().contains(&group);
             nodes = replicas(
                 hosts,
                 group,
                 &answering(node.map(|node| vec![node]), nodes)?,
                 *close,
-                node.is_none() && survey.roster().groups().any(|it| it == group),
+                node.is_none() && is_listed,
             )?;
             (group, Command::DeleteGroup { close: *close }, "deleted")
         }
@@ -122,14 +125,19 @@ pub(super) fn run(
         }
     }
     match command {
-        HostCommand::DeleteGroup { .. } => {
-            update_roster(hosts, group)?;
+        HostCommand::DeleteGroup { node, .. } => {
+            if node.is_none() {
+                unlist(hosts, group)?;
+            }
             confirm(hosts, group, &nodes, false)?;
             if nodes.is_empty() && !args.json {
                 out.line(format_args!("group {group} is given up"))?;
             }
         }
-        HostCommand::RestoreGroup(_) => confirm(hosts, group, &nodes, true)?,
+        HostCommand::RestoreGroup(restore) => {
+            list(hosts, group, &restore.members)?;
+            confirm(hosts, group, &nodes, true)?;
+        }
         HostCommand::Groups | HostCommand::Spread { .. } => {}
     }
     if args.json {
@@ -144,13 +152,28 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Adds a restored group and its hosts to the roster. No survey shows the group until it is open.
+fn list(hosts: &mut Hosts, restored: u32, members: &[Member]) -> Result<(), AdminError> {
+    let census = Census::new(hosts.survey(false)?);
+    let mut roster = census.roster(&BTreeSet::new());
+    if roster.lists_groups() {
+        roster.set_listed(restored, true);
+    }
+    if roster != Roster::default() {
+        for member in members.iter().map(MemberReport::from) {
+            roster.set_host(member.id, &member.addr, census.survey.zone(member.id));
+        }
+    }
+    census.store_or_warn(hosts, roster);
+    Ok(())
+}
+
 /// Takes a deleted group off the roster, unless it goes on elsewhere.
-fn update_roster(hosts: &mut Hosts, deleted: u32) -> Result<(), AdminError> {
+fn unlist(hosts: &mut Hosts, deleted: u32) -> Result<(), AdminError> {
     let census = Census::new(hosts.survey(false)?);
     let mut roster = census.roster(&BTreeSet::new());
     if roster.lists_groups() && !census.groups.contains_key(&deleted) {
-        let others = roster.groups().filter(|group| *group != deleted).collect();
-        roster.set_groups(&others);
+        roster.set_listed(deleted, false);
     }
     census.store_or_warn(hosts, roster);
     Ok(())

@@ -108,7 +108,12 @@ impl Source {
     fn find(args: &BackupArgs, hosts: &mut Hosts) -> Result<Self, Failure> {
         let source = match &args.data {
             Some(data) => Self::of_directory(data)?,
-            None => Self::of_cluster(Census::new(retry::all_groups(hosts)?), args.node),
+            None => {
+                let census = Census::new(retry::all_groups(hosts)?);
+                // The next backup then misses none of these groups, also while a zone is down.
+                census.update_roster(hosts);
+                Self::of_cluster(census, args.node)
+            }
         };
         if source.groups.is_empty() {
             return Err(refused("there is no group to back up".into()));

@@ -73,6 +73,16 @@ fn any_host_leads_to_all_although_they_share_no_group() {
 }
 
 #[test]
+fn a_group_is_still_missed_after_one_host_has_deleted_its_replica() {
+    let mut fleet = Fleet::new(2, 2, |group| (1..=group).collect());
+    back_up(&fleet, "whole", "", 0, "2 of 2 groups done");
+    fleet.stop(2);
+    let delete = "admin --group 2 delete-group --close --node 1";
+    fleet.says(delete, 0, "deleted");
+    back_up(&fleet, "part", "", 4, "open on no host that answers");
+}
+
+#[test]
 fn one_run_joins_the_teams_of_a_split_cluster_and_a_damaged_roster_is_replaced() {
     let mut fleet = Fleet::new(3, 2, |group| vec![group]);
     let both = format!(
@@ -84,6 +94,13 @@ fn one_run_joins_the_teams_of_a_split_cluster_and_a_damaged_roster_is_replaced()
     fleet.says("admin status --summary", 0, "2 groups");
     fleet.stop(2);
     std::fs::write(fleet.path(2).join("roster"), [7; 100]).expect("written");
+    let found = storage::inspect::inspect_host(&fleet.path(2)).expect("it is read");
+    assert!(
+        found
+            .damage
+            .iter()
+            .any(|it| it.contains("roster is damaged"))
+    );
     fleet.start(2);
 
     let replace = format!("admin --group 1 replace 1 3 {}", fleet.addr(3));
@@ -227,6 +244,15 @@ fn a_replica_that_its_program_fails_to_open_leaves_no_files() {
     });
     let grow = format!("admin rebalance-replicas --add {}", fleet.list(&[2]));
     fleet.says(&grow, 1, "read-only");
+    assert!(host.stored_groups().expect("listed").is_empty());
+    assert!(program.files.lock().expect("a lock").is_empty());
+
+    let opener = program.clone();
+    host.accept_replicas(move |id, group| {
+        opener.open(id, group)?.shutdown()?;
+        panic!("its database is gone")
+    });
+    fleet.says(&grow, 1, "panicked");
     assert!(host.stored_groups().expect("listed").is_empty());
     assert!(program.files.lock().expect("a lock").is_empty());
 }

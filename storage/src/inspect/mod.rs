@@ -33,7 +33,7 @@ use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::host::{HOST_NAME, HostIdentity, group_name, groups_in, missing};
 use crate::files::identity::{Identity, IdentityFile, has_changed_cluster};
 use crate::files::meta::{META_NAME, Vote};
-use crate::files::needs_journal;
+use crate::files::{needs_journal, roster};
 use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::options::Options;
@@ -268,8 +268,8 @@ pub struct HostInspection {
     /// The journal has entries, or is damaged: the files of the groups may lack what is durable
     /// there. The next start writes it back.
     pub has_journal: bool,
-    /// The problems with the file `host`, and the groups that belong to another node; one line
-    /// each.
+    /// The problems with the files `host` and `roster`, and the groups that belong to another
+    /// node; one line each.
     pub damage: Vec<String>,
 }
 
@@ -308,6 +308,10 @@ pub fn inspect_host(path: &Path) -> Result<HostInspection, StorageError> {
             checked.err().map(|error| error.to_string())
         };
         damage.extend(groups.iter().filter_map(foreign));
+        match roster::read(&dir, host.cluster_id) {
+            Err(error @ StorageError::Io { .. }) => return Err(error),
+            read => damage.extend(read.err().as_ref().map(place)),
+        }
     }
     let journal = JournalView::of_host(path)?;
     damage.extend(journal.refusal.iter().map(place));

@@ -1,16 +1,18 @@
 //! Named holds during a move. A new replica gets the holds of the old one, but its log may begin
 //! with a snapshot. So a replica leaves only while another member keeps what its holds keep.
 
-use ringraft::admin::{Command, GroupReport, Survey};
+use ringraft::admin::{Command, Survey};
 
 use crate::admin::census;
 
 /// A hold for which one replica has the last copy of the log.
 pub(super) struct LastCopy {
     name: String,
-    node: u32,
+    pub(super) node: u32,
     /// The first entry that the subscriber still needs.
     pub(super) needed: u64,
+    /// The earliest entry that this hold keeps on another member; 0 without such a member.
+    pub(super) kept_elsewhere: u64,
 }
 
 impl LastCopy {
@@ -24,25 +26,20 @@ impl LastCopy {
                 .filter(|(id, _)| *id != node && is_member(*id));
             let holders = others.filter_map(|(_, other)| {
                 let same = other.named_holds().find(|it| it.name == hold.name)?;
-                Some((other, same.from))
+                // Its log is cut up to its own hold, which another subscriber may have moved.
+                let is_whole = other.last > 0 && !other.is_excluded();
+                is_whole.then_some(other.first.max(same.from))
             });
-            let holders = Vec::from_iter(holders);
-            // A start forgets the position of a hold, and the other replicas may still know it.
-            let known = holders
-                .iter()
-                .map(|(_, from)| *from)
-                .max()
-                .filter(|_| hold.from == 1);
-            let needed = known.unwrap_or(hold.from).max(own.first);
-            let keeps = |other: &GroupReport| {
-                other.first <= needed && other.last > 0 && !other.is_excluded()
-            };
+            let kept_from = holders.min();
+            let needed = hold.from.max(own.first);
+            let is_kept = kept_from.is_some_and(|from| from <= needed);
             let has_none = own.last == 0 || own.last < needed && !is_member(node);
-            let name = hold.name;
-            (!has_none && !holders.iter().any(|(other, _)| keeps(other))).then_some(Self {
+            let (name, kept_elsewhere) = (hold.name, kept_from.unwrap_or(0));
+            (!has_none && !is_kept).then_some(Self {
                 name,
                 node,
                 needed,
+                kept_elsewhere,
             })
         })
     }

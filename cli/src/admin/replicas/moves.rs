@@ -142,8 +142,9 @@ impl Job {
             }
             Stop::Held(copy) => {
                 let why = format!(
-                    "{}. Let its subscriber catch up and move the hold, or release it; then repeat the command",
-                    copy.why()
+                    "{}. Let its subscriber catch up and move the hold on node {}, or release it there; then repeat the command",
+                    copy.why(),
+                    copy.node
                 );
                 setbacks.held.insert(group, why);
             }
@@ -334,10 +335,12 @@ impl Worker<'_> {
 
     /// Waits until the replica on `node` has the last copy for no hold.
     fn wait_for_holds(&mut self, node: u32, mut survey: Survey) -> Result<Survey, Stop> {
-        let (mut needed, mut since) = (0, Instant::now());
+        let (mut goal, mut reached, mut since) = (None, 0, Instant::now());
         while let Some(copy) = LastCopy::find(&survey, self.group, node) {
-            if needed < copy.needed {
-                (needed, since) = (copy.needed, Instant::now());
+            // A hold advances for ever under load, also one that no other member has.
+            let now = copy.needed.min(*goal.get_or_insert(copy.kept_elsewhere));
+            if reached < now {
+                (reached, since) = (now, Instant::now());
             } else if since.elapsed() > HOLD_TIMEOUT.min(self.args.timeout()) {
                 return Err(Stop::Held(copy));
             }
