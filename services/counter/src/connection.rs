@@ -285,6 +285,8 @@ impl Connection {
                 }
             }
         }
+        // The cluster has answered, so the time for retries begins anew.
+        self.refused_since = None;
         self.refuse(number, ProposeError::Busy.into());
         true
     }
@@ -557,6 +559,19 @@ mod tests {
             .parser
             .parse(&connection.socket.input[connection.socket.begin..]);
         assert_eq!(used, Ok(Some(14)), "the partial request was damaged");
+    }
+
+    #[test]
+    fn an_earlier_outage_takes_no_time_from_a_repeated_read() {
+        let (mut connection, _client) = pair();
+        connection.submitted(true, false, b"read");
+        connection.refuse(0, ProposeError::Busy.into());
+        connection.fail_refused(1, |_, _| ());
+        let (recovered, mut reply) = (Instant::now(), Vec::new());
+        session::Answer::Applied(&[BY_WALL_CLOCK]).encode(&mut reply);
+        connection.submitted(true, false, b"read");
+        assert!(connection.repeats_in_log(1, &reply));
+        assert!(connection.refused_since >= Some(recovered));
     }
 
     /// Replies queued behind an outstanding request count towards the limit.
