@@ -112,10 +112,11 @@ impl Results {
         if self.replies.len() < 2 {
             return Some("that needs at least two commands".into());
         }
-        for (name, list) in [("command", &self.replies), ("query", &self.answers)] {
-            if let Some(at) = list
-                .iter()
-                .position(|it| self.answer(it) == Answer::Malformed)
+        // Beside enough others, one without the header is a case that is meant to fail.
+        let lacks_header = |it: &Vec<u8>| self.answer(it) == Answer::Malformed;
+        for (name, list, least) in [("command", &self.replies, 2), ("query", &self.answers, 1)] {
+            if let Some(at) = list.iter().position(lacks_header)
+                && list.iter().filter(|it| !lacks_header(it)).count() < least
             {
                 return Some(format!(
                     "{name} {} lacks the header of Sessions: pass the state machine without \

@@ -208,6 +208,7 @@ fn the_check_of_batches_does_not_pass_by_doing_nothing() {
             [commands, queries].map(|all| Vec::from_iter(all.iter().map(|it| it.to_vec())));
         TestLog::check_batches(wrapped, &commands, &queries)
     };
+    check(&[&plain, b"insert", &plain], &[&plain, b"rows"]).expect("enough have the header");
     for (result, says) in [
         (
             check(&[b"insert", b"insert"], &[]),
