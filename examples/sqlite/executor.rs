@@ -5,8 +5,8 @@
 //! 3. A command cannot use what only this node has: its clock and time zone, random numbers, the
 //!    state of its connection, and the layout of its file.
 //!
-//! Version 0 of the commands has no dates, returned rows, migrations or limit of steps. It stays
-//! for the logs that have such commands: each of its replies is part of the digest.
+//! Version 0 of the commands has no dates, returned rows, migrations or limits. It stays for the
+//! logs that have such commands: each of its replies is part of the digest.
 
 use std::error::Error;
 use std::io::Write;
@@ -36,8 +36,13 @@ const DATE_FUNCTIONS: &str = "current_date current_time current_timestamp date d
 /// every node. To copy a row takes about twenty.
 const MAX_STEPS: i32 = if cfg!(test) { 5_000_000 } else { 1_000_000_000 };
 
-/// SQLite recurses over patterns, views and triggers: one command can need over 2 MiB of stack.
-const STACK_BYTES: usize = 32 << 20;
+/// SQLite recurses over views, triggers and generated columns that use each other, by up to one
+/// level for each byte of their SQL. A level takes up to 672 bytes in a debug build for x86-64.
+/// The unused part of a stack is only address space.
+const MAX_SCHEMA_BYTES: usize = 1 << 20;
+const STACK_BYTES: usize = 768 * MAX_SCHEMA_BYTES;
+const SCHEMA_EXCEEDS: &str = "SELECT total(octet_length(sql)) > ? FROM sqlite_schema \
+    WHERE type <> 'index' AND name NOT GLOB '_ringraft_*'";
 
 /// Whether an index of a table holds results of expressions.
 const HAS_COMPUTED_INDEX: &str = "SELECT 1 FROM pragma_index_list(?1) AS i, \
@@ -60,8 +65,32 @@ pub(crate) struct Executor {
 struct Effects {
     /// The tables and ids of the written rows, in order.
     written: Vec<(String, RangeInclusive<i64>)>,
-    drops_table: bool,
+    dropped_table: Option<String>,
+    /// Whether the foreign keys of the dropped table have actions in another table.
+    drop_reaches_others: bool,
     altered_table: Option<String>,
+    extends_schema: bool,
+}
+
+impl Effects {
+    fn note(&mut self, action: AuthAction<'_>) {
+        use AuthAction::*;
+        match action {
+            CreateTable { .. } | CreateView { .. } | CreateTrigger { .. } => {
+                self.extends_schema = true;
+            }
+            AlterTable { table_name, .. } => {
+                self.altered_table = Some(table_name.into());
+                self.extends_schema = true;
+            }
+            DropTable { table_name } => self.dropped_table = Some(table_name.into()),
+            Insert { table_name } | Update { table_name, .. } | Delete { table_name } => {
+                let is_other = |it: &str| it != table_name && !table_name.starts_with("sqlite_");
+                self.drop_reaches_others |= self.dropped_table.as_deref().is_some_and(is_other);
+            }
+            _ => {}
+        }
+    }
 }
 
 impl Executor {
@@ -83,10 +112,7 @@ impl Executor {
             let Some(effects) = &mut *lock(&of_authorizer) else {
                 return Authorization::Allow;
             };
-            effects.drops_table |= matches!(context.action, AuthAction::DropTable { .. });
-            if let AuthAction::AlterTable { table_name, .. } = context.action {
-                effects.altered_table = Some(table_name.into());
-            }
+            effects.note(context.action);
             authorize(context, version)
         }));
         connection.update_hook(Some(move |action, _: &str, table: &str, row: i64| {
@@ -226,17 +252,26 @@ impl Executor {
         outcome?;
         // `changes` leaves out the rows that the actions of foreign keys have changed.
         let has_cascaded = connection.total_changes() - before > connection.changes();
-        if self.version > 0 && planned.drops_table && has_cascaded {
+        if self.version > 0 && planned.drop_reaches_others && has_cascaded {
             let why = "DROP TABLE would delete or change the rows that refer to the table: begin \
                 the write with PRAGMA foreign_keys = OFF to rebuild it, or delete its rows first";
             return Err(why.into());
+        }
+        if self.version > 0
+            && planned.extends_schema
+            && connection.query_row(SCHEMA_EXCEEDS, [MAX_SCHEMA_BYTES], |row| row.get(0))?
+        {
+            let what = "the SQL of all tables, views and triggers";
+            return Err(format!("{what} would exceed {MAX_SCHEMA_BYTES} bytes: drop some").into());
         }
         if let Some(table) = reindexed
             && connection.table_exists(None, table.as_str())?
         {
             connection.execute_batch(&format!("REINDEX main.{}", quoted(&table)))?;
         }
-        for (table, rows) in effects.written {
+        let dropped = planned.dropped_table.filter(|_| self.version > 0);
+        let is_kept = |(table, _): &(String, _)| dropped.as_ref() != Some(table);
+        for (table, rows) in effects.written.into_iter().filter(is_kept) {
             let table = quoted(&table);
             for row in rows {
                 let sql = format!("SELECT _rowid_, * FROM {table} WHERE _rowid_ = {row}");
@@ -323,6 +358,12 @@ pub(crate) fn authorize(context: AuthContext<'_>, version: u16) -> Authorization
             pragma_name: "foreign_keys",
             pragma_value: Some("ON" | "on" | "1"),
         } if version > 0 => Authorization::Ignore,
+        // A command that leaves a row without its parent is refused in any case.
+        Pragma { pragma_name, .. }
+            if version > 0 && pragma_name.eq_ignore_ascii_case("foreign_key_check") =>
+        {
+            Authorization::Ignore
+        }
         Select | Recursive | Read { .. } | Function { .. } => Authorization::Allow,
         Insert { .. } | Update { .. } | Delete { .. } => Authorization::Allow,
         CreateTable { .. } | AlterTable { .. } | DropTable { .. } => Authorization::Allow,

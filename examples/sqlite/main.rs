@@ -19,8 +19,9 @@
 //! "not authorized", since they could make the nodes differ. In a write, "now" is the log time, and
 //! random numbers and the modifiers `localtime` and `utc` are refused.
 //!
-//! `DROP TABLE` is refused if it would cascade to other rows. To rebuild a table, send the
-//! following as one write. All foreign keys are checked at its end.
+//! `DROP TABLE` is refused if it would cascade to other tables. To rebuild a table, send the
+//! following as one write. All foreign keys are checked at its end, so `PRAGMA foreign_key_check`
+//! is accepted and does nothing.
 //!
 //! ```text
 //! PRAGMA foreign_keys = OFF; CREATE TABLE new (...); INSERT INTO new SELECT ... FROM old;
@@ -28,7 +29,8 @@
 //! ```
 //!
 //! All nodes need the same release of SQLite. Clients are trusted: a long write holds up every
-//! node, and one that exhausts their memory or disks stops them.
+//! node, and one that exhausts their memory or disks stops them. The SQL of all tables, views and
+//! triggers is limited to 1 MiB, which bounds the stack that a statement needs.
 
 mod clock;
 mod database;

@@ -212,6 +212,41 @@ fn deep_statements_and_a_column_that_changes_an_index_stop_no_node() {
 }
 
 #[test]
+fn the_longest_chain_of_views_fits_the_stack() {
+    let mut single = Single::new();
+    assert_eq!(single.write("CREATE VIEW v0 AS SELECT 1 AS x"), "ok 0");
+    let levels = "~".repeat(900); // No level of an expression is shorter.
+    let views = |range: std::ops::Range<u32>| {
+        String::from_iter(range.map(|last| {
+            let next = last + 1;
+            format!("CREATE VIEW v{next} AS SELECT {levels}(SELECT x FROM v{last}) AS x;")
+        }))
+    };
+    assert_eq!(single.write(views(0..1090)), "ok 0");
+    single.refuses(&views(1090..1110), "would exceed 1048576 bytes");
+    let wide = format!("ALTER TABLE parents ADD x DEFAULT '{}'", levels.repeat(20));
+    single.refuses(&wide, "would exceed");
+    single.refuses("INSERT INTO parents SELECT x FROM v1090", "too large");
+    assert_eq!(single.write("DROP VIEW v1090"), "ok 0");
+}
+
+#[test]
+fn a_table_that_cascades_only_to_itself_can_be_dropped() {
+    let mut single = Single::new();
+    for action in ["CASCADE", "SET NULL"] {
+        let setup = format!(
+            "CREATE TABLE tree (id INTEGER PRIMARY KEY, up REFERENCES Tree ON DELETE {action}); \
+            CREATE TABLE leaves (of REFERENCES tree ON DELETE {action}); \
+            INSERT INTO tree VALUES (1, NULL), (2, 1), (3, 2); INSERT INTO leaves VALUES (3)"
+        );
+        assert_eq!(single.write(setup), "ok 4");
+        single.refuses("DROP TABLE tree", "PRAGMA foreign_keys = OFF");
+        let reply = single.write("DROP TABLE leaves; DROP TABLE TREE");
+        assert!(reply.starts_with("ok"), "{action}: {reply}");
+    }
+}
+
+#[test]
 fn migrations_work_and_lose_no_rows() {
     let mut single = Single::new();
     let setup = "CREATE TABLE users (id INTEGER PRIMARY KEY AUTOINCREMENT, age INT) STRICT; \
@@ -237,7 +272,9 @@ fn migrations_work_and_lose_no_rows() {
             DROP TABLE users; ALTER TABLE new RENAME TO users"
         )
     };
-    let without_keys = |sql| format!("PRAGMA foreign_keys=OFF; {sql}; PRAGMA foreign_keys=ON");
+    let without_keys = |sql| {
+        format!("PRAGMA foreign_keys=OFF; {sql}; PRAGMA foreign_key_check; PRAGMA foreign_keys=ON")
+    };
     single.refuses(&rebuild(""), "PRAGMA foreign_keys = OFF");
     single.refuses(&without_keys(rebuild("WHERE id = 1")), "FOREIGN KEY");
     assert_eq!(single.write(without_keys(rebuild(""))), "ok 2");
