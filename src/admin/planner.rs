@@ -6,7 +6,7 @@
 //! it holds back no other.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::types::{Member, NodeId, rank};
@@ -83,6 +83,22 @@ impl Plan {
         false
     }
 
+    /// Makes all [steps](Self::step) of a plan without a seed, in a time that is linear in the
+    /// groups.
+    pub(crate) fn run(&mut self, mut attempt: impl FnMut(&Placement, NodeId) -> Attempt) {
+        let mut graph = Graph::new(&self.groups);
+        while let Some((at, to)) = graph.best_move() {
+            let group = &mut self.groups[at];
+            graph.remove(at, group);
+            match attempt(group, to) {
+                Attempt::Moved => group.leader = to,
+                Attempt::NotReady => group.targets.retain(|id| *id != to),
+                Attempt::Failed => group.targets.clear(),
+            }
+            graph.add(at, group);
+        }
+    }
+
     /// The moves that would each even out the counts, the best first: a position in `groups`, and
     /// the new leader.
     pub(crate) fn moves(&self) -> Vec<(usize, NodeId)> {
@@ -129,6 +145,89 @@ impl Plan {
             }
             if !moves.is_empty() || next == highest {
                 return moves;
+            }
+            highest = next;
+        }
+    }
+}
+
+/// The possible moves by pair of nodes, so that a choice does not look at each group. A node is
+/// given by its position in `nodes`.
+struct Graph {
+    nodes: Vec<NodeId>,
+    /// The number of groups that each node leads.
+    counts: Vec<usize>,
+    /// For each node, the groups that it may get, by their leader. No set is empty.
+    offers: Vec<BTreeMap<usize, BTreeSet<usize>>>,
+}
+
+impl Graph {
+    fn new(groups: &[Placement]) -> Self {
+        let ids = groups
+            .iter()
+            .flat_map(|it| it.targets.iter().chain([&it.leader]));
+        let nodes = Vec::from_iter(BTreeSet::from_iter(ids.copied()));
+        let mut graph = Self {
+            counts: vec![0; nodes.len()],
+            offers: vec![BTreeMap::new(); nodes.len()],
+            nodes,
+        };
+        for (at, group) in groups.iter().enumerate() {
+            graph.add(at, group);
+        }
+        graph
+    }
+
+    fn position(&self, node: NodeId) -> usize {
+        self.nodes.partition_point(|id| *id < node)
+    }
+
+    fn add(&mut self, at: usize, group: &Placement) {
+        let from = self.position(group.leader);
+        self.counts[from] += 1;
+        for to in &group.targets {
+            let to = self.position(*to);
+            self.offers[to].entry(from).or_default().insert(at);
+        }
+    }
+
+    fn remove(&mut self, at: usize, group: &Placement) {
+        let from = self.position(group.leader);
+        self.counts[from] -= 1;
+        for to in &group.targets {
+            let to = self.position(*to);
+            let groups = self.offers[to].entry(from).or_default();
+            groups.remove(&at);
+            if groups.is_empty() {
+                self.offers[to].remove(&from);
+            }
+        }
+    }
+
+    /// The first of [`Plan::moves`]. A direct move is a chain of length 1.
+    fn best_move(&self) -> Option<(usize, NodeId)> {
+        let counts = &self.counts;
+        let mut order = Vec::from_iter(0..counts.len());
+        order.sort_unstable_by_key(|node| counts[*node]);
+        let mut highest = counts.clone();
+        loop {
+            for equals in order.chunk_by(|a, b| counts[*a] == counts[*b]) {
+                let offers = equals
+                    .iter()
+                    .flat_map(|to| self.offers[*to].iter().map(|(from, it)| (*from, *to, it)));
+                let useful = offers.filter(|(from, to, _)| counts[*to] + 2 <= highest[*from]);
+                let ranked = useful.map(|(from, to, it)| (Reverse(counts[from]), it.first(), to));
+                if let Some((_, at, to)) = ranked.min() {
+                    return Some((*at?, self.nodes[to]));
+                }
+            }
+            let reach = |to: usize| {
+                let from = self.offers[to].keys().map(|from| highest[*from]);
+                from.fold(highest[to], usize::max)
+            };
+            let next = Vec::from_iter((0..counts.len()).map(reach));
+            if next == highest {
+                return None;
             }
             highest = next;
         }
@@ -204,6 +303,32 @@ mod tests {
     }
 
     #[test]
+    fn a_run_makes_the_moves_of_the_steps() {
+        for seed in 0..200 {
+            let mut plan = Plan::default();
+            for group in 0..40 {
+                let random = mix(mix(seed) ^ u64::from(group)) >> 32;
+                let first = u32::try_from(random % 8 * (random / 8 % 8) / 7).expect("small");
+                plan.groups.push(Placement {
+                    group,
+                    leader: NodeId(first),
+                    targets: Vec::from_iter((first..first + 2 + group % 2).map(NodeId)),
+                });
+            }
+            let (mut stepped, mut steps, mut moves) = (plan.clone(), Vec::new(), Vec::new());
+            while stepped.step(|it, to| {
+                steps.push((it.group, to));
+                Attempt::Moved
+            }) {}
+            plan.run(|it, to| {
+                moves.push((it.group, to));
+                Attempt::Moved
+            });
+            assert_eq!(moves, steps, "seed {seed}");
+        }
+    }
+
+    #[test]
     fn the_tool_leaves_even_counts_alone() {
         let [mut plan, _] = plans(3, 1);
         for leader in 1..=3 {
@@ -224,6 +349,9 @@ mod tests {
                 (..20, 3) => Attempt::NotReady,
                 _ => Attempt::Moved,
             };
+            if plan.seed.is_none() {
+                plan.run(&mut attempt);
+            }
             while plan.step(&mut attempt) {}
             assert_eq!([1, 2, 3].map(|node| count(&plan, node)), [10; 3]);
             assert!(plan.groups[..20].iter().all(|it| it.leader != NodeId(3)));

@@ -48,7 +48,7 @@ impl Hosts {
         thread::sleep(APPLY_LAG);
         let (mut unhindered, mut outcome) = (plan.clone(), Rebalanced::default());
         let mut reasons = BTreeMap::new();
-        while plan.step(
+        plan.run(
             |it, to| match self.move_leader(it, to.0, applied[&it.group]) {
                 Ok(()) => {
                     outcome.moved.insert(it.group, to.0);
@@ -60,7 +60,7 @@ impl Hosts {
                     attempt
                 }
             },
-        ) {}
+        );
         for (group, now) in unhindered.groups.iter_mut().zip(&plan.groups) {
             group.leader = now.leader;
         }
