@@ -309,9 +309,16 @@ pub(crate) fn select(connection: &Connection, sql: &str) -> Fallible<Vec<u8>> {
 }
 
 pub(crate) fn with_large_stack<T: Send>(run: impl FnOnce() -> Fallible<T> + Send) -> Fallible<T> {
+    let run = Mutex::new(Some(run));
+    let run = || lock(&run).take().expect("one thread starts")();
     thread::scope(|scope| {
-        let thread = thread::Builder::new().stack_size(STACK_BYTES);
-        let outcome = thread.spawn_scoped(scope, run)?.join();
+        let spawn = |bytes| {
+            thread::Builder::new()
+                .stack_size(bytes)
+                .spawn_scoped(scope, run)
+        };
+        // A small machine refuses that much address space. Ordinary schemas need far less.
+        let outcome = spawn(STACK_BYTES).or_else(|_| spawn(32 << 20))?.join();
         outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

@@ -9,7 +9,7 @@
 //!
 //! | request | answer |
 //! |---|---|
-//! | `write SQL` | `ok COUNT` of the changed rows, then those of each `RETURNING` as JSON; or `refused WHY` if it has changed nothing |
+//! | `write SQL` | `ok COUNT` of the changed rows, then a JSON list for each `RETURNING` that has rows; or `refused WHY` if it has changed nothing |
 //! | `read SQL` | the rows as JSON, with all writes that any node has answered before |
 //! | `stale SQL` | the rows that this node has, also during a long write or without a leader |
 //! | `status` | the first entry of the log, the last applied one, and the last with equal digests |
@@ -20,17 +20,21 @@
 //! random numbers and the modifiers `localtime` and `utc` are refused.
 //!
 //! `DROP TABLE` is refused if it would cascade to other tables. To rebuild a table, send the
-//! following as one write. All foreign keys are checked at its end, so `PRAGMA foreign_key_check`
-//! is accepted and does nothing.
+//! following as one write: on one line, and with nothing before the `PRAGMA`. All foreign keys are
+//! checked at its end, so `PRAGMA foreign_key_check` is accepted and does nothing.
 //!
 //! ```text
-//! PRAGMA foreign_keys = OFF; CREATE TABLE new (...); INSERT INTO new SELECT ... FROM old;
-//!     DROP TABLE old; ALTER TABLE new RENAME TO old
+//! PRAGMA foreign_keys = OFF; CREATE TABLE new (...); INSERT INTO new SELECT ... FROM old; DROP TABLE old; ALTER TABLE new RENAME TO old
 //! ```
+//!
+//! In the same write, drop the table's views first, and create its views, indexes and triggers
+//! again at the end. Keep the schema's version in a table, and read the schema from
+//! `sqlite_schema`.
 //!
 //! All nodes need the same release of SQLite. Clients are trusted: a long write holds up every
 //! node, and one that exhausts their memory or disks stops them. The SQL of all tables, views and
-//! triggers is limited to 1 MiB, which bounds the stack that a statement needs.
+//! triggers is limited to 1 MiB, which bounds the stack that a statement needs. A node with less
+//! than 1 GiB of memory gets a smaller stack, which hundreds of nested views can overflow.
 
 mod clock;
 mod database;
