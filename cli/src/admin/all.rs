@@ -1,8 +1,8 @@
 //! Works on many groups, several at a time: the loop behind `--all`.
 //!
 //! Standard output has each group's output in one piece, in the order of the groups. Progress and
-//! the summary go to standard error. A terminal gets only these if the groups are many. After a
-//! failure no further group begins.
+//! the summary go to standard error. A terminal gets only these if the cluster has many groups.
+//! After a failure no further group begins.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -97,7 +97,7 @@ pub(super) fn run_or_postpone<W: Send, J: Sync>(
             }
             while let Some(output) = outputs.remove(&next_position) {
                 next_position += 1;
-                if printed.is_ok() && !out.summarises(jobs.len()) {
+                if printed.is_ok() && !out.summarises(jobs.len() + passed_over) {
                     progress.clear();
                     printed = out.append(&output).and_then(|()| out.flush());
                 }

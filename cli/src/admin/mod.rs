@@ -480,7 +480,9 @@ pub(crate) fn one_group(groups: &[u32], group: Option<u32>) -> Result<u32, Admin
         (Some(group), _) => {
             format!("group {group} is not open on any node that answers: they have {groups:?}")
         }
-        (None, _) => format!("the nodes have the groups {groups:?}: name one with --group"),
+        (None, _) => {
+            format!("the nodes have the groups {groups:?}: name one with --group, or use --all")
+        }
     };
     Err(AdminError::Unreachable(problem))
 }

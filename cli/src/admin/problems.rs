@@ -6,6 +6,7 @@ use std::fmt;
 use ringraft::admin::Survey;
 
 use super::census::Census;
+use crate::out;
 
 /// A problem of a replica, of a whole group, or of the cluster. It is displayed as one line.
 #[derive(Debug)]
@@ -45,10 +46,35 @@ pub(super) fn find(census: &Census, is_of_all: bool) -> Vec<Problem> {
             .into_iter()
             .for_each(|why| report(None, None, why));
     }
+    // The replicas' own advice is for a program with a single group.
+    for host in survey.hosts.values().filter(|host| host.accepts_replicas) {
+        let empty = host
+            .groups
+            .iter()
+            .filter(|it| it.last == 0 && it.is_excluded());
+        let empty = BTreeSet::from_iter(empty.map(|it| it.group));
+        if !empty.is_empty() {
+            let text = format!(
+                "node {} has founded {} anew in an empty directory. If its volume is not mounted, mount it. A new disk needs \
+                 no --rejoin, but an empty start without founders, and `rebalance-replicas`. See docs/scaling.md#replace-a-disk",
+                host.node,
+                out::groups(&empty)
+            );
+            report(None, None, text);
+        }
+    }
     for (addr, why) in &survey.silent {
         report(None, None, format!("{addr} does not answer: {why}"));
     }
     problems
+}
+
+/// Why the survey has no leader of the group, although a node leads.
+pub(super) fn hidden_leader(survey: &Survey, group: u32) -> Option<&'static str> {
+    let any_leads = survey.group(group).any(|(_, report)| report.leads());
+    (any_leads && survey.leader(group).is_none()).then_some(
+        "a node leads, but another one has founded the group anew, or has another history; see `admin status`",
+    )
 }
 
 fn of_group(survey: &Survey, group: u32, mut say: impl FnMut(String)) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringraft::admin::{AdminError, GroupReport, Hosts, Survey};
 use serde_json::json;
 
-use super::{AdminArgs, Failure, WaitFor, one_group};
+use super::{AdminArgs, Failure, WaitFor, one_group, problems};
 use crate::out::Output;
 
 /// The pause between two looks.
@@ -35,7 +35,11 @@ pub(super) fn run(
         let state = reached.take().map(Ok);
         match state.unwrap_or_else(|| look(hosts, what, group, &mut goal)) {
             Ok(text) => break text,
-            Err(failure) if begin.elapsed() > args.timeout() => return Err(failure.into()),
+            Err(failure) if begin.elapsed() > args.timeout() => {
+                return Err(without_replica(hosts, what, known)
+                    .unwrap_or(failure)
+                    .into());
+            }
             Err(_) => thread::sleep(PAUSE),
         }
     };
@@ -44,6 +48,22 @@ pub(super) fn run(
     } else {
         Ok(out.line(text)?)
     }
+}
+
+/// The error for a member that runs without the group. The survey of one group cannot tell that.
+fn without_replica(
+    hosts: &Hosts,
+    what: WaitFor,
+    known: Option<(u32, &Survey)>,
+) -> Option<AdminError> {
+    let (id, (group, survey)) = what.member.zip(known)?;
+    let host = hosts.host_at(survey.addr(id)?).ok()?;
+    let is_ready = host.node == id && host.accepts_replicas && host.opening.is_empty();
+    (is_ready && host.group(group).is_none()).then(|| {
+        AdminError::TimedOut(format!(
+            "node {id} is a member without a replica: mount its volume; for a new disk, run `rebalance-replicas`"
+        ))
+    })
 }
 
 /// The nodes may still be starting, so any failure may pass.
@@ -116,7 +136,10 @@ pub(super) fn check_member(
 
 fn leader_of(survey: &Survey, group: u32) -> Result<(u32, &GroupReport), String> {
     let leader = survey.leader(group);
-    leader.ok_or_else(|| format!("group {group} has no leader"))
+    leader.ok_or_else(|| match problems::hidden_leader(survey, group) {
+        Some(why) => format!("group {group} is in doubt: {why}"),
+        None => format!("group {group} has no leader"),
+    })
 }
 
 const LACKS_LOG: &str = "does not have the log yet";

@@ -83,8 +83,10 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
     let made = made.into_inner();
     write_manifest(folder, &manifest(&made)?).map_err(cannot_write)?;
     all::tell(format_args!(
-        "{shown} has all groups of {}; each group's backup has its own point in time",
-        source.origin
+        "{shown} has all groups of {}; each group's backup has its own point in time. The folder has {} of {} groups",
+        source.origin,
+        made.len(),
+        made.len() + source.passed_over
     ));
     Ok(())
 }

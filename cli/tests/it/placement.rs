@@ -141,7 +141,12 @@ fn zones_outlast_their_command_and_a_backup_outlasts_a_zone() {
     fleet.stop(5);
     let unused = fleet.unused_addr();
     let peers = format!(" --peers {},{unused}", fleet.addr(1));
-    back_up(&fleet, "backup", &peers, 0, "6 of 6 groups done");
+    back_up(&fleet, "backup", &peers, 0, "The folder has 6 of 6 groups");
+    fleet.says(
+        "admin --timeout 1 rebalance-replicas",
+        4,
+        "Further nodes that do not answer: 5.",
+    );
     fleet.start(2);
 
     fleet.says("admin rebalance-replicas --drain 5", 0, "3 moves");
@@ -173,6 +178,11 @@ fn one_command_refills_a_host_with_a_new_disk_in_a_cluster_of_three() {
     fleet.start(3);
     let blind = format!("admin rebalance-replicas --peers {}", fleet.addr(3));
     fleet.says(&blind, 4, "name another host in --peers");
+    fleet.says(
+        "admin --timeout 1 --all wait --member 3",
+        4,
+        "node 3 is a member without a replica",
+    );
     // Its program opens one group by itself.
     fleet.open(3, 2);
     let third = fleet.addr(3);

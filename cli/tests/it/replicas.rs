@@ -148,6 +148,9 @@ fn a_run_continues_after_the_tool_and_a_host_were_killed_and_a_dead_host_is_drai
     loads.sort_unstable();
     assert_eq!(loads, [3, 4, 4, 4]);
 
+    let again = "admin rebalance-replicas --drain 5";
+    fleet.says(again, 0, "no replica has to move");
+
     // Its replicas have missed their removal.
     fleet.start(5);
     let text = fleet.says("admin rebalance-replicas --drain 5", 0, "");
@@ -190,6 +193,9 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
     let says = |fleet: &Fleet, options: &str, code, words| {
         fleet.says(&format!("admin rebalance-replicas {options}"), code, words);
     };
+    // Without a roster, the drain may be repeated after it has emptied the host.
+    let unknown = "node 9 of --drain is unknown: the known hosts are 1, 2, 3.";
+    says(&fleet, "--drain 9", 0, unknown);
     says(
         &fleet,
         "--drain 3",
@@ -204,13 +210,8 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
         1,
         "node 9 of zone c is unknown: the known hosts are 1, 2, 3.",
     );
-    // A drain that is repeated after it has emptied the host.
-    says(
-        &fleet,
-        "--zone a=1 --zone b=2 --zone c=3,9 --drain 9",
-        0,
-        "node 9 of --drain is unknown: the known hosts are 1, 2, 3.",
-    );
+    says(&fleet, "--drain 9", 1, unknown);
+    says(&fleet, "--drain 3,9", 1, "Check the id. Nothing was moved");
     says(
         &fleet,
         "--zone a=1,2 --zone b=2,3",

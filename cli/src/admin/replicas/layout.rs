@@ -10,8 +10,8 @@ use super::planner::{Group, Host};
 use super::setbacks::Setbacks;
 use super::{NO_ZONE, ReplicaArgs};
 use crate::admin::census::{self, Census};
-use crate::admin::retry;
 use crate::admin::selection::{settled_leader, warn_of_silent};
+use crate::admin::{problems, retry};
 
 /// The priority that marks the learner of a move. It is part of the members, so a later run tells
 /// such a learner from the operator's own, whichever process has been killed. The new voter gets
@@ -29,7 +29,7 @@ pub(super) struct Layout {
     pub(super) groups: Vec<Group>,
     pub(super) draining: BTreeSet<u32>,
     /// The hosts that answer, are members of a group, or are in the roster or in `--add`.
-    pub(super) known: BTreeSet<u32>,
+    known: BTreeSet<u32>,
     /// The addresses of the hosts that answer and accept replicas. Only these open or delete one.
     pub(super) addrs: BTreeMap<u32, String>,
     /// Why a group cannot move.
@@ -53,7 +53,11 @@ impl Layout {
         if let (Ok(census), true) = (&census, is_first) {
             warn_of_silent(&census.survey);
         }
-        let layout = census.and_then(|census| Self::new(census, wishes));
+        let mut layout = census.and_then(|census| Self::new(census, wishes));
+        // Later rounds may find a roster that this run has begun.
+        if is_first {
+            layout = layout.and_then(Self::check_drain);
+        }
         let more = if is_first { ". Nothing was moved" } else { "" };
         layout.map_err(|error| match error {
             AdminError::Refused(why) => AdminError::Refused(why + more),
@@ -111,6 +115,29 @@ impl Layout {
             zones,
             staying,
         })
+    }
+
+    /// Refuses a mistyped id in `--drain`. Only a roster tells it from a host that has left.
+    fn check_drain(self) -> Result<Self, AdminError> {
+        let has_roster = self.census.survey.roster().hosts().next().is_some();
+        match self.unknown_drains().first() {
+            Some(why) if has_roster => Err(AdminError::Refused(why.clone())),
+            _ => Ok(self),
+        }
+    }
+
+    /// A line for each id in `--drain` that is of no present or former host.
+    pub(super) fn unknown_drains(&self) -> Vec<String> {
+        let roster = self.census.survey.roster();
+        let others = self.draining.difference(&self.known);
+        let unknown = others.filter(|node| roster.former_addr(**node).is_none());
+        let line = |node| {
+            format!(
+                "node {node} of --drain is unknown: the known hosts are {}. Check the id",
+                list(&self.known)
+            )
+        };
+        unknown.map(line).collect()
     }
 
     /// Keeps the next plan from repeating the setbacks of earlier ones.
@@ -182,7 +209,8 @@ fn take_census(
             break;
         }
         for (node, addr) in &late {
-            wait_for_host(hosts, *node, addr, deadline)?;
+            wait_for_host(hosts, *node, addr, deadline)
+                .map_err(|error| name_other_silent(error, hosts, *node, &late))?;
         }
         survey = retry::all_groups(hosts)?;
         if deadline < Instant::now() {
@@ -192,6 +220,27 @@ fn take_census(
     let mut census = Census::new(survey);
     settle(&mut hosts.fork(), &mut census.groups, timeout);
     Ok(census)
+}
+
+/// Adds the other `late` hosts that are still silent to the timeout of the host `first`.
+fn name_other_silent(
+    error: AdminError,
+    hosts: &mut Hosts,
+    first: u32,
+    late: &BTreeMap<u32, String>,
+) -> AdminError {
+    let AdminError::TimedOut(mut why) = error else {
+        return error;
+    };
+    let mut others = BTreeSet::from_iter(late.keys().copied().filter(|node| *node != first));
+    if !others.is_empty() {
+        let survey = hosts.survey(false).unwrap_or_default();
+        others.retain(|node| !survey.hosts.contains_key(node));
+    }
+    if !others.is_empty() {
+        why += &format!(". Further nodes that do not answer: {}", list(&others));
+    }
+    AdminError::TimedOut(why)
 }
 
 fn group(survey: &Survey, id: u32, is_pinned: bool) -> Group {
@@ -247,7 +296,7 @@ fn zones(
 }
 
 /// The ids, separated by commas.
-pub(super) fn list(nodes: &BTreeSet<u32>) -> String {
+fn list(nodes: &BTreeSet<u32>) -> String {
     Vec::from_iter(nodes.iter().map(u32::to_string)).join(", ")
 }
 
@@ -340,6 +389,9 @@ fn settle(hosts: &mut Hosts, surveys: &mut BTreeMap<u32, Survey>, timeout: Durat
 }
 
 fn why_pinned(survey: &Survey, group: u32) -> Option<&'static str> {
+    if let Some(why) = problems::hidden_leader(survey, group) {
+        return Some(why);
+    }
     let Some(leader) = settled_leader(survey, group) else {
         return Some("no leader, or a change of the members is in progress");
     };

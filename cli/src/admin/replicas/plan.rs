@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::layout::{self, INCOMING, Layout};
+use super::layout::{INCOMING, Layout};
 use super::moves::Job;
 use super::planner::{self, Host, Move};
 use super::setbacks::Setbacks;
@@ -158,16 +158,10 @@ impl<'a> Plan<'a> {
                     "node {node} keeps the files of its replicas, since it does not answer or takes no replicas; empty its directory \
                      before it is used again"
                 ));
-            } else if !layout.known.contains(&node)
-                && layout.census.survey.roster().former_addr(node).is_none()
-            {
-                // A repeated drain has to succeed, also one of a release without a roster.
-                remarks.push(format!(
-                    "node {node} of --drain is unknown: the known hosts are {}. Check the id",
-                    layout::list(&layout.known)
-                ));
             }
         }
+        // A repeated drain has to succeed, also one of a release without a roster.
+        remarks.extend(layout.unknown_drains());
         remarks
     }
 
