@@ -74,8 +74,10 @@ impl Site<'_> {
         }
         let is_own = |history: &CheckedHistory| history.founding == members.founding;
         let found = self.checked.iter().rposition(is_own);
-        // The core has new members before the log has.
+        // The core has new members before the log has. It forgets the terms of compacted entries,
+        // which the log may keep for longer.
         let is_written = members.index < process.first()
+            || members.index <= process.shared.watermarks.committed.get()
             || term_in(&process.reader, members.index) == Some(core.term_upto(members.index));
         if !is_written && (found.is_none() || found != server.dir.checked) {
             return None;

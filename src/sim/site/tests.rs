@@ -38,6 +38,14 @@ fn a_few_seeds_pass() {
     }
 }
 
+/// A node whose core has compacted the entry of the members acknowledges a commit.
+#[test]
+fn the_checks_after_a_rollback_follow_every_node() {
+    let counts = passes(27_120_006).counts;
+    assert!(counts.of("path: checks resumed after a rollback") > 0);
+    assert!(counts.of("operator: a node moves") > 0);
+}
+
 #[test]
 fn the_same_seed_is_the_same_run() {
     let traced = run_traced(&options(1), &mut |_| ());
