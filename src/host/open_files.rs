@@ -52,9 +52,16 @@ impl OpenFiles {
         count: impl Fn() -> (usize, usize),
     ) -> Result<Permit<'_>, StartError> {
         let limit = storage::descriptor_limit().unwrap_or(u64::MAX);
-        let least = || storage::descriptors_in_use().unwrap_or(0) + TO_OPEN + KEPT_FREE;
+        let least = || {
+            let count = || storage::descriptors_in_use().unwrap_or(0) + TO_OPEN + KEPT_FREE;
+            let least = count();
+            if least <= limit {
+                return least;
+            }
+            storage::revoke_descriptors_of_threads();
+            count()
+        };
         let (mut state, least) = self.wait_for_turn(limit, least);
-        let least = least.saturating_sub(storage::descriptors_of_threads() as u64);
         let (groups, unopened) = count();
         let needed = least + WHEN_BUSY * groups as u64 + WHEN_IDLE * unopened as u64;
         if limit < least {

@@ -5,7 +5,7 @@ use std::thread;
 
 use crate::lock::Mutex;
 pub use crate::medium::pool::MAX_THREADS;
-use crate::medium::reserve::{self, Share};
+use crate::medium::reserve::Share;
 use crate::medium::{Dir, affinity, job};
 
 /// Calls `run` for each item on at most `threads` threads, one of which is the caller's. Returns
@@ -27,7 +27,7 @@ pub fn try_for_each<T, E: Send>(
     let next = || lock().as_mut().ok()?.next();
     // A further thread leaves its items to the others when the process has run out of descriptors.
     let work = |share: Option<Share>| {
-        let next = || (share.is_none() || !reserve::is_short()).then(next)?;
+        let next = || (!share.as_ref().is_some_and(Share::is_lost)).then(next)?;
         if let Err(error) = job::run(|| std::iter::from_fn(next).try_for_each(&run))
             && let left @ Ok(_) = &mut *lock()
         {

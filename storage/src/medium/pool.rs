@@ -7,7 +7,8 @@
 //! the caller is pinned (`affinity.rs`).
 //!
 //! From the third on, each thread adds a descriptor to the reserve (`reserve.rs`). While the
-//! process has run out of descriptors, no such thread starts, and all idle threads but one end.
+//! process has run out of descriptors, no such thread starts, and those that are not needed as
+//! the spare thread end.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use crate::lock::{Condvar, Mutex};
-use crate::medium::reserve::{self, Share};
+use crate::medium::reserve::Share;
 use crate::medium::{affinity, job};
 
 /// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
@@ -133,16 +134,13 @@ impl<T: Send + 'static> Shared<T> {
         let share = is_further.then(|| Share::of_thread().ok_or(rustix::io::Errno::MFILE));
         let (own, share) = (self.clone(), share.transpose()?);
         let thread = thread::Builder::new().name(self.name.clone());
-        thread.spawn(affinity::unpinned(move || {
-            own.work();
-            drop(share);
-        }))
+        thread.spawn(affinity::unpinned(move || own.work(share)))
     }
 
-    fn work(self: &Arc<Self>) {
+    fn work(self: &Arc<Self>, share: Option<Share>) {
         let (mut state, mut has_timed_out) = (self.state(), false);
         loop {
-            if reserve::is_short()
+            if share.as_ref().is_some_and(Share::is_lost)
                 && state.thread_count > state.min_threads.max(state.busy_count + 1)
             {
                 self.added.notify_one(); // This thread may have been woken for a job.

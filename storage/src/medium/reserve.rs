@@ -12,7 +12,7 @@
 
 use std::ops::Deref;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{fs, io};
 
 use rustix::io::fcntl_dupfd_cloexec;
@@ -34,6 +34,9 @@ static RESERVE: Mutex<Reserve> = Mutex::new(Reserve {
 
 /// Descriptors are missing. Otherwise closing a file takes no lock. Written under the lock.
 static IS_SHORT: AtomicBool = AtomicBool::new(false);
+
+/// The number of times that the threads' shares were revoked. Written under the lock.
+static REVOCATIONS: AtomicUsize = AtomicUsize::new(0);
 
 struct Reserve {
     /// An open file. Reserved descriptors are duplicates of it.
@@ -84,7 +87,8 @@ impl Reserve {
 /// Enlarges the reserve until the share is dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
-    is_of_thread: bool,
+    /// For a thread: the value of [`REVOCATIONS`] when the share was granted.
+    granted_at: Option<usize>,
 }
 
 impl Share {
@@ -93,44 +97,54 @@ impl Share {
         let mut reserve = RESERVE.lock();
         reserve.for_logs += RESERVED;
         reserve.resize();
-        Self {
-            is_of_thread: false,
-        }
+        Self { granted_at: None }
     }
 
     /// One descriptor, for a further thread. `None` if the process has none to spare.
     pub(crate) fn of_thread() -> Option<Self> {
-        let share = Self { is_of_thread: true };
         let mut reserve = RESERVE.lock();
+        let granted_at = Some(REVOCATIONS.load(Ordering::Relaxed));
+        let share = Self { granted_at };
         reserve.for_threads += 1;
         reserve.resize();
         let is_granted = reserve.leaves_enough();
         drop(reserve);
         is_granted.then_some(share)
     }
+
+    /// Whether this thread's descriptor is gone, so that the thread should take no further job.
+    pub(crate) fn is_lost(&self) -> bool {
+        is_short() || self.is_revoked()
+    }
+
+    fn is_revoked(&self) -> bool {
+        (self.granted_at).is_some_and(|at| at != REVOCATIONS.load(Ordering::Relaxed))
+    }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
         let mut reserve = RESERVE.lock();
-        if self.is_of_thread {
-            reserve.for_threads -= 1;
-        } else {
+        if self.granted_at.is_none() {
             reserve.for_logs -= RESERVED;
+        } else if !self.is_revoked() {
+            reserve.for_threads -= 1;
         }
         reserve.resize();
     }
 }
 
-pub(super) fn is_short() -> bool {
+fn is_short() -> bool {
     IS_SHORT.load(Ordering::Relaxed)
 }
 
-/// The reserved descriptors that would be free without the further threads. These threads end when
-/// a log needs their descriptors.
-pub fn descriptors_of_threads() -> usize {
-    let reserve = RESERVE.lock();
-    reserve.spare.len().saturating_sub(reserve.for_logs)
+/// Frees the descriptors of all further threads, which then end instead of taking another job. For
+/// a new log that would not fit otherwise.
+pub fn revoke_descriptors_of_threads() {
+    let mut reserve = RESERVE.lock();
+    REVOCATIONS.fetch_add(1, Ordering::Relaxed);
+    reserve.for_threads = 0;
+    reserve.resize();
 }
 
 /// Refills the reserve, after a descriptor that is no [`ReservedFile`] was closed.

@@ -299,10 +299,15 @@ fn no_thread_takes_the_last_free_descriptors() {
     let mut taken = Vec::new();
     take_all(&mut taken);
     taken.truncate(taken.len() - 20);
-    let shares = Vec::from_iter(std::iter::from_fn(Share::of_thread));
+    let shares = Vec::from_iter(std::iter::from_fn(Share::of_thread).take(20));
     let free = Vec::from_iter(std::iter::from_fn(|| SystemFile::open("/").ok()));
     // One more descriptor is the reserve's own.
     assert_eq!((shares.len(), free.len()), (7, 12));
+
+    crate::revoke_descriptors_of_threads();
+    assert!(shares.iter().all(Share::is_lost));
+    let freed = Vec::from_iter(std::iter::from_fn(|| SystemFile::open("/").ok()));
+    assert_eq!(freed.len(), 8);
 }
 
 #[test]
@@ -315,6 +320,7 @@ fn without_a_descriptor_no_further_thread_starts() {
     let _log = open(&disk);
     let mut taken = Vec::new();
     take_all(&mut taken);
+    assert!(Share::of_thread().is_none());
     let flush = move |()| {
         disk.sync_dir("").expect("the reserve has a descriptor");
         thread::current().id()
