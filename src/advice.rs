@@ -69,6 +69,14 @@ pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
     )
 }
 
+/// A node has connected with a new directory, and already asks for the seat of its lost one.
+pub(crate) fn new_directory(refusal: &dyn Display) -> String {
+    format!(
+        "{refusal}, which asks for the seat. That needs a leader: start the voters that are down. If its volume is not mounted, \
+         mount it. See {EMPTY}"
+    )
+}
+
 /// The directory of a voter runs at another address than its seat.
 pub(crate) fn other_address(id: u64) -> String {
     format!(
@@ -191,6 +199,7 @@ mod tests {
             reset_elsewhere(peer),
             diverged(peer, 1 << 40),
             other_directory(&refusal, false),
+            new_directory(&refusal),
             restore_waits("4, 5"),
             other_history(number, number),
             other_address(12),

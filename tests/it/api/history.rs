@@ -348,3 +348,30 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     let status = start(1).status();
     assert_eq!((status.last, status.applied), (last, last), "{status}");
 }
+
+#[test]
+fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
+    let places = Places::new();
+    let (machines, nodes) = running(&places, false);
+    until("all have their seats", || {
+        nodes.iter().all(|node| node.status().open_seats.is_empty())
+    });
+    for node in &nodes {
+        node.shutdown().expect("an orderly end");
+    }
+    places.wipe(2);
+    // Without a leader, the refusal lasts.
+    let holder = places.start(0, machines[0].clone());
+    let builder = places.founder(2).rejoin_with_empty_dir(true);
+    let rejoining = builder.start(OnDisk::default()).expect("it starts");
+    for node in [&holder, &rejoining] {
+        let reason = until_some("the new directory is refused", || {
+            let mut reasons = node.status().refusals.into_iter().map(|it| it.reason);
+            reasons.find(|it| it.contains("another directory"))
+        });
+        assert!(
+            reason.contains("start the voters that are down"),
+            "{reason}"
+        );
+    }
+}

@@ -88,7 +88,16 @@ impl Inbound {
         self.statuses.meet(peer, ContactState::Refused);
         let mut reason = refusal.to_string();
         if let GroupRefusal::Incarnation { ours, theirs } = refusal {
-            reason = advice::other_directory(&refusal, self.statuses.own.list.is_some());
+            let asks_for_seat = if by_peer {
+                self.shared.life_cycle.flags().replaces
+            } else {
+                self.peers.directory(peer).replaces
+            };
+            reason = if asks_for_seat {
+                advice::new_directory(&refusal)
+            } else {
+                advice::other_directory(&refusal, self.statuses.own.list.is_some())
+            };
             if by_peer && theirs == self.own.incarnation {
                 self.judge_refusal(peer, ours);
             }
