@@ -46,14 +46,24 @@ impl Census {
         doubtful.collect()
     }
 
+    /// The number of members of the smallest group that the survey has.
+    fn smallest_group(&self) -> Option<usize> {
+        let sizes = (self.groups.iter()).map(|(id, part)| members(part, *id).len());
+        sizes.filter(|size| *size > 0).min()
+    }
+
     /// Why there may be further groups, and what to do. `leaving`: the hosts that the operator
     /// gives up, and which need not answer.
     pub(crate) fn gap(&self, leaving: &BTreeSet<u32>) -> Option<String> {
         let (roster, members) = (self.survey.roster(), self.members());
         let silent = self.silent_hosts();
         let name = |(node, addr): (&u32, &&str)| format!("node {node} at {addr}");
-        let mut unseen = self.doubtful_groups(leaving);
-        unseen.extend(roster.groups().filter(|it| !self.groups.contains_key(it)));
+        let mut unseen =
+            BTreeSet::from_iter(roster.groups().filter(|it| !self.groups.contains_key(it)));
+        // A group goes on only if all its members but the one that has deleted it are silent.
+        if self.smallest_group().unwrap_or(0) <= silent.len() + 1 {
+            unseen.extend(self.doubtful_groups(leaving));
+        }
         if !unseen.is_empty() {
             let cause = if silent.is_empty() {
                 "A host is starting, has closed a group, or has lost its disk".into()
@@ -86,11 +96,7 @@ impl Census {
         let excused = Vec::from_iter(leaving.iter().filter_map(|node| silent.get(node).copied()));
         let addrs = self.survey.silent.keys().map(String::as_str);
         let addrs = Vec::from_iter(addrs.filter(|addr| !excused.contains(addr)));
-        let sizes = self
-            .groups
-            .iter()
-            .map(|(id, part)| self::members(part, *id).len());
-        let smallest = sizes.filter(|size| *size > 0).min().unwrap_or(usize::MAX);
+        let smallest = self.smallest_group().unwrap_or(usize::MAX);
         (smallest <= addrs.len()).then(|| {
             format!(
                 "there may be groups that only these silent nodes have: {}",

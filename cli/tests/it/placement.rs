@@ -83,6 +83,19 @@ fn a_group_is_still_missed_after_one_host_has_deleted_its_replica() {
 }
 
 #[test]
+fn a_group_that_all_its_members_have_deleted_is_not_missed_while_another_host_is_down() {
+    let mut fleet = Fleet::new(4, 2, |group| (group..group + 3).collect());
+    back_up(&fleet, "whole", "", 0, "2 of 2 groups done");
+    fleet.stop(4);
+    for node in 1..=3 {
+        let delete = format!("admin --group 1 delete-group --close --node {node}");
+        fleet.says(&delete, 0, "deleted");
+    }
+    let second = format!(" --peers {}", fleet.addr(2));
+    back_up(&fleet, "rest", &second, 0, "1 of 1 groups done");
+}
+
+#[test]
 fn one_run_joins_the_teams_of_a_split_cluster_and_a_damaged_roster_is_replaced() {
     let mut fleet = Fleet::new(3, 2, |group| vec![group]);
     let both = format!(
