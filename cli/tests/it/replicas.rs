@@ -193,7 +193,7 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
     let says = |fleet: &Fleet, options: &str, code, words| {
         fleet.says(&format!("admin rebalance-replicas {options}"), code, words);
     };
-    // Without a roster, the drain may be repeated after it has emptied the host.
+    // A drain may be repeated after it has emptied the host.
     let unknown = "node 9 of --drain is unknown: the known hosts are 1, 2, 3.";
     says(&fleet, "--drain 9", 0, unknown);
     says(
@@ -210,8 +210,9 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
         1,
         "node 9 of zone c is unknown: the known hosts are 1, 2, 3.",
     );
-    says(&fleet, "--drain 9", 1, unknown);
-    says(&fleet, "--drain 3,9", 1, "Check the id. Nothing was moved");
+    // The roster lacks a host that has left before it was begun.
+    let repeated = "--zone a=1 --zone b=2 --zone c=3,9 --drain 9";
+    says(&fleet, repeated, 0, unknown);
     says(
         &fleet,
         "--zone a=1,2 --zone b=2,3",

@@ -53,11 +53,7 @@ impl Layout {
         if let (Ok(census), true) = (&census, is_first) {
             warn_of_silent(&census.survey);
         }
-        let mut layout = census.and_then(|census| Self::new(census, wishes));
-        // Later rounds may find a roster that this run has begun.
-        if is_first {
-            layout = layout.and_then(Self::check_drain);
-        }
+        let layout = census.and_then(|census| Self::new(census, wishes));
         let more = if is_first { ". Nothing was moved" } else { "" };
         layout.map_err(|error| match error {
             AdminError::Refused(why) => AdminError::Refused(why + more),
@@ -115,15 +111,6 @@ impl Layout {
             zones,
             staying,
         })
-    }
-
-    /// Refuses a mistyped id in `--drain`. Only a roster tells it from a host that has left.
-    fn check_drain(self) -> Result<Self, AdminError> {
-        let has_roster = self.census.survey.roster().hosts().next().is_some();
-        match self.unknown_drains().first() {
-            Some(why) if has_roster => Err(AdminError::Refused(why.clone())),
-            _ => Ok(self),
-        }
     }
 
     /// A line for each id in `--drain` that is of no present or former host.

@@ -34,7 +34,7 @@ pub(in crate::admin::replicas) struct Group {
 /// The cost of a placement, or the difference between two. Earlier fields outrank later ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cost {
-    /// Voters on draining hosts, and missing ones on refusing hosts.
+    /// Voters on draining hosts, plus missing voters on draining or refusing hosts.
     pub(super) stranded: i32,
     /// Pairs of voters of one group that share a zone.
     pub(super) crowding: i32,
@@ -126,9 +126,9 @@ impl<'a> Placement<'a> {
     pub(super) fn cost_on(&self, group: usize, host: usize) -> Cost {
         let (group, host) = (&self.groups[group], &self.hosts[host]);
         let is_move = !group.voters.contains(&host.id);
-        let is_lost = host.is_refusing && group.missing.contains(&host.id);
+        let is_lost = (host.is_draining || host.is_refusing) && group.missing.contains(&host.id);
         Cost {
-            stranded: (host.is_draining || is_lost).into(),
+            stranded: i32::from(host.is_draining) + i32::from(is_lost),
             moves: is_move.into(),
             copies: (is_move && !group.incoming.contains(&host.id)).into(),
             ..Cost::default()

@@ -64,9 +64,10 @@ fn crowding(hosts: &[Host], group: &Group) -> usize {
 fn score(hosts: &[Host], before: &[Group], now: &[Group]) -> [usize; 5] {
     let loads = loads(hosts, now);
     let stranded = now.iter().flat_map(|group| {
-        group.voters.iter().filter(|id| {
-            let host = &hosts[**id as usize];
-            host.is_draining || host.is_refusing && group.missing.contains(id)
+        group.voters.iter().map(|id| {
+            let host = &hosts[*id as usize];
+            let is_lost = (host.is_draining || host.is_refusing) && group.missing.contains(id);
+            usize::from(host.is_draining) + usize::from(is_lost)
         })
     });
     let arrivals = before.iter().zip(now).flat_map(|(before, now)| {
@@ -74,7 +75,7 @@ fn score(hosts: &[Host], before: &[Group], now: &[Group]) -> [usize; 5] {
         new.map(|host| before.incoming.contains(host))
     });
     [
-        stranded.count(),
+        stranded.sum(),
         now.iter().map(|group| crowding(hosts, group)).sum(),
         loads.iter().map(|load| load * load).sum(),
         arrivals.clone().count(),
@@ -188,6 +189,17 @@ fn a_new_host_among_many_gets_its_share_and_nothing_else_moves() {
     let moves = plan(&hosts, &groups);
     assert_eq!(loads(&hosts, &after(&hosts, &groups, &moves)), [60; 21]);
     assert_eq!(moves.len(), 60);
+}
+
+#[test]
+fn a_drain_with_too_few_targets_moves_the_dead_voters() {
+    for dead in [1, 2] {
+        let (mut hosts, mut groups) = (hosts([0; 4]), on_first_three(20));
+        hosts[1..3].iter_mut().for_each(|it| it.is_draining = true);
+        groups.iter_mut().for_each(|it| it.missing = vec![dead]);
+        let groups = after(&hosts, &groups, &plan(&hosts, &groups));
+        assert_eq!(loads(&hosts, &groups)[dead as usize], 0);
+    }
 }
 
 #[test]
