@@ -14,7 +14,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: The cluster tolerates one failure less. Start the server, or replace it (docs/operating.md, "Membership changes").
+          description: The cluster tolerates one failure less. Start the server, or replace it (docs/membership.md).
 
       - alert: RingraftNoLeader
         expr: |
@@ -56,7 +56,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.node }} cannot serve group {{ $labels.group }}: {{ $labels.reason }}"
-          description: Keep the other members running. `ringraft admin status` says what to check (docs/operating.md, "A node is reachable but stalled").
+          description: Keep the other members running. `ringraft admin status` says what to check (docs/health.md, "A node is reachable but stalled").
 
       - alert: RingraftPeersRefused
         expr: ringraft_refusals > 0
@@ -100,7 +100,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.node }} is no member of group {{ $labels.group }}"
-          description: It answers no client. Stop it if it was removed; otherwise add it (docs/operating.md, "Membership changes").
+          description: It answers no client. Stop it if it was removed; otherwise add it (docs/membership.md).
 
       - alert: RingraftListNotFollowed
         expr: ringraft_list_problem == 1

@@ -82,7 +82,7 @@ tests:
           - exp_labels: { severity: warning, node: 2, group: 0, reason: disk }
             exp_annotations:
               summary: "Node 2 cannot serve group 0: disk"
-              description: Keep the other members running. `ringraft admin status` says what to check (docs/operating.md, "A node is reachable but stalled").
+              description: Keep the other members running. `ringraft admin status` says what to check (docs/health.md, "A node is reachable but stalled").
       - eval_time: 6m
         alertname: RingraftCommitsStalled
         exp_alerts:

@@ -7,8 +7,8 @@
 //! free for other code. A reserve does not help if the whole system has run out (`ENFILE`).
 //!
 //! The size of the reserve follows the threads that open files. Each environment has a [`Share`],
-//! and so has each further thread of a pool or of a parallel step. A thread that gets no share does
-//! not start, so no log ever waits for a descriptor.
+//! which also serves the first two threads of each pool, and the caller of a parallel step. Every
+//! further thread needs a share of its own to start, so no log ever waits for a descriptor.
 
 use std::ops::Deref;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
