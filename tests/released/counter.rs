@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use redis::Value as Reply;
 use serde_json::{Map, Value, json};
 use test_support::processes::DEADLINE;
+use test_support::wait::until;
 
 use crate::cluster::{Nodes, Outcome, Server};
 use crate::release::{Build, Release};
@@ -43,7 +43,10 @@ impl Counter {
         self.ask(&format!("PEXPIRE {} 1", key(23)))?;
         self.ask("EXEC")?;
         // The key has to be gone before the state is recorded.
-        std::thread::sleep(Duration::from_millis(3));
+        let get = format!("GET {}", key(23));
+        until("the key has expired", || {
+            self.number(&get).is_ok_and(|value| value.is_none())
+        });
         Ok(())
     }
 }
