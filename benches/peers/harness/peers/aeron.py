@@ -11,15 +11,12 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Callable
-from dataclasses import replace
-from typing import Any
 
-from harness import own_disks, report
+from harness import own_disks
 from harness.peers import base
+from harness.peers.tuning import Figures, Tuned, cost
 from harness.processes import Failed, Processes
 from harness.turns import next_report
-
-Figures = dict[str, Any]
 
 THREADS = ("shared", "packed", "inline")
 IDLE_STRATEGIES = ("yield", "backoff", "park", "sleep", "spin")
@@ -41,8 +38,6 @@ JVM_FLAGS = [
     "-Daeron.pre.touch.mapped.memory=true",
 ]
 JVM_WARM_UP_SECONDS = 20
-TRIAL_WARM_UP_SECONDS = 1
-TRIAL_SECONDS = 2
 # A second setting is measured if its trial has at most this share of the chosen one's p99. Short
 # trials cannot show a smaller difference.
 LOWER_P99_SHARE = 2 / 3
@@ -54,15 +49,6 @@ def is_setting(name: str) -> bool:
     """Whether a name has the form THREADS-IDLE."""
     threads, _, idle = name.partition("-")
     return threads in THREADS and idle in IDLE_STRATEGIES
-
-
-def cost(case: base.Case, figures: Figures) -> tuple[bool, float]:
-    """Ranks a trial by the figure that its case is about. The lowest cost is the best."""
-    if case.rate and report.holds(case.rate, figures):
-        return False, figures["p50_us"]
-    if case.inflight == 1:
-        return False, figures["p50_us"]
-    return True, -figures["ops_per_s"]
 
 
 def with_lower_p99(case: base.Case, trials: dict[str, Figures], chosen: str) -> str | None:
@@ -100,7 +86,7 @@ class Jvm:
             self.process.wait()
 
 
-class Aeron(base.JavaPeer):
+class Aeron(Tuned, base.JavaPeer):
     """Aeron Cluster: three members in one JVM."""
 
     key = "aeron"
@@ -114,47 +100,23 @@ class Aeron(base.JavaPeer):
     )
 
     def __init__(self) -> None:
-        self.candidates = CANDIDATES
+        super().__init__(CANDIDATES)
         self.jvm_warm_up = JVM_WARM_UP_SECONDS
-        self.chosen: dict[str, str] = {}
         self.chosen_for_p99: dict[str, str] = {}
         self.jvm: Jvm | None = None
 
     def tune(self, cases: list[base.Case], data: str, say: Callable[[str], None]) -> list[str]:
-        """Tries each candidate in each case, and keeps the best. Returns a line about each case."""
-        if len(self.candidates) == 1:
-            return []
-        self.chosen.clear()
         self.chosen_for_p99.clear()
-        lines = []
-        for case in cases:
-            costs, trials, results = {}, {}, []
-            for setting in self.candidates:
-                try:
-                    with tempfile.TemporaryDirectory(prefix="peers-", dir=data) as directory:
-                        trial = replace(case, warm_up=TRIAL_WARM_UP_SECONDS)
-                        figures = self._measure_cluster(trial, setting, TRIAL_SECONDS, directory)
-                    trials[setting] = figures
-                    costs[setting] = cost(case, figures)
-                    results.append(f"{setting} {report.brief(case, figures)}")
-                except (Failed, OSError) as error:
-                    results.append(f"{setting} FAILED: {error}")
-                say(f"tuning  {case.key}  {self.name}: {results[-1]}")
-            if costs:
-                self.chosen[case.key] = min(costs, key=costs.__getitem__)
-                if second := with_lower_p99(case, trials, self.chosen[case.key]):
-                    self.chosen_for_p99[case.key] = second
-            lines.append(f"{case.key}, {self.name}: {'; '.join(results)}")
-        return lines
+        return super().tune(cases, data, say)
 
-    def measure(self, case: base.Case, seconds: float, processes: Processes) -> Figures:
-        count = len(self.candidates)
-        setting = self.chosen.get(case.key) if count > 1 else self.candidates[0]
-        if setting is None:
-            raise Failed("all its settings failed in the tuning pass")
+    def choose(self, case: base.Case, trials: dict[str, Figures]) -> None:
+        super().choose(case, trials)
+        if second := with_lower_p99(case, trials, self.chosen[case.key]):
+            self.chosen_for_p99[case.key] = second
+
+    def drive(self, case: base.Case, setting: str, seconds: float, processes: Processes) -> Figures:
         figures = self._measure_cluster(case, setting, seconds, processes.directory)
-        origin = f"the best of {count} settings" if count > 1 else "as requested"
-        return {**figures, "setting": setting, "origin": origin, "client": "UDP" if case.remote else "shared memory"}
+        return {**figures, "client": "UDP" if case.remote else "shared memory"}
 
     def close(self) -> None:
         if self.jvm:
