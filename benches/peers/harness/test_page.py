@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
+import tempfile
 import unittest
 from pathlib import Path
 from typing import Any
 
 from harness import chart, report, tools
 from harness.catalog import AERON, OPENRAFT, PEERS
-from harness.page import render
+from harness.page import pages, render
 from harness.page.parts import HEADLINES, PARTS
-from harness.peers import base, limits, openraft, ringraft
+from harness.peers import aeron, base, limits, openraft, ringraft
 
 OURS, FLOOR = PEERS[0], limits.Floor()
 AT_RATE, PEAK = base.at_rate(10_000), base.replicated(16, 16384)
@@ -34,7 +35,7 @@ def cell(table: str, row: str, column: str) -> str:
 
 
 def verdict_in_readme(case: base.Case, output: str) -> str:
-    line = render.Headline("a load", "a part", case.key, "p50_us" if case.rate else "ops_per_s")
+    line = render.Headline("a load", "a part", case.key)
     return cell(render.headline([line], {line.part: output}), line.load, "ringraft is")
 
 
@@ -42,19 +43,22 @@ class Steal(unittest.TestCase):
     def verdicts(self, case: base.Case, ours: dict[str, Any], theirs: dict[str, Any]) -> list[str]:
         """The verdict of the page, and that of the README."""
         output = json.dumps(results(case, {OURS: ours, AERON: theirs}))
-        return [cell(render.systems(output), "Aeron", "ratio of p50" if case.rate else "ratio of rates"), verdict_in_readme(case, output)]
+        return [cell(render.systems(output), "Aeron", "ringraft is (p50 / p99)" if case.rate else "ringraft is"), verdict_in_readme(case, output)]
 
-    def test_a_lower_latency_is_no_win_beside_much_more_steal(self) -> None:
-        self.assertEqual(self.verdicts(AT_RATE, figures(500), figures(1000, stolen_share=0.12)), [render.STEAL] * 2)
-        self.assertEqual(self.verdicts(AT_RATE, figures(500), figures(1000, stolen_share=0.01)), ["0.5 x", "2 x better"])
+    def test_a_lower_latency_is_no_sure_win_beside_much_more_steal(self) -> None:
+        self.assertEqual(self.verdicts(AT_RATE, figures(500), figures(1000, stolen_share=0.12)), ["2 x better ‡ / 2 x better ‡"] * 2)
+        self.assertEqual(self.verdicts(AT_RATE, figures(500), figures(1000, stolen_share=0.03)), ["2 x better / 2 x better ‡"] * 2)
+        self.assertEqual(self.verdicts(AT_RATE, figures(500), figures(1000, stolen_share=0.01)), ["2 x better / 2 x better"] * 2)
 
     def test_a_loss_stays_a_loss(self) -> None:
-        self.assertEqual(self.verdicts(AT_RATE, figures(1000), figures(500, stolen_share=0.12)), ["2 x", "2 x **worse**"])
+        for ours, theirs in [(0, 0.12), (0.12, 0)]:
+            verdicts = self.verdicts(AT_RATE, figures(1000, stolen_share=ours), figures(500, stolen_share=theirs))
+            self.assertEqual(verdicts, ["2 x **worse** / 2 x **worse**"] * 2)
 
-    def test_a_higher_rate_is_no_win_beside_much_more_steal(self) -> None:
+    def test_a_higher_rate_is_no_sure_win_beside_much_more_steal(self) -> None:
         ours = figures(ops_per_s=3000)
-        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.12)), [render.STEAL] * 2)
-        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.01)), ["3 x", "3 x better"])
+        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.12)), ["3 x better ‡"] * 2)
+        self.assertEqual(self.verdicts(PEAK, ours, figures(ops_per_s=1000, stolen_share=0.01)), ["3 x better"] * 2)
 
     def test_the_plot_names_the_steal(self) -> None:
         for share in (0, 0.12):
@@ -66,7 +70,15 @@ class Rows(unittest.TestCase):
     def test_the_floor_gives_distances_and_is_no_opponent(self) -> None:
         output = json.dumps(results(AT_RATE, {OURS: figures(600), AERON: figures(1200), FLOOR: figures(300)}))
         self.assertEqual([cell(render.systems(output), row, "p50 / floor") for row in ("ringraft", "Aeron")], ["2 x", "4 x"])
-        self.assertEqual(verdict_in_readme(AT_RATE, output), "2 x better")
+        self.assertEqual(verdict_in_readme(AT_RATE, output), "2 x better / 2 x better")
+
+    def test_a_loss_is_shown_also_if_the_ranges_overlap(self) -> None:
+        self.assertEqual(render.Spread(80, 70, 95).verdict(render.Spread(100, 90, 110), more_is_better=True), "1.2 x **worse** †")
+
+    def test_the_readme_takes_the_best_p50_and_the_best_p99_of_the_other_system(self) -> None:
+        second = figures(800) | {"p99_us": 900}
+        output = json.dumps(results(AT_RATE, {OURS: figures(600), AERON: figures(500) | {"p99_us": 9000}, aeron.AeronForP99(AERON): second}))
+        self.assertEqual(verdict_in_readme(AT_RATE, output), "1.2 x **worse** / 1.3 x **worse**")
 
     def test_a_system_that_answers_nothing_has_not_held_the_rate(self) -> None:
         silent = {name: value for name, value in figures(ops_per_s=0).items() if not name.endswith("_us")}
@@ -98,11 +110,26 @@ class Rows(unittest.TestCase):
         case = base.with_tasks(4096)
         output = json.dumps(results(case, {OURS: figures(ops_per_s=3000), OPENRAFT: figures(ops_per_s=1000)}))
         self.assertEqual(cell(render.systems(output), "ringraft", "load"), "4,096 Tokio tasks")
-        self.assertEqual(cell(render.systems(output), "openraft", "ratio of rates"), "3 x")
+        self.assertEqual(cell(render.systems(output), "openraft", "ringraft is"), "3 x better")
 
-    def test_the_page_has_a_block_for_each_part(self) -> None:
-        page = Path(tools.ROOT, "docs/performance.md").read_text(encoding="utf-8")
-        self.assertEqual([name for name in PARTS if f"<!-- table {name} -->" not in page], [])
+
+class Pages(unittest.TestCase):
+    def test_each_part_has_one_block(self) -> None:
+        text = "".join(Path(tools.ROOT, page).read_text(encoding="utf-8") for page in pages.PAGES)
+        names = [name for name, _ in pages.BLOCK.findall(text) if name != "setup"]
+        self.assertCountEqual(names, ["headline", *PARTS])
+
+    def test_the_pages_show_the_kept_results(self) -> None:
+        for file, text in pages.draw(Path(tools.ROOT)).items():
+            with self.subTest(file.name):
+                self.assertEqual(file.read_text(encoding="utf-8"), text, "run benches/peers/tables.py HEAD --redraw")
+
+    def test_a_result_of_another_set_up_replaces_all_others(self) -> None:
+        with tempfile.TemporaryDirectory() as root:
+            kept = pages.Results(Path(root))
+            for commit, part in [("a", "first"), ("b", "second"), ("b", "third")]:
+                kept.keep({"commit": commit}, part, "command", "output")
+            self.assertEqual([kept.of(part) for part in ("first", "second", "third")], [None, *[("command", "output")] * 2])
 
     def test_each_row_of_the_readme_is_measured(self) -> None:
         for line in HEADLINES:

@@ -12,11 +12,12 @@ Row = dict[str, Any]
 
 # A machine that is stopped for this share of the time delays more than the slowest percent.
 STOLEN_SHARE_IN_P99 = 0.02
-# A win is not claimed if the other system lost so much more of the CPU time.
+# A win is not sure if the other system lost so much more of the CPU time.
 STOLEN_SHARE_GAP = 0.05
-NOISE = "within the noise"
-STEAL = "inconclusive: CPU steal"
-# The page states these once, under "Conditions". Whatever differs from them stays below its table.
+# The marks of a comparison that is not sure, and what the README says below its table about each.
+OVERLAP, STEAL = "†", "‡"
+FOOTNOTES = {OVERLAP: "The ranges of the rounds overlap.", STEAL: "Pauses of the virtual machine (CPU steal) may have decided this."}
+# The harness's README states these under "Method". Whatever differs from them stays below a table.
 USUAL_CONDITIONS = {
     "ringraft": [r"three nodes and the load in one process", r"flush on \(io_uring\)", r"(otherwise )?default options", r"[\d.]+ s warm-up[a-z ]*"],
     "Aeron Cluster": [
@@ -44,16 +45,20 @@ class Spread(NamedTuple):
     def text(self, unit: str = "") -> str:
         unit = {"us": "µs", "1/s": "/s"}.get(unit, unit)
         median = number(self.median) + (unit if unit[:1] in ("", "/") else f" {unit}")
-        return median if self.least == self.most else f"{median} ({number(self.least)} - {number(self.most)})"
+        least, most = number(self.least), number(self.most)
+        return median if least == most else f"{median} ({least} - {most})"
 
     def overlaps(self, other: Spread) -> bool:
         return self.least <= other.most and other.least <= self.most
 
-    def ratio_to(self, other: Spread) -> str:
-        """The quotient of the medians, unless the ranges overlap."""
-        if self.overlaps(other):
-            return NOISE
-        return factor(self.median / other.median) if other.median else ""
+    def verdict(self, other: Spread, more_is_better: bool) -> str:
+        """Compares the medians in words, because the tables have both rates and times."""
+        low, high = sorted([self.median, other.median])
+        if not low:
+            return ""
+        word = "better" if (self.median > other.median) == more_is_better else "**worse**"
+        text = "equal" if factor(high / low) == "1 x" else f"{factor(high / low)} {word}"
+        return f"{text} {OVERLAP}" if self.overlaps(other) else text
 
 
 def number(value: float, digits: int = 3) -> str:
@@ -113,25 +118,27 @@ def _load(row: Row) -> str:
     return title.partition(": ")[2]
 
 
-def _may_be_steal(own: Row, other: Row, figure: str) -> bool:
-    """Whether ringraft has won a figure, and the other side had much more steal."""
-    ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
+def _verdict(own: Row, other: Row, figure: str) -> str:
+    """Compares one figure. CPU steal makes a win unsure, and never excuses a loss."""
+    verdict = Spread.of(own[figure]).verdict(Spread.of(other[figure]), figure == "ops_per_s")
     own_share, other_share = (row["stolen_share"]["median"] for row in (own, other))
-    has_won = theirs.most < ours.least if figure == "ops_per_s" else ours.most < theirs.least
-    return has_won and other_share - own_share >= STOLEN_SHARE_GAP
+    is_in_p99 = figure == "p99_us" and other_share >= STOLEN_SHARE_IN_P99
+    is_disturbed = is_in_p99 or other_share - own_share >= STOLEN_SHARE_GAP
+    return f"{verdict} {STEAL}" if is_disturbed and "better" in verdict else verdict
 
 
-def _ratio(own: Row, other: Row) -> str:
-    """Ours by theirs: of the p50 at a fixed rate, and otherwise of the rates."""
-    figure = "p50_us" if other["rate"] else "ops_per_s"
-    if "ratios" not in other or other["system"] == "floor":
+def _verdicts(own: Row, for_p50: Row, for_p99: Row) -> str:
+    """Compares p50 and p99 at a fixed rate, and otherwise the rates."""
+    if "ratios" not in for_p50 or for_p50["system"] == "floor":
         return ""
-    return STEAL if _may_be_steal(own, other, figure) else Spread.of(own[figure]).ratio_to(Spread.of(other[figure]))
+    if not own["rate"]:
+        return _verdict(own, for_p50, "ops_per_s")
+    return f"{_verdict(own, for_p50, 'p50_us')} / {_verdict(own, for_p99, 'p99_us')}"
 
 
-def _megabytes(row: Row) -> str:
-    """The commands' bytes per second on all three disks, unless they are too short to matter."""
-    return number(3 * row["payload"] * row["ops_per_s"]["median"] / 1e6) if row["payload"] > 16 else ""
+def _steal(row: Row) -> str:
+    share: float = row["stolen_share"]["median"]
+    return f"{100 * share:.0f} %" if share >= STOLEN_SHARE_IN_P99 else ""
 
 
 def deviations(notes: dict[str, str]) -> str:
@@ -159,44 +166,29 @@ def systems(output: str) -> str:
         own, cpu = ours[row["title"]], row.get("cpu_s_per_1k_ops")
         distance = factor(row["p50_over_floor"]) if "p50_over_floor" in row else ""
         latencies = [_latency(row, "p50_us"), distance, _latency(row, "p99_us")]
-        cells = [Spread.of(row["ops_per_s"]).text(), _megabytes(row), *latencies, number(cpu["median"] * 1e3) if cpu else ""]
+        achieved = "" if row.get("held") else Spread.of(row["ops_per_s"]).text()
+        cells = [achieved, *latencies, number(cpu["median"] * 1e3) if cpu else "", _steal(row)]
         system = f"{row['peer']}: `{row['setting']}`" if row["setting"] else row["peer"]
-        rows.append([_load(row) if row is own else "", system, *cells, f"{100 * row['stolen_share']['median']:.0f} %", _ratio(own, row)])
+        rows.append([_load(row) if row is own else "", system, *cells, _verdicts(own, row, row)])
         conditions = re.split(r"; (?:stolen|p99 of each|[\d,]+ (?:operations|changes))", row["conditions"])[0]
         notes.setdefault(row["peer"], conditions.replace(f"{row['setting']}, ", ""))
         for mishap in re.findall(r"[\d,]+ (?:operations FAILED|changes of leader)", row["conditions"]):
             notes[row["peer"]] += f"; {mishap.lower()} in `{row['case']}`"
-        if missed := row["rounds"] - row.get("rounds_held", row["rounds"]):
+        if row.get("held") and (missed := row["rounds"] - row["rounds_held"]):
             notes[row["peer"]] += f"; `{row['case']}` not held in {missed} of the rounds"
     if results["failures"]:
         notes["Failed, and not in the figures"] = "; ".join(failure.partition(":")[0] for failure in results["failures"])
-    if repeated := sum(row["repeated"] for row in results["rows"]):
-        notes["Rounds that were repeated because of stolen time"] = str(repeated)
-    last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
-    head = ["load", "system", "per second", "MB/s of three nodes", "p50, ms", "p50 / floor", "p99, ms", "CPU for each, µs", "stolen", last]
+    last = "ringraft is (p50 / p99)" if any(row["rate"] for row in results["rows"]) else "ringraft is"
+    head = ["load", "system", "per second", "p50, ms", "p50 / floor", "p99, ms", "CPU, µs", "steal", last]
     return f"{table(head, rows, 2)}\n\n{deviations(notes)}".rstrip()
 
 
-def _verdict(own: Row, other: Row, figure: str) -> str:
-    """Compares in words, because the README has both rates and times."""
-    if "ratios" not in other:
-        return ""
-    ours, theirs = Spread.of(own[figure]), Spread.of(other[figure])
-    is_better = (ours.median > theirs.median) == (figure == "ops_per_s")
-    low, high = sorted([ours.median, theirs.median])
-    verdict = NOISE if ours.overlaps(theirs) else f"{factor(high / low)} {'better' if is_better else '**worse**'}"
-    if figure == "p99_us" and any(row["stolen_share"]["median"] >= STOLEN_SHARE_IN_P99 for row in (own, other)):
-        return STEAL if is_better else f"{verdict}; {STEAL}"
-    return STEAL if _may_be_steal(own, other, figure) else verdict
-
-
 class Headline(NamedTuple):
-    """A row of the README: one figure of a part, beside the best row of another system."""
+    """A row of the README: one case of a part, beside the best figures of another system."""
 
     load: str
     part: str
     case: str
-    figure: str
     system: str = "aeron"
 
 
@@ -206,21 +198,29 @@ def _median(row: Row, figure: str) -> str:
     return number(row[figure]["median"] * (1 if figure == "ops_per_s" else 1e-3))
 
 
+def _best(rows: list[Row], figure: str) -> Row:
+    sign = -1 if figure == "ops_per_s" else 1
+    return min(rows, key=lambda row: (not row.get("held", True), sign * row[figure]["median"]))
+
+
 def headline(lines: Sequence[Headline], outputs: dict[str, str]) -> str:
     """The README's table, from the output of `run --json` for each part. A line without both results gives no row."""
-    labels = {"ops_per_s": "commits/s", "p50_us": "p50, ms", "p99_us": "p99, ms"}
     rows = []
-    for load, part, case, figure, system in lines:
+    for load, part, case, system in lines:
         found = [row for row in json.loads(outputs[part])["rows"] if row["case"] == case] if part in outputs else []
         own = next((row for row in found if row["ours"]), None)
-        sign = -1 if figure == "ops_per_s" else 1
         others = [row for row in found if row["system"] == system]
         if own and others:
-            other = min(others, key=lambda row: (not row.get("held", True), sign * row[figure]["median"]))
-            stolen = " / ".join(f"{100 * row['stolen_share']['median']:.0f}" for row in (own, other))
-            name = other["peer"].partition(",")[0]
-            rows.append([f"{load}: {labels[figure]}", _median(own, figure), name, _median(other, figure), stolen, _verdict(own, other, figure)])
-    return table(["load", "ringraft", "compared with", "its result", "CPU steal, %", "ringraft is"], rows) if rows else ""
+            shown = ["p50_us", "p99_us"] if own["rate"] else ["ops_per_s"]
+            best = [_best(others, figure) for figure in shown]
+            ours = " / ".join(_median(own, figure) for figure in shown)
+            theirs = " / ".join(map(_median, best, shown))
+            rows.append([load, best[0]["peer"].partition(",")[0], theirs, ours, _verdicts(own, best[0], best[-1])])
+    if not rows:
+        return ""
+    text = table(["load", "compared with", "its result", "ringraft", "ringraft is"], rows, 2)
+    footnotes = " ".join(f"{mark} {meaning}" for mark, meaning in FOOTNOTES.items() if mark in text)
+    return f"{text}\n\n{footnotes}".rstrip()
 
 
 def servers(ours: str, theirs: str) -> Render:
@@ -233,11 +233,11 @@ def servers(ours: str, theirs: str) -> Render:
             unit = found[0][3]
             values = ([float(value.replace(",", "")) for value in each[:3]] for each in found)
             own, *others = (Spread(median, least, most) for median, least, most in values)
-            beside = [others[0].text(unit), own.ratio_to(others[0])] if others else ["not measured", ""]
+            beside = [others[0].text(unit), own.verdict(others[0], "/" in unit)] if others else ["not measured", ""]
             cpu = re.search(r"\| ([\d, ]+ µs)[^|]*\| (\d+ %)", line)
             shares = re.search(r"\d+ and \d+ %", line)
             costs = [cpu[1].replace(", ", " and "), cpu[2]] if cpu else ["", shares[0] if shares else ""]
             rows.append([line.split("|")[1].strip().replace("under way", "in flight"), own.text(unit), *beside, *costs])
-        return table(["load", ours, theirs, "ratio", "CPU of the servers for each", "driver's share of a core"], rows)
+        return table(["load", ours, theirs, "ringraft is", "CPU of the servers for each", "driver's share of a core"], rows)
 
     return render
