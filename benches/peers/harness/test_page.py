@@ -8,7 +8,7 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from harness import chart, report, tools
+from harness import chart, page_cache, report, tools
 from harness.catalog import AERON, OPENRAFT, PEERS
 from harness.page import pages, render
 from harness.page.parts import HEADLINES, PARTS
@@ -111,6 +111,14 @@ class Rows(unittest.TestCase):
         output = json.dumps(results(case, {OURS: figures(ops_per_s=3000), OPENRAFT: figures(ops_per_s=1000)}))
         self.assertEqual(cell(render.systems(output), "ringraft", "load"), "4,096 Tokio tasks")
         self.assertEqual(cell(render.systems(output), "openraft", "ringraft is"), "3 x better")
+
+
+class PageCache(unittest.TestCase):
+    def test_the_segment_that_is_being_written_keeps_its_pages(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            for name in ("0-0.rec", "0-1073741824.rec", "0-939524096.rec", "archive.catalog"):
+                Path(folder, name).touch()
+            self.assertEqual([file.name for file in page_cache.finished_segments(Path(folder))], ["0-0.rec", "0-939524096.rec"])
 
 
 class Pages(unittest.TestCase):

@@ -11,8 +11,9 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
 
-from harness import own_disks
+from harness import own_disks, page_cache
 from harness.peers import base
 from harness.peers.tuning import Figures, Tuned, cost
 from harness.processes import Failed, Processes
@@ -129,6 +130,8 @@ class Aeron(Tuned, base.JavaPeer):
             if self.disks:
                 for member, on_disk in enumerate(stack.enter_context(self.disks.temporary_directories())):
                     os.symlink(on_disk, f"{directory}/node-{member}")
+            elif not self.tmpfs:
+                stack.enter_context(page_cache.recycled([Path(directory, f"node-{member}/archive") for member in range(3)]))
             return jvm.measure(case, setting, seconds, directory)
 
     def _environment(self) -> dict[str, str]:

@@ -9,6 +9,7 @@ import io.aeron.driver.MediaDriver;
 import io.aeron.driver.ThreadingMode;
 import java.io.File;
 import java.io.IOException;
+import java.net.BindException;
 import java.net.DatagramSocket;
 import java.net.InetAddress;
 import java.util.ArrayList;
@@ -28,6 +29,8 @@ final class Members {
     private static final String LOCAL = "aeron:ipc?term-length=64k";
     // Ingress, consensus, log, catch-up, archive.
     private static final int PORTS_EACH = 5;
+    private static final int FIRST_PORT = 20_000;
+    private static final int LAST_PORT = 30_000;
 
     /** Errors and warnings that Aeron has reported. */
     final AtomicInteger errors = new AtomicInteger();
@@ -230,14 +233,19 @@ final class Members {
         return new File(options.data(), "node-" + id + "/" + part);
     }
 
-    /** Ports that are free now. If another process takes one before it is used, the start fails and reports it. */
+    /** Ports that are free now. They are below the kernel's own range, from which the endpoints with {@link #ANY_PORT} get theirs. */
     private static int[] freePorts(int count) throws IOException {
-        List<DatagramSocket> sockets = new ArrayList<>();
-        for (int i = 0; i < count; i++) {
-            sockets.add(new DatagramSocket(0, InetAddress.getByName(HOST)));
+        int[] free = new int[count];
+        int found = 0;
+        for (int port = FIRST_PORT; found < count; port++) {
+            try (DatagramSocket socket = new DatagramSocket(port, InetAddress.getByName(HOST))) {
+                free[found++] = socket.getLocalPort();
+            } catch (BindException taken) {
+                if (port >= LAST_PORT) {
+                    throw taken;
+                }
+            }
         }
-        int[] free = sockets.stream().mapToInt(DatagramSocket::getLocalPort).toArray();
-        sockets.forEach(DatagramSocket::close);
         return free;
     }
 }
