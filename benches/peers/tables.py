@@ -7,7 +7,7 @@
     benches/peers/tables.py HEAD --quick       checks that the parts work, and writes only copies of the pages
     benches/peers/tables.py HEAD --redraw      writes the pages from the kept results
 
-The commit must be checked out; only documents and results may differ from it. The raw results are kept in benches/peers/results, and
+The commit must be checked out; only documents and this harness may differ from it. The raw results are kept in benches/peers/results, and
 the programs below target/tables. The first result of another commit or machine deletes the others, so a page never mixes two set-ups.
 """
 
@@ -28,7 +28,7 @@ sys.dont_write_bytecode = True
 
 from harness import machine, tools
 from harness.page import pages
-from harness.page.parts import PARTS, RUN
+from harness.page.parts import FORMER_NAMES, PARTS, RUN
 
 ROOT = Path(tools.ROOT)
 SERVERS = ["ringraft-counter", "ringraft-zookeeper", "ringraft-nacos"]
@@ -106,17 +106,16 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--binaries", type=Path, metavar="DIR", help="for --quick: the programs of another build, such as target/debug")
     parser.add_argument("--redraw", action="store_true", help="write the pages from the kept results, and measure nothing")
     args = parser.parse_intermixed_args()
+    args.parts = list(dict.fromkeys(FORMER_NAMES.get(name, name) for name in args.parts))
     if unknown := [name for name in args.parts if name not in PARTS]:
         parser.error(f"no part {unknown[0]}: choose among {', '.join(PARTS)}")
     if args.binaries and not args.quick:
         parser.error("--binaries needs --quick, because the page names the commit that it has measured")
-    if args.install + args.quick + args.redraw > 1:
-        parser.error("--install, --quick and --redraw exclude each other")
     try:
         args.commit = git("rev-parse", "--quiet", "--verify", "--short=8", f"{args.commit}^{{commit}}")
     except subprocess.CalledProcessError:
         parser.error(f"{args.commit} is no commit of this repository")
-    changed = git("diff", "--name-only", args.commit, "--", ":!*.md", ":!docs", f":!{pages.RESULTS}").splitlines()
+    changed = git("diff", "--name-only", args.commit, "--", ":!*.md", ":!docs", ":!benches/peers").splitlines()
     if changed and not (args.quick or args.redraw):
         parser.error(f"{changed[0]} differs from {args.commit}: check that commit out, or commit the change")
     return args
@@ -130,17 +129,17 @@ def main() -> None:
     if args.install:
         install(args.parts or list(PARTS), binaries)
         return
+    if args.quick:
+        root = built / "quick"
+        for page in pages.PAGES:
+            (root / page).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / page, root / page)
     if args.redraw:
         pages.write(root)
         return
     if not binaries.is_dir():
         sys.exit(f"tables: there is no {binaries}: run benches/peers/tables.py {args.commit} --install")
     machine.require_disk(tempfile.gettempdir())
-    if args.quick:
-        root = built / "quick"
-        for page in pages.PAGES:
-            (root / page).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / page, root / page)
     setup, results, failed = setup_of(args.commit), pages.Results(root), []
     due = [name for name in PARTS if args.quick or results.setup() != setup or not results.of(name)]
     for name in args.parts or due:

@@ -69,6 +69,12 @@ def draw(results: dict[str, Any]) -> str:
     return "\n".join([head, *parts, "</svg>\n"])
 
 
+def placeholder(text: str) -> str:
+    """Returns a picture with only this line."""
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} 32" width="{WIDTH}" font-family="sans-serif" fill="{GREY}">'
+    return f"{head}{_text(12, 22, text, '')}</svg>\n"
+
+
 def _ticks(values: list[float]) -> list[int]:
     """Round numbers of microseconds that enclose the values."""
     steps = (1, 2, 5) if max(values) < 300 * min(values) else (1,)
@@ -136,7 +142,7 @@ def _notes(results: dict[str, Any], rows: list[Row]) -> list[str]:
     if any(row.get("system") == "floor" for row in rows):
         notes.append("The floor is no system: it makes only the three durable writes and four messages of each batch.")
     stolen: dict[str, float] = {}
-    for row in rows:
+    for row in (row for row in rows if row["held"]):
         stolen[row["peer"]] = max(stolen.get(row["peer"], 0), row["stolen_share"]["median"])
     if max(stolen.values()) >= STOLEN_SHARE_IN_P99:
         shares = "; ".join(f"{name} {100 * share:.0f} %" for name, share in stolen.items())

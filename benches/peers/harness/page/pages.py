@@ -67,8 +67,7 @@ def draw(root: Path) -> dict[Path, str]:
         return f"<!-- table {block[1]} -->\n\n{blocks.get(block[1]) or EMPTY}\n\n<!-- end -->"
 
     texts = {root / page: BLOCK.sub(fill, (root / page).read_text(encoding="utf-8")) for page in PAGES}
-    if PLOTTED in outputs:
-        texts[root / PLOT] = chart.draw(json.loads(outputs[PLOTTED]))
+    texts[root / PLOT] = chart.draw(json.loads(outputs[PLOTTED])) if PLOTTED in outputs else chart.placeholder(EMPTY)
     return texts
 
 

@@ -96,11 +96,13 @@ PARTS = {
     "guarded-reads": Part("measure guarded-reads --rounds 3 --seconds 3", figures(".* / .*")),
     "embedding": Part("measure embedding --rounds 3 --seconds 3", figures(".*subscriber.*", "memory of a timer .*")),
 }
+# Names that `tables.py` also takes, and the part that has their rows.
+FORMER_NAMES = {"plot": "rates", "low-latency": "settings", "layouts": "peak", "single-calls": "peak", "one-counter": "counter"}
 # The part that the plot shows.
 PLOTTED = "rates"
 # The rows of the table `headline` in the README.
 HEADLINES = [
-    Headline("commits/s, 16,384 in flight, proposed in batches", "writes", "replicated-16-16384"),
+    Headline("commits/s, 16,384 in flight", "writes", "replicated-16-16384"),
     Headline("commits/s, 8,192 commands of 256 B in flight", "sizes", "replicated-256-8192"),
     Headline("commits/s, 4,096 async tasks", "tasks", "tasks-4096", "openraft"),
     Headline("commits/s, 1,024 in flight", "libraries", "replicated-16-1024", "jraft"),

@@ -218,7 +218,7 @@ def headline(lines: Sequence[Headline], outputs: dict[str, str]) -> str:
             rows.append([load, best[0]["peer"].partition(",")[0], theirs, ours, _verdicts(own, best[0], best[-1])])
     if not rows:
         return ""
-    text = table(["load", "compared with", "its result", "ringraft", "ringraft is"], rows, 2)
+    text = table(["load", "compared with", "other system", "ringraft", "ringraft is"], rows, 2)
     footnotes = " ".join(f"{mark} {meaning}" for mark, meaning in FOOTNOTES.items() if mark in text)
     return f"{text}\n\n{footnotes}".rstrip()
 
