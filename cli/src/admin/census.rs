@@ -39,7 +39,7 @@ impl Census {
 
     /// The groups that a host has deleted, and that may go on at a silent host. A host cannot tell
     /// the end of a group from that of its own replica.
-    fn doubtful_groups(&self, leaving: &BTreeSet<u32>) -> BTreeSet<u32> {
+    pub(crate) fn doubtful_groups(&self, leaving: &BTreeSet<u32>) -> BTreeSet<u32> {
         let may_go_on = self.silent_hosts().keys().any(|it| !leaving.contains(it));
         let deleted = self.survey.roster().deleted_groups().iter().copied();
         let doubtful = deleted.filter(|it| may_go_on && !self.groups.contains_key(it));
@@ -60,8 +60,8 @@ impl Census {
         let name = |(node, addr): (&u32, &&str)| format!("node {node} at {addr}");
         let mut unseen =
             BTreeSet::from_iter(roster.groups().filter(|it| !self.groups.contains_key(it)));
-        // A group goes on only if all its members but the one that has deleted it are silent.
-        if self.smallest_group().unwrap_or(0) <= silent.len() + 1 {
+        // A group goes on only if at least half of its members are silent.
+        if self.smallest_group().unwrap_or(0).div_ceil(2) <= silent.len() {
             unseen.extend(self.doubtful_groups(leaving));
         }
         if !unseen.is_empty() {

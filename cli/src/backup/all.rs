@@ -143,6 +143,13 @@ impl Source {
 
     fn of_cluster(census: Census, node: Option<u32>) -> Self {
         let doubt = census.gap(&BTreeSet::new()).filter(|_| node.is_none());
+        let deleted = census.doubtful_groups(&BTreeSet::new());
+        if node.is_none() && doubt.is_none() && !deleted.is_empty() {
+            all::tell(format_args!(
+                "ringraft: {}: left out, because deleted on a host and open on none that answers. If a silent host still has one, start that host and back up again",
+                out::groups(&deleted)
+            ));
+        }
         let doubt =
             doubt.map(|why| format!("the backup may lack groups, and has no manifest: {why}"));
         let Census { survey, mut groups } = census;

@@ -83,6 +83,23 @@ fn a_group_is_still_missed_after_one_host_has_deleted_its_replica() {
 }
 
 #[test]
+fn a_group_is_still_missed_if_its_majority_is_silent_and_the_others_have_deleted_it() {
+    let mut fleet = Fleet::new(6, 3, |group| match group {
+        1 => vec![1, 2, 3, 4, 5],
+        2 => vec![1, 2, 4, 5, 6],
+        _ => vec![1, 3, 4, 5, 6],
+    });
+    back_up(&fleet, "whole", "", 0, "3 of 3 groups done");
+    (1..=3).for_each(|node| fleet.stop(node));
+    let fourth = format!(" --peers {}", fleet.addr(4));
+    for node in 4..=5 {
+        let delete = format!("admin --group 1 delete-group --close --node {node}{fourth}");
+        fleet.says(&delete, 0, "deleted");
+    }
+    back_up(&fleet, "part", &fourth, 4, "open on no host that answers");
+}
+
+#[test]
 fn a_group_that_all_its_members_have_deleted_is_not_missed_while_another_host_is_down() {
     let mut fleet = Fleet::new(4, 2, |group| (group..group + 3).collect());
     back_up(&fleet, "whole", "", 0, "2 of 2 groups done");
@@ -93,6 +110,7 @@ fn a_group_that_all_its_members_have_deleted_is_not_missed_while_another_host_is
     }
     let second = format!(" --peers {}", fleet.addr(2));
     back_up(&fleet, "rest", &second, 0, "1 of 1 groups done");
+    back_up(&fleet, "again", &second, 0, "left out, because deleted");
 }
 
 #[test]
