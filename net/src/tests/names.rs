@@ -173,6 +173,8 @@ fn a_hanging_lookup_blocks_only_its_own_name() {
         world.until("it arrives", |w| w.node(2).frames().count() >= round.into());
         world.pass(Duration::from_secs(1));
     }
+    // The lookups run on threads of their own, which the world's clock does not wait for.
+    world.until("both lookups have begun", |_| names.asked("node-3") >= 2);
     assert_eq!(
         names.asked("node-3"),
         2,
