@@ -58,6 +58,8 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 mod trace;
+#[cfg(test)]
+mod transfer_tests;
 mod transitions;
 mod world;
 

@@ -76,7 +76,7 @@ pub(super) fn host(id: NodeId) -> usize {
     replica(id).host
 }
 
-fn process(cluster: &mut TestCluster, id: NodeId) -> &mut Process {
+pub(super) fn process(cluster: &mut TestCluster, id: NodeId) -> &mut Process {
     let node = &mut cluster.world.nodes[replica(id)];
     node.process.as_mut().unwrap()
 }

@@ -271,6 +271,12 @@ impl<D: Dir> Transfer<D> {
         self.tools.outputs.event.release_slots();
     }
 
+    /// Puts the stage on the rings of a test.
+    #[cfg(all(test, feature = "sim"))]
+    pub(crate) fn replace_rings(&mut self, inputs: Inputs, outputs: Outputs) {
+        (self.inputs, self.tools.outputs) = (inputs, outputs);
+    }
+
     /// The peers on disk, for the simulator's checks.
     #[cfg(feature = "sim")]
     pub(crate) fn known_peers(&self) -> Vec<(u64, u64)> {

@@ -65,11 +65,6 @@ fn a_hold_leaves_a_state_on_disk_room_for_its_checkpoints() {
 }
 
 #[test]
-fn a_snapshot_is_sent_once_after_a_long_silence() {
-    passes(15, &["HoldBesideDatabases"]);
-}
-
-#[test]
 fn a_snapshot_is_sent_once_after_the_leader_has_given_up() {
     passes(652_690_334, &["scenario: Hold,", "groups: 12"]);
 }
