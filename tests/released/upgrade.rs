@@ -86,6 +86,8 @@ struct Load {
     is_over: AtomicBool,
     /// By node: odd while it is restarted.
     restarts: [AtomicU32; 3],
+    /// By node and client: the value of `restarts` at its last acknowledged write.
+    connected: [[AtomicU32; CLIENTS_PER_NODE as usize]; 3],
     /// By node.
     counts: [AtomicUsize; 3],
     acknowledged: Mutex<Vec<String>>,
@@ -113,6 +115,7 @@ impl Load {
             match client.and_then(|mut client| client.put(&key).map(|()| client)) {
                 Ok(client) => {
                     kept = Some((before, client));
+                    self.connected[at][usize::from(number)].store(before, SeqCst);
                     self.acknowledged.lock().expect("no panic").push(key);
                     self.counts[at].fetch_add(1, SeqCst);
                 }
@@ -124,6 +127,17 @@ impl Load {
             }
             // Bounds the state, and the attempts on a stopped node.
             thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// The clients of a node connect anew after its restart. A ZooKeeper server closes handshakes
+    /// while it knows no leader, so they must be back before the leadership moves.
+    fn until_clients_are_back(&self, cluster: &Cluster, id: u16) {
+        let at = usize::from(id) - 1;
+        let restarts = self.restarts[at].load(SeqCst);
+        for connected in &self.connected[at] {
+            let is_back = || (connected.load(SeqCst) == restarts).then_some(());
+            cluster.processes.until("each client is back", is_back);
         }
     }
 
@@ -182,6 +196,7 @@ fn upgrade<S: Server>() {
             admin(new, &format!("wait --member {id}"));
             until_serving(&cluster, id);
             restarts.fetch_add(1, SeqCst);
+            load.until_clients_are_back(&cluster, id);
             if id == 1 {
                 // Old nodes follow a new leader, which gets every kind of change.
                 admin(&old, "transfer 1");
