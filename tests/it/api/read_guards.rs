@@ -153,15 +153,41 @@ impl StateMachine for Wrapper {
     }
 }
 
-/// Proposes a short and a long command for one batch, and returns when the long one runs. The gate
-/// has to be shut. Returns whether the short command is answered.
-fn is_answered_early(node: &Node, gate: &Gate, prefix: &[u8]) -> bool {
-    let mut queue = node.completion_queue(|| ()).expect("opened");
-    let commands = [&b"x"[..], b"long"].map(|command| [prefix, command].concat());
-    let tagged = Vec::from_iter((0..).zip(commands.iter().map(Vec::as_slice)));
-    assert_eq!(node.propose_many_to(queue.id(), &tagged), Ok(2));
-    gate.until_apply_blocks();
-    queue.drain(2, |_| ()) > 0
+/// A node that is in a long command, which follows a short one in its batch.
+struct InLongCommand {
+    gate: Gate,
+    node: Node,
+    machine: Commits,
+    is_short_answered: bool,
+    _places: Places,
+}
+
+impl InLongCommand {
+    /// A busy machine can make the first command slow. The next batches then have one entry each,
+    /// so this begins anew until both commands share one.
+    fn new(prefix: &[u8], start: impl Fn(Builder, Commits) -> Node) -> Self {
+        let commands = [&b"x"[..], b"long"].map(|command| [prefix, command].concat());
+        let tagged = Vec::from_iter((0..).zip(commands.iter().map(Vec::as_slice)));
+        until_some("two commands share a batch", || {
+            let (places, machine) = (Places::new(), Commits::default());
+            let node = start(places.sole_founder(), machine.clone());
+            commit(&node, &commands[0]);
+            let gate = machine.gate.shut();
+            let mut queue = node.completion_queue(|| ()).expect("opened");
+            assert_eq!(node.propose_many_to(queue.id(), &tagged), Ok(2));
+            gate.until_apply_blocks();
+            // The view counts the commands of the batches that have ended.
+            let is_one_batch = machine.view.load(SeqCst) == 1;
+            let case = Self {
+                is_short_answered: queue.drain(2, |_| ()) > 0,
+                gate,
+                node,
+                machine,
+                _places: places,
+            };
+            is_one_batch.then_some(case)
+        })
+    }
 }
 
 #[test]
@@ -204,37 +230,34 @@ fn the_first_stale_read_after_a_start_does_not_wait_for_a_long_command() {
 
 #[test]
 fn replies_wait_for_their_batch_only_if_somebody_needs_views() {
-    let (places, machine) = (Places::new(), Commits::default());
-    let wrapped = Sessions::new(machine.clone(), SessionLimits::default());
-    let node = places.sole_founder().start(wrapped).expect("it starts");
     let mut plain = Vec::new();
     Request::Plain.encode(&mut plain);
-    commit(&node, &[&plain[..], b"x"].concat());
-    let gate = machine.gate.shut();
-    assert!(is_answered_early(&node, &gate, &plain));
-    assert!(node.try_read_guard().is_none(), "the view lacks the write");
-    gate.open();
-    let guard = node.read_guard(Consistency::Stale).and_then(answer);
-    assert_eq!((guard.is_ok(), machine.view.load(SeqCst)), (true, 3));
+    let case = InLongCommand::new(&plain, |builder, machine| {
+        let wrapped = Sessions::new(machine, SessionLimits::default());
+        builder.start(wrapped).expect("it starts")
+    });
+    assert!(case.is_short_answered);
+    let early = case.node.try_read_guard();
+    assert!(early.is_none(), "the view lacks the write");
+    case.gate.open();
+    let guard = case.node.read_guard(Consistency::Stale).and_then(answer);
+    assert_eq!((guard.is_ok(), case.machine.view.load(SeqCst)), (true, 3));
 
-    // A new node, because the long command has shrunk the batches of the first.
-    let (places, machine) = (Places::new(), Commits::default());
-    let node = places.sole_founder().start(machine.clone());
-    let node = node.expect("it starts");
-    assert!(node.try_read_guard().is_some());
-    commit(&node, b"x");
-    let gate = machine.gate.shut();
-    assert!(!is_answered_early(&node, &gate, &[]));
-    assert!(node.try_read_guard().is_some());
-    gate.open();
+    let case = InLongCommand::new(&[], |builder, machine| {
+        let node = builder.start(machine).expect("it starts");
+        assert!(node.try_read_guard().is_some());
+        node
+    });
+    assert!(!case.is_short_answered);
+    assert!(case.node.try_read_guard().is_some());
+    case.gate.open();
 
-    let (places, machine) = (Places::new(), Commits::default());
-    let wrapper = Wrapper(machine.clone(), Arc::default());
-    let node = places.sole_founder().start(wrapper).expect("it starts");
-    commit(&node, b"x");
-    let gate = machine.gate.shut();
-    assert!(!is_answered_early(&node, &gate, &[]));
-    assert!(node.try_read_guard().is_some(), "also the first call");
+    let case = InLongCommand::new(&[], |builder, machine| {
+        let wrapper = Wrapper(machine, Arc::default());
+        builder.start(wrapper).expect("it starts")
+    });
+    assert!(!case.is_short_answered);
+    assert!(case.node.try_read_guard().is_some(), "also the first call");
 }
 
 #[test]

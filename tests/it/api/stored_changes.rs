@@ -67,6 +67,8 @@ impl StateMachine for Database {
                 batch.set_timer_after(1, Duration::from_secs(3600));
             } else if command == "cancel" && batch.cancel_timer(1) {
                 batch.reply().extend(b"led");
+            } else if command == "slow" {
+                std::thread::sleep(Duration::from_millis(1));
             }
         }
         Ok(())
@@ -288,8 +290,9 @@ fn checkpoints_follow_the_time_of_a_replay_and_leave_the_log() {
     let (places, database) = (Places::new(), Database::default());
     let builder = single(&places).max_replay_time(Duration::from_micros(100));
     let node = builder.start(database.clone()).expect("it starts");
+    // The commands must take nine times as long as the last checkpoint, which a busy machine delays.
     until("there are three checkpoints", || {
-        let run = Vec::from_iter((0..200).filter_map(|_| node.propose(b"x").ok()));
+        let run = Vec::from_iter((0..200).filter_map(|_| node.propose(b"slow").ok()));
         run.into_iter().for_each(|pending| _ = answer(pending));
         database.disk().commits.len() >= 3
     });
