@@ -1,6 +1,7 @@
 //! Full, failing and slow disks. A node whose disk fails sends no more acknowledgements or votes,
 //! logs the reason and exits; its directory remains usable.
 
+use std::collections::HashMap;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -62,7 +63,7 @@ impl Nemesis for DiskFull {
     }
 
     fn description(&self) -> &'static str {
-        "no space for the next segment on one disk or all: the node says so, exits, and restarts once there is space"
+        "no space for the next segment on one disk or all: the node says so, exits or waits, and goes on once there is space"
     }
 
     fn storage(&self) -> Storage {
@@ -75,16 +76,42 @@ impl Nemesis for DiskFull {
         } else {
             vec![victim(world, rng)]
         };
-        let filled = fill_until_exit(world, &victims);
+        let waiting = fill_until_exit(world, &victims);
         for &id in &victims {
             std::fs::remove_file(ballast(world, id))?;
         }
-        filled?;
-        for &id in &victims {
+        let waiting = waiting?;
+        for &id in victims.iter().filter(|id| !waiting.contains(id)) {
             world.cluster().start_node(id);
         }
-        Ok(())
+        until_applying(world, waiting)
     }
+}
+
+/// Waits until each of these nodes has applied an entry that it appended from now on.
+fn until_applying(world: &mut World, nodes: Vec<usize>) -> Fallible<()> {
+    let index = |id, name: &str| info(id, "raft")?.get(name)?.parse::<u64>().ok();
+    let mut left = Vec::from_iter(nodes.into_iter().map(|id| (id, None)));
+    let done = poll(TIMEOUT, || {
+        for &(id, _) in &left {
+            if let Some(status) = world.cluster().try_wait(id) {
+                // It needed a new segment just before there was space.
+                check_exit(world, id, status, &["No space left"])?;
+                world.cluster().start_node(id);
+            }
+        }
+        left.retain_mut(|(id, last)| {
+            *last = last.or_else(|| index(*id, "last"));
+            last.is_none() || index(*id, "applied") <= *last
+        });
+        Ok(left.is_empty().then_some(()))
+    })?;
+    done.ok_or_else(|| {
+        let left = Vec::from_iter(left.iter().map(|(id, _)| id));
+        Error::Violation(format!(
+            "nodes {left:?} apply nothing new {TIMEOUT:?} after their disks had space again"
+        ))
+    })
 }
 
 fn ballast(world: &mut World, id: usize) -> PathBuf {
@@ -107,12 +134,22 @@ fn fill(world: &mut World, id: usize) -> Fallible<()> {
 }
 
 /// Writes until each of these nodes needs a new segment, cannot create it, and exits.
-fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
+///
+/// The disk may refuse a node's feed first. That node then waits for space, as docs/feed.md says.
+/// Returns the nodes that still wait.
+fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<Vec<usize>> {
     let mut left = victims.to_vec();
+    let warnings = |world: &mut World, id| {
+        let log = world.cluster().log_since_start(id);
+        log.matches("feed not saved").count()
+    };
+    let ids = Vec::from_iter(world.cluster().ids());
+    let earlier = HashMap::<_, _>::from_iter(ids.iter().map(|&id| (id, warnings(world, id))));
+    let waits = |world: &mut World, id| warnings(world, id) > earlier[&id];
     // Values are only eight bytes, so a long key fills the segments. Reusing one key keeps the
     // state small.
     let key = "k".repeat(60_000);
-    let nodes = world.cluster().ids().count();
+    let nodes = ids.len();
     let mut at = 0;
     let mut connection = None;
     let done = poll(TIMEOUT, || {
@@ -143,14 +180,12 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
         }
         left = still;
         // Without a majority no writes succeed, so the remaining nodes cannot fill their segments.
-        let running = world
-            .cluster()
-            .ids()
-            .filter(|&id| world.cluster().is_running(id));
-        let running = running.count();
-        Ok((left.is_empty() || running <= nodes / 2).then_some(()))
+        let applies = |id: &&usize| world.cluster().is_running(**id) && !waits(world, **id);
+        let applying = ids.iter().filter(applies).count();
+        Ok((left.is_empty() || applying <= nodes / 2).then_some(()))
     })?;
-    if done.is_none() {
+    let (waiting, left): (Vec<_>, Vec<_>) = left.into_iter().partition(|&id| waits(world, id));
+    if done.is_none() && !left.is_empty() {
         let text =
             format!("nodes {left:?} are still running {TIMEOUT:?} after their disks were full");
         return Err(Error::Violation(text));
@@ -159,7 +194,7 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<()> {
         // It lost its majority before it ran out of space.
         world.cluster().kill_if_running(id);
     }
-    Ok(())
+    Ok(waiting)
 }
 
 /// The log has preallocated its next segment; a snapshot needs space immediately.
