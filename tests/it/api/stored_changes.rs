@@ -290,7 +290,7 @@ fn checkpoints_follow_the_time_of_a_replay_and_leave_the_log() {
     let (places, database) = (Places::new(), Database::default());
     let builder = single(&places).max_replay_time(Duration::from_micros(100));
     let node = builder.start(database.clone()).expect("it starts");
-    // The commands must take nine times as long as the last checkpoint, which a busy machine delays.
+    // The commands must take nine times as long as the last checkpoint, even a delayed one.
     until("there are three checkpoints", || {
         let run = Vec::from_iter((0..200).filter_map(|_| node.propose(b"slow").ok()));
         run.into_iter().for_each(|pending| _ = answer(pending));
