@@ -184,12 +184,12 @@ fn fill_until_exit(world: &mut World, victims: &[usize]) -> Fallible<Vec<usize>>
         let applying = ids.iter().filter(applies).count();
         Ok((left.is_empty() || applying <= nodes / 2).then_some(()))
     })?;
-    let (waiting, left): (Vec<_>, Vec<_>) = left.into_iter().partition(|&id| waits(world, id));
-    if done.is_none() && !left.is_empty() {
+    if done.is_none() {
         let text =
             format!("nodes {left:?} are still running {TIMEOUT:?} after their disks were full");
         return Err(Error::Violation(text));
     }
+    let (waiting, left): (Vec<_>, Vec<_>) = left.into_iter().partition(|&id| waits(world, id));
     for id in left {
         // It lost its majority before it ran out of space.
         world.cluster().kill_if_running(id);
