@@ -349,26 +349,54 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     assert_eq!((status.last, status.applied), (last, last), "{status}");
 }
 
-#[test]
-fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
+/// Starts one voter of three, and another with an empty directory. Without a leader, the refusal
+/// lasts. Returns the reasons that both give once the empty voter has given up founding.
+fn reasons_against_an_empty_voter(follows_list: bool, rejoins: bool) -> [String; 2] {
     let places = Places::new();
-    let (machines, nodes) = running(&places, false);
-    until("all have their seats", || {
-        nodes.iter().all(|node| node.status().open_seats.is_empty())
+    let founder = |at| places.founder(at).follow_list(follows_list);
+    let start = |builder: Builder| builder.start(OnDisk::default()).expect("it starts");
+    let nodes = [0, 1, 2].map(|at| start(founder(at)));
+    commit(&nodes[0], b"+");
+    until("all have their seats and the command", || {
+        let is_ready = |it: &Node| it.status().open_seats.is_empty() && it.status().applied > 2;
+        nodes.iter().all(is_ready)
     });
-    for node in &nodes {
-        node.shutdown().expect("an orderly end");
-    }
+    stop(nodes);
     places.wipe(2);
-    // Without a leader, the refusal lasts.
-    let holder = places.start(0, machines[0].clone());
-    let builder = places.founder(2).rejoin_with_empty_dir(true);
-    let rejoining = builder.start(OnDisk::default()).expect("it starts");
-    for node in [&holder, &rejoining] {
-        let reason = until_some("the new directory is refused", || {
+    let start_both = || [founder(0), founder(2).rejoin_with_empty_dir(rejoins)].map(start);
+    let both = start_both();
+    until("the empty voter has given up founding", || {
+        both[1].status().members.list.is_empty()
+    });
+    // Otherwise a status may still show the refusal from before.
+    stop(both);
+    start_both().each_ref().map(|node| {
+        until_some("the new directory is refused", || {
             let mut reasons = node.status().refusals.into_iter().map(|it| it.reason);
             reasons.find(|it| it.contains("another directory"))
-        });
+        })
+    })
+}
+
+fn stop(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().expect("an orderly end");
+    }
+}
+
+#[test]
+fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
+    for reason in reasons_against_an_empty_voter(false, true) {
+        assert!(
+            reason.contains("start the voters that are down"),
+            "{reason}"
+        );
+    }
+}
+
+#[test]
+fn an_empty_node_that_follows_its_list_is_not_told_to_start_empty() {
+    for reason in reasons_against_an_empty_voter(true, false) {
         assert!(
             reason.contains("start the voters that are down"),
             "{reason}"

@@ -234,6 +234,7 @@ fn a_node_without_its_directory_is_no_member_until_it_is_added_again() {
         let by_peers = refusals.iter().filter(|one| one.by_peer);
         by_peers
             .filter(|one| one.reason.contains("another directory"))
+            .filter(|one| one.reason.contains("start that node empty with --rejoin"))
             .count()
             == 2
     });

@@ -88,15 +88,20 @@ impl Inbound {
         self.statuses.meet(peer, ContactState::Refused);
         let mut reason = refusal.to_string();
         if let GroupRefusal::Incarnation { ours, theirs } = refusal {
+            let follows_list = self.statuses.own.list.is_some();
             let asks_for_seat = if by_peer {
-                self.shared.life_cycle.flags().replaces
+                // Giving up founding clears the flag, and the empty node goes on asking.
+                let is_empty_and_asks = self.statuses.own.replaces && !self.has_entries();
+                is_empty_and_asks || self.shared.life_cycle.flags().replaces
             } else {
-                self.peers.directory(peer).replaces
+                // A refused directory that has joined is empty. With a list, it needs no consent.
+                let directory = self.peers.directory(peer);
+                directory.replaces || directory.has_joined && follows_list
             };
             reason = if asks_for_seat {
                 advice::new_directory(&refusal)
             } else {
-                advice::other_directory(&refusal, self.statuses.own.list.is_some())
+                advice::other_directory(&refusal, follows_list)
             };
             if by_peer && theirs == self.own.incarnation {
                 self.judge_refusal(peer, ours);
