@@ -1,8 +1,10 @@
 //! Tests of the commands for all groups: `--all`, and the summary by host.
 
 use std::fs;
-use std::time::Instant;
+use std::net::TcpListener;
 
+use net::Guard;
+use ringraft::admin::{Hosts, Survey};
 use test_support::proxy::Proxy;
 use test_support::wait::{DEADLINE, until};
 
@@ -26,11 +28,8 @@ fn a_silent_host_is_replaced_in_its_groups_and_the_command_can_be_repeated() {
     let trouble = "6 groups (1-2, 4-6, 8): node 4: is a member, and does not answer";
     assert!(text.contains(trouble) && text.contains("silent"), "{text}");
 
-    // Each survey of a group would wait 2 s for the silent host, and a change makes several.
-    let (begin, new) = (Instant::now(), fleet.addr(5));
-    let replace = format!("admin --all --parallel 1 replace 4 5 {new}");
+    let replace = format!("admin --all --parallel 1 replace 4 5 {}", fleet.addr(5));
     fleet.says(&replace, 0, summary);
-    assert!(begin.elapsed() < DEADLINE / 2, "{:?}", begin.elapsed());
     for group in 1..=8 {
         let voters = all_but_one(group).into_iter();
         let voters = voters.map(|host| if host == 4 { 5 } else { host });
@@ -43,6 +42,25 @@ fn a_silent_host_is_replaced_in_its_groups_and_the_command_can_be_repeated() {
         let done = done.expect("it runs");
         done.status.success() && super::text(&done).lines().count() == 6
     });
+}
+
+/// Each survey of a group would wait 2 s for a silent host, and a change makes several.
+#[test]
+fn the_survey_of_a_group_does_not_wait_for_a_host_that_is_known_to_be_silent() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("it is bound").to_string();
+    let mut hosts = Hosts::new(std::slice::from_ref(&addr), Guard::default(), DEADLINE);
+    let why_silent = |hosts: &mut Hosts| hosts.survey(false).expect_err("silent").to_string();
+    let hung_up = std::thread::scope(|scope| {
+        scope.spawn(|| drop(listener.accept()));
+        why_silent(&mut hosts)
+    });
+    // From now on the host hangs, so an attempt ends with another reason.
+    let mut worker = hosts.fork();
+    worker.focus(1, &Survey::default());
+    worker.include(&addr);
+    assert_eq!(why_silent(&mut worker), hung_up);
+    assert_ne!(why_silent(&mut hosts), hung_up);
 }
 
 #[test]
