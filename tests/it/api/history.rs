@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use ringraft::{CapturedState, EntryStamp, Fault};
+use ringraft::{CapturedState, EntryStamp, Fault, Status};
 
 use super::on_disk::{Tally, fill_and_snapshot, short_log};
 use super::*;
@@ -349,57 +349,64 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     assert_eq!((status.last, status.applied), (last, last), "{status}");
 }
 
-/// Starts one voter of three, and another with an empty directory. Without a leader, the refusal
-/// lasts. Returns the reasons that both give once the empty voter has given up founding.
-fn reasons_against_an_empty_voter(follows_list: bool, rejoins: bool) -> [String; 2] {
+const START_THE_VOTERS: &str = "start the voters that are down";
+const START_EMPTY: &str = "start that node empty";
+
+/// A stopped group of three voters, of which the last has lost its directory.
+fn group_with_a_wiped_voter(follows_list: bool) -> Places {
     let places = Places::new();
-    let founder = |at| places.founder(at).follow_list(follows_list);
-    let start = |builder: Builder| builder.start(OnDisk::default()).expect("it starts");
-    let nodes = [0, 1, 2].map(|at| start(founder(at)));
+    let nodes = start_all([0, 1, 2].map(|at| places.founder(at).follow_list(follows_list)));
     commit(&nodes[0], b"+");
     until("all have their seats and the command", || {
-        let is_ready = |it: &Node| it.status().open_seats.is_empty() && it.status().applied > 2;
-        nodes.iter().all(is_ready)
+        let is_ready = |it: Status| it.open_seats.is_empty() && it.applied > 2;
+        nodes.iter().map(Node::status).all(is_ready)
     });
-    stop(nodes);
+    stop_all(nodes);
     places.wipe(2);
-    let start_both = || [founder(0), founder(2).rejoin_with_empty_dir(rejoins)].map(start);
-    let both = start_both();
-    until("the empty voter has given up founding", || {
-        both[1].status().members.list.is_empty()
-    });
-    // Otherwise a status may still show the refusal from before.
-    stop(both);
-    start_both().each_ref().map(|node| {
-        until_some("the new directory is refused", || {
-            let mut reasons = node.status().refusals.into_iter().map(|it| it.reason);
-            reasons.find(|it| it.contains("another directory"))
-        })
-    })
+    places
 }
 
-fn stop(nodes: impl IntoIterator<Item = Node>) {
+fn start_all<const N: usize>(builders: [Builder; N]) -> [Node; N] {
+    builders.map(|it| it.start(OnDisk::default()).expect("it starts"))
+}
+
+fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {
         node.shutdown().expect("an orderly end");
     }
 }
 
+/// Waits until each node gives this advice. Without a leader, the refusal lasts.
+fn until_advised(nodes: &[Node], advice: &str) {
+    until(advice, || {
+        let advises = |it: Status| it.refusals.iter().any(|it| it.reason.contains(advice));
+        nodes.iter().map(Node::status).all(advises)
+    });
+}
+
 #[test]
 fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
-    for reason in reasons_against_an_empty_voter(false, true) {
-        assert!(
-            reason.contains("start the voters that are down"),
-            "{reason}"
-        );
+    for follows_list in [false, true] {
+        let places = group_with_a_wiped_voter(follows_list);
+        let founder = |at| places.founder(at).follow_list(follows_list);
+        let start = || start_all([founder(0), founder(2).rejoin_with_empty_dir(!follows_list)]);
+        let nodes = start();
+        until("the empty voter has given up founding", || {
+            nodes[1].status().members.list.is_empty()
+        });
+        until_advised(&nodes, START_THE_VOTERS);
+        // A status may have shown the refusal from before that step.
+        stop_all(nodes);
+        until_advised(&start(), START_THE_VOTERS);
     }
 }
 
 #[test]
-fn an_empty_node_that_follows_its_list_is_not_told_to_start_empty() {
-    for reason in reasons_against_an_empty_voter(true, false) {
-        assert!(
-            reason.contains("start the voters that are down"),
-            "{reason}"
-        );
-    }
+fn an_excluded_node_is_told_to_start_empty_although_it_wants_to_rejoin() {
+    let places = group_with_a_wiped_voter(false);
+    let nodes = start_all([places.founder(0), places.founder(2)]);
+    until("it is excluded", || nodes[1].status().excluded.is_some());
+    stop_all(nodes);
+    let excluded = places.founder(2).rejoin_with_empty_dir(true);
+    until_advised(&start_all([places.founder(0), excluded]), START_EMPTY);
 }

@@ -88,21 +88,7 @@ impl Inbound {
         self.statuses.meet(peer, ContactState::Refused);
         let mut reason = refusal.to_string();
         if let GroupRefusal::Incarnation { ours, theirs } = refusal {
-            let follows_list = self.statuses.own.list.is_some();
-            let asks_for_seat = if by_peer {
-                // Giving up founding clears the flag, and the empty node goes on asking.
-                let is_empty_and_asks = self.statuses.own.replaces && !self.has_entries();
-                is_empty_and_asks || self.shared.life_cycle.flags().replaces
-            } else {
-                // A refused directory that has joined is empty. With a list, it needs no consent.
-                let directory = self.peers.directory(peer);
-                directory.replaces || directory.has_joined && follows_list
-            };
-            reason = if asks_for_seat {
-                advice::new_directory(&refusal)
-            } else {
-                advice::other_directory(&refusal, follows_list)
-            };
+            reason = self.directory_advice(peer, by_peer, &refusal);
             if by_peer && theirs == self.own.incarnation {
                 self.judge_refusal(peer, ours);
             }
@@ -122,6 +108,24 @@ impl Inbound {
         };
         self.report_refusal(peer, by_peer, reason, lifetime, (!is_routine).then_some(0));
         self.judge_again();
+    }
+
+    /// What to do about a refused directory: this node's (`by_peer`), or the peer's.
+    fn directory_advice(&self, peer: u64, by_peer: bool, refusal: &GroupRefusal) -> String {
+        let is_empty_and_asks = |status: &MemberStatus| status.replaces && !status.has_history;
+        let asks_for_seat = if by_peer {
+            // Giving up founding clears the flag, and the node goes on asking.
+            self.shared.life_cycle.flags().replaces
+                || is_empty_and_asks(&self.statuses.current(self.own.has_joined, &self.peers))
+        } else {
+            let theirs = self.shared.life_cycle.member_status(peer);
+            self.peers.directory(peer).replaces || theirs.is_some_and(|it| is_empty_and_asks(&it))
+        };
+        if asks_for_seat {
+            advice::new_directory(refusal)
+        } else {
+            advice::other_directory(refusal, self.statuses.own.list.is_some())
+        }
     }
 
     /// One process refuses the other's connection.
@@ -304,6 +308,13 @@ impl Inbound {
         }
         let theirs = Arc::new(theirs);
         self.set_member_status(peer, Some(theirs.clone()));
+        // The member status follows the refusal, and decides the advice.
+        if let Some(Admission::Refused { known: ours }) = self.peers.admission(peer) {
+            let theirs = self.peers.directory(peer).incarnation;
+            let refusal = GroupRefusal::Incarnation { ours, theirs };
+            let reason = self.directory_advice(peer, false, &refusal);
+            self.report_refusal(peer, false, reason, Lifetime::Member, Some(0));
+        }
         self.judge((peer, self.shared.cluster(), false), &theirs);
         self.report_undecided();
     }

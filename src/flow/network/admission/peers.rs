@@ -288,7 +288,7 @@ impl Peers {
         self.find(id).is_some_and(Peer::is_elsewhere)
     }
 
-    fn admission(&self, id: u64) -> Option<Admission> {
+    pub(super) fn admission(&self, id: u64) -> Option<Admission> {
         self.find(id)?.admission
     }
 
