@@ -376,12 +376,17 @@ fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     }
 }
 
-/// Waits until each node gives this advice. Without a leader, the refusal lasts.
-fn until_advised(nodes: &[Node], advice: &str) {
-    until(advice, || {
-        let advises = |it: Status| it.refusals.iter().any(|it| it.reason.contains(advice));
-        nodes.iter().map(Node::status).all(advises)
-    });
+/// Waits until each node gives this advice, and fails if one gives the `wrong` advice meanwhile.
+/// Without a leader, the refusal lasts.
+fn until_advised(nodes: &[Node], advice: &str, wrong: &str) {
+    for node in nodes {
+        until(advice, || {
+            let refusals = node.status().refusals;
+            let says = |words| refusals.iter().any(|it| it.reason.contains(words));
+            assert!(!says(wrong), "{refusals:?}");
+            says(advice)
+        });
+    }
 }
 
 #[test]
@@ -391,13 +396,14 @@ fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
         let founder = |at| places.founder(at).follow_list(follows_list);
         let start = || start_all([founder(0), founder(2).rejoin_with_empty_dir(!follows_list)]);
         let nodes = start();
+        until_advised(&nodes, START_THE_VOTERS, "--rejoin");
         until("the empty voter has given up founding", || {
             nodes[1].status().members.list.is_empty()
         });
-        until_advised(&nodes, START_THE_VOTERS);
+        until_advised(&nodes, START_THE_VOTERS, "--rejoin");
         // A status may have shown the refusal from before that step.
         stop_all(nodes);
-        until_advised(&start(), START_THE_VOTERS);
+        until_advised(&start(), START_THE_VOTERS, "--rejoin");
     }
 }
 
@@ -408,5 +414,6 @@ fn an_excluded_node_is_told_to_start_empty_although_it_wants_to_rejoin() {
     until("it is excluded", || nodes[1].status().excluded.is_some());
     stop_all(nodes);
     let excluded = places.founder(2).rejoin_with_empty_dir(true);
-    until_advised(&start_all([places.founder(0), excluded]), START_EMPTY);
+    let nodes = start_all([places.founder(0), excluded]);
+    until_advised(&nodes, START_EMPTY, START_THE_VOTERS);
 }
