@@ -207,9 +207,7 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     until("all have their seats", || {
         nodes.iter().all(|node| node.status().open_seats.is_empty())
     });
-    for node in &nodes {
-        node.shutdown().expect("an orderly end");
-    }
+    stop_all(&nodes);
     places.wipe(2);
     // Far more entries than a log can lack by a power failure.
     let index = std::mem::replace(&mut machines[2].saved().index, 1 << 40);
@@ -238,9 +236,7 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
 fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() {
     let places = Places::new();
     let (machines, nodes) = running(&places, false);
-    for node in &nodes {
-        node.shutdown().expect("an orderly end");
-    }
+    stop_all(&nodes);
     let cluster = nodes[0].status().cluster;
     let disk = storage::Disk::new(places.data_dir(0).join("group-0"));
     let opened = storage::Log::open(disk, storage::Options::default(), cluster, 0, 1);
@@ -333,9 +329,7 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     let (voter, last) = commit_in_a_new_term();
     answer(learner.until_applied(last).expect("there is room")).expect("it follows");
     learner.snapshot().and_then(answer).expect("taken");
-    for node in [learner, voter] {
-        node.shutdown().expect("an orderly end");
-    }
+    stop_all(&[learner, voter]);
 
     // The voter's earlier copy writes more entries than the learner has, in a lower term.
     places.roll_back(0);
@@ -361,7 +355,7 @@ fn group_with_a_wiped_voter(follows_list: bool) -> Places {
         let is_ready = |it: Status| it.open_seats.is_empty() && it.applied > 2;
         nodes.iter().map(Node::status).all(is_ready)
     });
-    stop_all(nodes);
+    stop_all(&nodes);
     places.wipe(2);
     places
 }
@@ -370,7 +364,7 @@ fn start_all<const N: usize>(builders: [Builder; N]) -> [Node; N] {
     builders.map(|it| it.start(OnDisk::default()).expect("it starts"))
 }
 
-fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+fn stop_all(nodes: &[Node]) {
     for node in nodes {
         node.shutdown().expect("an orderly end");
     }
@@ -402,7 +396,7 @@ fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
         });
         until_advised(&nodes, START_THE_VOTERS, "--rejoin");
         // A status may have shown the refusal from before that step.
-        stop_all(nodes);
+        stop_all(&nodes);
         until_advised(&start(), START_THE_VOTERS, "--rejoin");
     }
 }
@@ -412,7 +406,7 @@ fn an_excluded_node_is_told_to_start_empty_although_it_wants_to_rejoin() {
     let places = group_with_a_wiped_voter(false);
     let nodes = start_all([places.founder(0), places.founder(2)]);
     until("it is excluded", || nodes[1].status().excluded.is_some());
-    stop_all(nodes);
+    stop_all(&nodes);
     let excluded = places.founder(2).rejoin_with_empty_dir(true);
     let nodes = start_all([places.founder(0), excluded]);
     until_advised(&nodes, START_EMPTY, START_THE_VOTERS);
