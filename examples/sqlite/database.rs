@@ -17,8 +17,10 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::hooks::AuthContext;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
+use super::bounds::Space;
 use super::clock;
 use super::executor::{Executor, authorize, code_of, select, with_large_stack};
+use super::quota::{self, Header, Usage};
 
 const FILE: &str = "state.db";
 /// Temporary copies of the database, for a snapshot and from one.
@@ -37,13 +39,14 @@ const SETUP: &str = "
     CREATE TABLE IF NOT EXISTS _ringraft_state (name TEXT PRIMARY KEY, value) WITHOUT ROWID;";
 
 /// The newest version of the commands.
-const VERSION: u16 = 1;
+const VERSION: u16 = quota::VERSION;
 
 pub(crate) type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 pub(crate) struct Database {
     dir: PathBuf,
     executor: Executor,
+    pub(crate) usage: Arc<Usage>,
 }
 
 impl Database {
@@ -60,19 +63,23 @@ impl Database {
         }
         remove_database(&dir.join(OUTGOING))?;
         remove_database(&dir.join(INCOMING))?;
-        Self::connect(dir, 0).map_err(io::Error::other)
+        Self::connect(dir, 0, Arc::default()).map_err(io::Error::other)
     }
 
-    fn connect(dir: &Path, min_version: u16) -> Fallible<Self> {
-        let flags = OpenFlags::default();
-        let connection = Connection::open_with_flags_and_vfs(dir.join(FILE), flags, clock::vfs())?;
-        connection.execute_batch(SETUP)?;
-        let version = stored(&connection, "version")?.unwrap_or(0);
-        let digest = stored(&connection, "digest")?.unwrap_or(0);
+    fn connect(dir: &Path, min_version: u16, usage: Arc<Usage>) -> Fallible<Self> {
+        let executor = open_executor(dir, min_version)?;
+        usage.load(&executor.connection)?;
         Ok(Self {
             dir: dir.into(),
-            executor: Executor::new(connection, version.max(min_version), digest)?,
+            executor,
+            usage,
         })
+    }
+
+    /// No command runs beside a query, so the trial's connection can write.
+    fn try_write(&self, quota_bytes: u64, sql: &[u8]) -> Fallible<Header> {
+        let (dir, usage) = (&self.dir, &self.usage);
+        with_large_stack(|| quota::try_write(open_executor(dir, 0)?, usage, dir, quota_bytes, sql))
     }
 
     fn commit_changes(&self, index: Index, changes: &[u8]) -> Fallible<()> {
@@ -83,7 +90,8 @@ impl Database {
         let sql = "INSERT INTO _ringraft_changes VALUES (?, ?)";
         connection.prepare_cached(sql)?.execute((index, changes))?;
         store(connection, "digest", self.executor.digest)?;
-        Ok(connection.execute_batch("COMMIT")?)
+        connection.execute_batch("COMMIT")?;
+        self.usage.note_commit(connection, changes.len() as u64)
     }
 
     /// `FULL` flushes this commit, and with it the earlier ones. It cannot be set in a transaction.
@@ -92,7 +100,8 @@ impl Database {
         let begin = "PRAGMA synchronous = FULL; BEGIN; DELETE FROM _ringraft_changes";
         connection.execute_batch(begin)?;
         store(connection, "checkpoint", checkpoint.to_bytes())?;
-        Ok(connection.execute_batch("COMMIT; PRAGMA synchronous = NORMAL")?)
+        connection.execute_batch("COMMIT; PRAGMA synchronous = NORMAL")?;
+        self.usage.load(connection)
     }
 }
 
@@ -100,15 +109,22 @@ impl StateMachine for Database {
     /// Replies `ok COUNT` and any returned rows, or `refused WHY` if nothing has changed.
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
-            let applied = self.executor.apply(entry.command, entry.time_us, reply);
+            let (executor, usage) = (&mut self.executor, &self.usage);
+            let applied = quota::apply(executor, usage, entry.command, entry.time_us, reply);
             applied.map_err(io::Error::other)?;
             batch.end_here(); // `save_changes` commits before the next command.
         }
         Ok(())
     }
 
-    /// For short reads of your own only, since commands wait meanwhile. Clients use [`read`].
+    /// For trials and short reads of your own, since commands wait meanwhile. Clients use [`read`].
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
+        if let Some((Header::Trial { quota_bytes }, sql)) = Header::split(query) {
+            return reply.extend(match self.try_write(quota_bytes, sql) {
+                Ok(header) => header.with_sql(""),
+                Err(error) => format!("refused {error}").into(),
+            });
+        }
         let rows = self.executor.query(query);
         reply.extend(rows.unwrap_or_else(|error| format!("error {error}").into()));
     }
@@ -116,6 +132,10 @@ impl StateMachine for Database {
     fn digest(&self) -> io::Result<StateDigest> {
         let (version, value) = (1, self.executor.digest.into());
         Ok(StateDigest { version, value })
+    }
+
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        vec![quota::LIMIT_PREFIX.into()]
     }
 
     fn newest_version(&self) -> u16 {
@@ -128,7 +148,7 @@ impl StateMachine for Database {
 
     /// Only a new connection has the functions back that the earlier version has replaced.
     fn upgrade(&mut self, to: u16, _: Index) -> io::Result<()> {
-        *self = Self::connect(&self.dir, to).map_err(io::Error::other)?;
+        *self = Self::connect(&self.dir, to, self.usage.clone()).map_err(io::Error::other)?;
         let connection = &self.executor.connection;
         let stored =
             (connection.execute_batch("BEGIN")).and_then(|()| store(connection, "version", to));
@@ -163,7 +183,7 @@ impl StateMachine for Database {
         drop(file); // Closing it later would release the POSIX locks of the connection.
         fs::rename(&incoming, &path)?;
         File::open(&self.dir)?.sync_all()?;
-        *self = Self::connect(&self.dir, 0).map_err(io::Error::other)?;
+        *self = Self::connect(&self.dir, 0, self.usage.clone()).map_err(io::Error::other)?;
         Ok(())
     }
 
@@ -205,26 +225,44 @@ impl DurableState for Database {
 }
 
 /// Runs a `SELECT` beside the commands, and returns its rows as JSON. It gives up if the node has
-/// to restore a snapshot, and after `limit`: the write-ahead log grows for as long as a read lasts.
+/// to restore a snapshot, if its temporary files fill the volume, and after `limit`: the
+/// write-ahead log grows for as long as a read lasts.
 pub(crate) fn read(dir: &Path, guard: ReadGuard, sql: &str, limit: Duration) -> Fallible<Vec<u8>> {
     let (guard, begin) = (Arc::new(guard), Instant::now()); // The guard outlives the connection.
     let (reader, asked) = (open_reader(dir)?, guard.clone());
     reader.authorizer(Some(|context: AuthContext<'_>| authorize(context, VERSION)));
-    let gives_up = move || asked.blocks_restore() || begin.elapsed() > limit;
+    let space = Space::new(dir, u64::MAX)?;
+    let gives_up = move || asked.blocks_restore() || begin.elapsed() > limit || space.is_used_up();
     reader.progress_handler(1000, Some(gives_up));
     with_large_stack(move || select(&reader, sql)).map_err(|error| match code_of(&*error) {
         Some(ErrorCode::OperationInterrupted) if begin.elapsed() > limit => {
             format!("the read takes more than {limit:?}: raise --read-timeout-ms").into()
         }
+        Some(ErrorCode::OperationInterrupted) if !guard.blocks_restore() => {
+            "the read needs more than half of the free space: read fewer rows".into()
+        }
         _ => error,
     })
+}
+
+fn open_executor(dir: &Path, min_version: u16) -> Fallible<Executor> {
+    let flags = OpenFlags::default();
+    let connection = Connection::open_with_flags_and_vfs(dir.join(FILE), flags, clock::vfs())?;
+    connection.execute_batch(SETUP)?;
+    let version = stored(&connection, "version")?.unwrap_or(0);
+    let digest = stored(&connection, "digest")?.unwrap_or(0);
+    Executor::new(connection, version.max(min_version), digest)
 }
 
 fn open_reader(dir: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
 
-fn store(connection: &Connection, name: &str, value: impl rusqlite::ToSql) -> rusqlite::Result<()> {
+pub(crate) fn store(
+    connection: &Connection,
+    name: &str,
+    value: impl rusqlite::ToSql,
+) -> rusqlite::Result<()> {
     let sql = "INSERT OR REPLACE INTO _ringraft_state VALUES (?, ?)";
     connection
         .prepare_cached(sql)?
@@ -232,7 +270,7 @@ fn store(connection: &Connection, name: &str, value: impl rusqlite::ToSql) -> ru
         .map(drop)
 }
 
-fn stored<T: rusqlite::types::FromSql>(
+pub(crate) fn stored<T: rusqlite::types::FromSql>(
     connection: &Connection,
     name: &str,
 ) -> rusqlite::Result<Option<T>> {

@@ -11,6 +11,8 @@
 use std::error::Error;
 use std::io::Write;
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::{mem, thread};
 
@@ -20,6 +22,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, ErrorCode, Statement, ffi};
 
+use super::bounds::Bounds;
 use super::database::Fallible;
 use super::{clock, json};
 
@@ -34,7 +37,7 @@ const DATE_FUNCTIONS: &str = "current_date current_time current_timestamp date d
 
 /// Ends an endless statement. Unlike a time, the steps of SQLite's virtual machine are the same on
 /// every node. To copy a row takes about twenty.
-const MAX_STEPS: i32 = if cfg!(test) { 5_000_000 } else { 1_000_000_000 };
+pub(crate) const MAX_STEPS: i32 = if cfg!(test) { 5_000_000 } else { 1_000_000_000 };
 
 /// SQLite recurses over views, triggers and generated columns that use each other, by up to one
 /// level for each byte of their SQL. A level takes up to 672 bytes in a debug build for x86-64.
@@ -107,7 +110,7 @@ impl Executor {
             })?;
         }
         let effects = Arc::<Mutex<Option<Effects>>>::default();
-        let [of_authorizer, of_updates, of_progress] = [(); 3].map(|()| effects.clone());
+        let [of_authorizer, of_updates] = [(); 2].map(|()| effects.clone());
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             let Some(effects) = &mut *lock(&of_authorizer) else {
                 return Authorization::Allow;
@@ -129,32 +132,41 @@ impl Executor {
                 }
             }
         }));
-        let interrupts = move || version > 0 && lock(&of_progress).is_some();
-        connection.progress_handler(MAX_STEPS, Some(interrupts));
-        Ok(Self {
+        let executor = Self {
             connection,
             version,
             digest,
             effects,
-        })
+        };
+        executor.limit_steps();
+        Ok(executor)
+    }
+
+    fn limit_steps(&self) {
+        let (version, effects) = (self.version, self.effects.clone());
+        let interrupts = move || version > 0 && lock(&effects).is_some();
+        (self.connection).progress_handler(MAX_STEPS, Some(interrupts));
     }
 
     /// Runs a command, and writes its reply. The transaction stays open if the command succeeds.
     /// An error is a failure of this node.
-    pub(crate) fn apply(&mut self, sql: &[u8], time_us: u64, reply: &mut Vec<u8>) -> Fallible<()> {
+    pub(crate) fn apply(
+        &mut self,
+        sql: &[u8],
+        bounds: Option<&Bounds>,
+        time_us: u64,
+        reply: &mut Vec<u8>,
+    ) -> Fallible<()> {
         if !self.connection.is_autocommit() {
             return Err("the transaction of the last command is still open".into());
         }
         with_large_stack(|| {
             clock::LOG_TIME_US.set(Some(time_us));
-            if let Err(error) = self.execute(sql, reply) {
+            if let Err(error) = self.execute(sql, bounds, reply) {
                 self.roll_back()?;
                 let why = match code_of(&*error) {
-                    Some(ErrorCode::DiskFull) if self.is_full_without_disk(sql)? => {
+                    Some(ErrorCode::DiskFull) if self.is_full_without_disk(sql, bounds)? => {
                         "an AUTOINCREMENT is exhausted: delete its row from sqlite_sequence".into()
-                    }
-                    Some(ErrorCode::OperationInterrupted) => {
-                        format!("a statement takes more than {MAX_STEPS} steps: split its work")
                     }
                     _ if is_failure_of_node(&*error) => return Err(error),
                     _ => error.to_string(),
@@ -168,9 +180,9 @@ impl Executor {
 
     /// SQLite reports an exhausted `AUTOINCREMENT` as a full disk. A second run, which writes to no
     /// file, tells the two apart.
-    fn is_full_without_disk(&mut self, sql: &[u8]) -> Fallible<bool> {
+    fn is_full_without_disk(&mut self, sql: &[u8], bounds: Option<&Bounds>) -> Fallible<bool> {
         (self.connection).execute_batch("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
-        let outcome = self.execute(sql, &mut Vec::new());
+        let outcome = self.execute(sql, bounds, &mut Vec::new());
         self.roll_back()?;
         (self.connection).execute_batch("PRAGMA cache_spill = ON; PRAGMA temp_store = DEFAULT")?;
         Ok(outcome.is_err_and(|error| code_of(&*error) == Some(ErrorCode::DiskFull)))
@@ -185,7 +197,13 @@ impl Executor {
     }
 
     /// Runs the statements of a command in a new transaction, and writes the reply to a success.
-    fn execute(&mut self, command: &[u8], reply: &mut Vec<u8>) -> Fallible<()> {
+    /// Returns the ticks that were counted against `bounds`.
+    pub(crate) fn execute(
+        &mut self,
+        command: &[u8],
+        bounds: Option<&Bounds>,
+        reply: &mut Vec<u8>,
+    ) -> Fallible<u64> {
         let sql = str::from_utf8(command)?;
         if sql.to_ascii_lowercase().contains(RESERVED) {
             return Err(format!("names with {RESERVED} are reserved").into());
@@ -197,8 +215,9 @@ impl Executor {
         self.connection.execute_batch("BEGIN")?;
         let (before, mut digest) = (self.connection.total_changes(), self.digest);
         let mut statements = rusqlite::Batch::new(&self.connection, migration.unwrap_or(sql));
-        let mut returned = Vec::new();
-        while self.run_next(&mut statements, &mut returned, &mut digest)? {}
+        let (mut returned, ticks) = (Vec::new(), Arc::default());
+        let bounds = bounds.map(|bounds| (bounds, &ticks));
+        while self.run_next(&mut statements, bounds, &mut returned, &mut digest)? {}
         if has_dangling_keys(&self.connection, migration.is_some())? {
             return Err("FOREIGN KEY constraint failed".into());
         }
@@ -209,13 +228,15 @@ impl Executor {
         }
         self.digest = digest;
         write!(reply, "ok {}", self.connection.total_changes() - before)?;
-        Ok(reply.write_all(&returned)?)
+        reply.write_all(&returned)?;
+        Ok(ticks.load(Relaxed))
     }
 
     /// Runs a statement, and hashes the rows that it has written. Returns false after the last one.
     fn run_next(
         &self,
         statements: &mut rusqlite::Batch<'_, '_>,
+        bounds: Option<(&Bounds, &Arc<AtomicU64>)>,
         returned: &mut Vec<u8>,
         digest: &mut u32,
     ) -> Fallible<bool> {
@@ -232,7 +253,7 @@ impl Executor {
         {
             reindexed = Some(table);
         }
-        let (outcome, effects) = self.restricted(|| {
+        let mut run = || {
             // The rows of `EXPLAIN` have page numbers and addresses.
             let returns = self.version > 0 && !statement.readonly() && statement.is_explain() == 0;
             let mut rows = statement.raw_query();
@@ -244,6 +265,14 @@ impl Executor {
                 while rows.next()?.is_some() {}
             }
             Ok(())
+        };
+        let (outcome, effects) = self.restricted(|| match bounds {
+            Some((bounds, ticks)) => {
+                let outcome = bounds.enforce(connection, ticks, run);
+                self.limit_steps();
+                outcome
+            }
+            None => run(),
         });
         // This comes first, since a statement that fails after that rowid may fail by chance.
         if effects.written.iter().any(|it| *it.1.end() == i64::MAX) {
@@ -289,7 +318,12 @@ impl Executor {
 
     fn restricted<T>(&self, run: impl FnOnce() -> Fallible<T>) -> (Fallible<T>, Effects) {
         *lock(&self.effects) = Some(Effects::default());
-        let outcome = run();
+        let outcome = run().map_err(|error| match code_of(&*error) {
+            Some(ErrorCode::OperationInterrupted) => {
+                format!("a statement takes more than {MAX_STEPS} steps: split its work").into()
+            }
+            _ => error,
+        });
         (
             outcome,
             mem::take(&mut *lock(&self.effects)).unwrap_or_default(),

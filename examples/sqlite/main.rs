@@ -1,5 +1,5 @@
 //! A replicated SQLite. `database.rs` is the state machine, `executor.rs` has its rules for SQL,
-//! and this file is a small server for it.
+//! `quota.rs` limits its size, and this file is a small server for it.
 //!
 //! ```text
 //! cargo run --release --example sqlite -- --id 1 --dir /tmp/sqlite-1 --listen 127.0.0.1:8101 \
@@ -31,15 +31,22 @@
 //! again at the end. Keep the schema's version in a table, and read the schema from
 //! `sqlite_schema`.
 //!
+//! The database has a quota: the lowest `--quota-mib` of all nodes, by default an eighth of the
+//! smallest volume. A write that would exceed it is refused; reads and deletions go on. A write of
+//! more than about a thousand rows, and each write close to the quota, runs twice on the node that
+//! takes it.
+//!
 //! All nodes need the same release of SQLite. Clients are trusted: a long write holds up every
-//! node, and one that exhausts their memory or disks stops them. The SQL of all tables, views and
-//! triggers is limited to 1 MiB, which bounds the stack that a statement needs. A node with less
-//! than 1 GiB of memory gets a smaller stack, which hundreds of nested views can overflow.
+//! node, and a value may take 1 GB of memory. The SQL of all tables, views and triggers is limited
+//! to 1 MiB, which bounds the stack that a statement needs. A node with less than 1 GiB of memory
+//! gets a smaller stack, which hundreds of nested views can overflow.
 
+mod bounds;
 mod clock;
 mod database;
 mod executor;
 mod json;
+mod quota;
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -52,13 +59,19 @@ use clap::Parser;
 use pollster::block_on;
 use ringraft::session::{AsyncSession, SessionLimits, Sessions, SharedSession};
 use ringraft::{Consistency, Member, Node, NodeId};
+use ringraft_session::{Answer, Request};
 
+use crate::bounds::OUT_OF_BOUNDS;
 use crate::database::{Database, Fallible};
+use crate::quota::{Header, Usage};
 
 /// The longest request.
 const MAX_LINE: u64 = 64 << 10;
 /// How long a write is retried.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The default quota is this fraction of the volume. The rest is for a migration's copy of a table,
+/// the write-ahead log, temporary files, two copies for a snapshot, and the node's log.
+const QUOTA_DIVISOR: u64 = 8;
 
 #[derive(Parser)]
 #[command(
@@ -77,12 +90,17 @@ struct Args {
     /// The directory for the log, the database and SQLite's temporary files.
     #[arg(long)]
     dir: PathBuf,
-    /// The node saves a checkpoint, and compacts its log, after so many KiB of it.
+    /// The node saves a checkpoint, and compacts its log, after so many KiB of it, or after half
+    /// of its limit for the database.
     #[arg(long, default_value_t = 32 << 10, value_parser = clap::value_parser!(u32).range(1..))]
     checkpoint_kib: u32,
     /// A read ends with an error after so many milliseconds.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     read_timeout_ms: u64,
+    /// This node's limit for the database, in MiB. The lowest limit of all nodes counts. Default:
+    /// an eighth of the volume of --dir.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    quota_mib: Option<u32>,
     /// This node has lost its directory, and gets the database from the others.
     #[arg(long)]
     rejoin: bool,
@@ -92,6 +110,9 @@ struct Server {
     node: Node,
     dir: PathBuf,
     read_timeout: Duration,
+    /// This node's limit for the database.
+    limit_bytes: u64,
+    usage: Arc<Usage>,
     /// All clients write in one session, so a retry after a change of the leader counts once.
     session: OnceLock<SharedSession>,
 }
@@ -109,18 +130,26 @@ fn main() -> Fallible<()> {
         .init();
     let members = (1..).zip(&args.peers);
     let members = members.map(|(id, addr)| Member::voter(NodeId(id), addr));
-    let machine = Sessions::new(Database::open(&args.dir)?, SessionLimits::default());
+    let database = Database::open(&args.dir)?;
+    let (usage, volume) = (database.usage.clone(), rustix::fs::statvfs(&args.dir)?);
+    let limit_bytes = match args.quota_mib {
+        Some(mib) => u64::from(mib) << 20,
+        None => volume.f_blocks.saturating_mul(volume.f_frsize) / QUOTA_DIVISOR,
+    };
+    let machine = Sessions::new(database, SessionLimits::default());
     let node = Node::builder(NodeId(args.id), args.dir.join("raft"), members.collect())
         .cluster("sqlite")
         .max_entry_bytes(2 * MAX_LINE as usize)
         .segment_bytes(1 << 20)
-        .snapshot_every_bytes(u64::from(args.checkpoint_kib) << 10)
+        .snapshot_every_bytes((u64::from(args.checkpoint_kib) << 10).min(limit_bytes / 2))
         .rejoin_with_empty_dir(args.rejoin)
         .start(machine)?;
     let server = Arc::new(Server {
         node: node.clone(),
         dir: args.dir,
         read_timeout: Duration::from_millis(args.read_timeout_ms),
+        limit_bytes,
+        usage,
         session: OnceLock::new(),
     });
     let (listener, accepting) = (TcpListener::bind(&args.listen)?, server.clone());
@@ -128,6 +157,12 @@ fn main() -> Fallible<()> {
         for client in listener.incoming().flatten() {
             let server = accepting.clone();
             thread::spawn(move || server.serve(&client));
+        }
+    });
+    let recording = server.clone();
+    thread::spawn(move || {
+        while recording.record_limit().is_err() {
+            thread::sleep(Duration::from_millis(100));
         }
     });
     // Reads are served while this waits for a leader.
@@ -174,13 +209,63 @@ impl Server {
         Ok(self.session.get().ok_or("no leader yet: not applied")?)
     }
 
+    fn record_limit(&self) -> Fallible<()> {
+        self.node.until_caught_up()?.wait()?;
+        if self.node.version_in_force() < quota::VERSION {
+            return Err("a node is not upgraded yet".into());
+        }
+        let members = self.node.members();
+        let limit = Header::Limit {
+            node: self.node.status().id.0,
+            bytes: self.limit_bytes,
+            members: members.list.iter().map(|member| member.id.0).collect(),
+        };
+        self.node.propose(&without_session(&limit, ""))?.wait()?;
+        Ok(())
+    }
+
+    /// Proposes a write with the bounds that the quota leaves it, as `quota.rs` describes.
+    fn write(&self, sql: &str) -> Fallible<Vec<u8>> {
+        let (session, begin) = (self.session()?, Instant::now());
+        let propose = |command: &[u8]| block_on(session.propose(command)).map(|it| it.bytes);
+        if self.node.version_in_force() < quota::VERSION {
+            return Ok(propose(sql.as_bytes())?);
+        }
+        let quota_bytes = self.usage.quota_bytes().min(self.limit_bytes);
+        let mut small = self.usage.small_write(&self.dir, quota_bytes, sql);
+        loop {
+            let reply = match small.take() {
+                Some(command) => propose(&command)?,
+                None => {
+                    let verdict = self.try_write(quota_bytes, sql)?;
+                    match Header::split(&verdict) {
+                        Some((header, _)) => propose(&header.with_sql(sql))?,
+                        None => verdict,
+                    }
+                }
+            };
+            if !reply.ends_with(OUT_OF_BOUNDS.as_bytes()) || begin.elapsed() > TIMEOUT {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// The trial sees all earlier writes. Only the wait for those has a timeout.
+    fn try_write(&self, quota_bytes: u64, sql: &str) -> Fallible<Vec<u8>> {
+        let session = self.session()?;
+        block_on(session.read(b"SELECT 1", Consistency::Linearizable))?;
+        let query = without_session(&Header::Trial { quota_bytes }, sql);
+        let patient = self.node.with_timeout(Duration::MAX);
+        match Answer::decode(&patient.read(&query, Consistency::Stale)?.wait()?.bytes) {
+            Answer::Applied(verdict) => Ok(verdict.into()),
+            other => Err(format!("the trial has the answer {other:?}: not applied").into()),
+        }
+    }
+
     fn answer(&self, request: &[u8]) -> Fallible<Vec<u8>> {
         let (node, request) = (&self.node, str::from_utf8(request)?.trim_end());
         match request.split_once(' ').unwrap_or((request, "")) {
-            ("write", sql) => {
-                let session = self.session()?;
-                Ok(block_on(session.propose(sql.as_bytes()))?.bytes)
-            }
+            ("write", sql) => self.write(sql),
             ("read", sql) => {
                 let guard = node.read_guard(Consistency::Linearizable)?.wait()?;
                 database::read(&self.dir, guard, sql, self.read_timeout)
@@ -200,4 +285,12 @@ impl Server {
             _ => Err("the requests are: write SQL, read SQL, stale SQL, status".into()),
         }
     }
+}
+
+/// A command or a query that `Sessions` passes on as it is.
+fn without_session(header: &Header, sql: &str) -> Vec<u8> {
+    let mut request = Vec::new();
+    Request::Plain.encode(&mut request);
+    request.extend(header.with_sql(sql));
+    request
 }

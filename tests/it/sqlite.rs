@@ -19,10 +19,14 @@ use test_support::processes::Processes;
 use test_support::programs::example;
 use test_support::skip::skip;
 
+use self::bounds::OUT_OF_BOUNDS;
 use self::database::Database;
+use self::quota::Header;
 use crate::modes::{assert_private, without_umask};
 use crate::{DEADLINE, until_some};
 
+#[path = "../../examples/sqlite/bounds.rs"]
+mod bounds;
 #[path = "../../examples/sqlite/clock.rs"]
 mod clock;
 #[allow(dead_code)] // Its reads under a guard.
@@ -32,6 +36,8 @@ mod database;
 mod executor;
 #[path = "../../examples/sqlite/json.rs"]
 mod json;
+#[path = "../../examples/sqlite/quota.rs"]
+mod quota;
 
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS parents (id INTEGER PRIMARY KEY); \
     CREATE TABLE IF NOT EXISTS children \
@@ -85,6 +91,20 @@ impl Single {
         let mut rows = Vec::new();
         self.database.query(sql.as_bytes(), &mut rows);
         String::from_utf8(rows).expect("text")
+    }
+
+    /// The command for a write after its trial, or the refusal.
+    fn try_write(&self, quota_bytes: u64, sql: &str) -> Result<Vec<u8>, String> {
+        let (query, mut verdict) = (Header::Trial { quota_bytes }.with_sql(sql), Vec::new());
+        self.database.query(&query, &mut verdict);
+        match Header::split(&verdict) {
+            Some((header, _)) => Ok(header.with_sql(sql)),
+            None => Err(String::from_utf8_lossy(&verdict).into()),
+        }
+    }
+
+    fn write_within(&mut self, quota_bytes: u64, sql: &str) -> String {
+        (self.try_write(quota_bytes, sql)).map_or_else(|refusal| refusal, |it| self.write(it))
     }
 }
 
@@ -310,7 +330,7 @@ fn a_write_returns_rows_and_has_the_log_time_as_now() {
     assert_eq!(single.read(local), "[[1]]", "a read has the node's clock");
 
     let mut reopened = Database::open(single.dir.path()).expect("opened");
-    assert_eq!(reopened.version_in_force(), 1);
+    assert_eq!(reopened.version_in_force(), 2);
     TestLog::start(&mut reopened).expect_err("it is not empty");
 }
 
@@ -329,6 +349,10 @@ fn commands_of_version_0_have_the_results_of_their_release() {
     }
     let value = database.digest().expect("it has one").value;
     assert_eq!(format!("digest {value}"), *digest);
+
+    let header = Header::Small { ticks: 9 }.with_sql("SELECT 1");
+    let replies = log.apply(&mut database, [header]).expect("applied");
+    assert!(replies[0].starts_with(b"refused invalid utf-8"));
 
     // This one has stopped the nodes of that release.
     let insert = "INSERT INTO u (name) VALUES ('b')";
@@ -353,7 +377,7 @@ fn a_snapshot_has_the_state_of_its_capture_and_the_digest_follows_the_rows() {
     target.database.restore(&mut &bytes[..]).expect("restored");
     assert_eq!(target.read("SELECT * FROM parents"), "[[1]]");
     assert_eq!(digest(&target), captured_digest);
-    assert_eq!(target.database.version_in_force(), 1);
+    assert_eq!(target.database.version_in_force(), 2);
     // Without this lock, another process that reads the file would delete its write-ahead log.
     #[cfg(target_os = "linux")]
     {
@@ -389,6 +413,114 @@ fn the_copy_for_a_snapshot_and_a_database_that_was_open_to_all_are_private() {
     }
     let _reopened = Database::open(single.dir.path()).expect("opened");
     files.iter().for_each(|file| assert_private(file));
+}
+
+const NO_ROOM: &str = "refused the write needs too much space";
+
+#[test]
+fn beyond_the_quota_only_writes_that_grow_the_database_are_refused() {
+    let (mut single, quota) = (Single::new(), 1 << 20);
+    let insert = |id| format!("INSERT INTO children (id) VALUES ({id}); {}", add(400_000));
+    fn add(bytes: u32) -> String {
+        format!("INSERT INTO files (data) VALUES (zeroblob({bytes}))")
+    }
+    assert_eq!(single.write("CREATE TABLE files (data)"), "ok 0");
+    // Concurrent trials see the same room.
+    let commands = [1, 2, 3].map(|id| single.try_write(quota, &insert(id)).expect("it fits"));
+    let replies = commands.map(|command| single.write(command));
+    assert_eq!(
+        replies,
+        ["ok 2", "ok 2", &format!("refused {OUT_OF_BOUNDS}")]
+    );
+    for sql in [
+        &insert(3),
+        &add(900_000_000),
+        "UPDATE files SET data = zeroblob(600000)",
+        "CREATE INDEX by_data ON files (data)",
+        "CREATE TABLE copy AS SELECT * FROM files",
+        "CREATE TABLE k (k PRIMARY KEY) WITHOUT ROWID; INSERT INTO k VALUES (zeroblob(400000))",
+    ] {
+        let reply = single.write_within(quota, sql);
+        assert!(reply.starts_with(NO_ROOM), "{sql}: {reply}");
+    }
+    assert_eq!(single.read(COUNTS), "[[0,2]]");
+
+    let migration = "CREATE TABLE new (data); INSERT INTO new SELECT * FROM files; \
+        DROP TABLE files; ALTER TABLE new RENAME TO files";
+    assert_eq!(single.write_within(quota, migration), "ok 2");
+    let lowered = 1000;
+    let shrink = "UPDATE files SET data = zeroblob(300000)";
+    assert_eq!(single.write_within(lowered, shrink), "ok 2");
+    assert_eq!(single.write_within(lowered, "DELETE FROM files"), "ok 2");
+    assert_eq!(single.write_within(quota, &insert(3)), "ok 2");
+    let endless = single.write_within(u64::MAX, &format!("{ENDLESS} SELECT count(*) FROM c"));
+    assert!(endless.contains("steps: split its work"), "{endless}");
+}
+
+#[test]
+fn replicas_with_other_page_layouts_keep_the_same_bounds() {
+    let mut replicas = [Single::new(), Single::new()];
+    let setup = format!(
+        "CREATE TABLE a (x); CREATE TABLE b (x); CREATE INDEX i ON a (x); INSERT INTO a {}; \
+        DELETE FROM a WHERE rowid % 5 > 0",
+        rows(1000, "x || hex(zeroblob(100))")
+    );
+    for replica in &mut replicas {
+        assert_eq!(replica.write(&setup), "ok 1800");
+    }
+    let vacuumed = rusqlite::Connection::open(replicas[1].dir.path().join("state.db"));
+    (vacuumed.expect("opened").execute_batch("VACUUM")).expect("vacuumed");
+
+    let copy = "INSERT INTO b SELECT x FROM a; ALTER TABLE b RENAME TO c; \
+        ALTER TABLE c RENAME TO b; DELETE FROM b WHERE rowid > 1";
+    let mut commands = Vec::from_iter((0..60).map(|ticks| Header::Small { ticks }.with_sql(copy)));
+    commands.push(Header::Small { ticks: 9 }.with_sql("INSERT INTO b VALUES (zeroblob(200000))"));
+    // Another write makes this one much larger than it was in its trial.
+    let join = "INSERT INTO b SELECT 1 FROM parents, parents";
+    commands.push(format!("INSERT INTO parents {}", rows(300, "x")).into());
+    commands.push(replicas[0].try_write(1 << 30, join).expect("it fits"));
+    let [first, second] = replicas.each_mut().map(|replica| {
+        let replies = Vec::from_iter(commands.iter().map(|command| replica.write(command)));
+        (replies, replica.database.digest().expect("it has one"))
+    });
+    assert_eq!(first, second);
+    let (replies, refused) = (first.0, format!("refused {OUT_OF_BOUNDS}"));
+    assert!(replies[59].starts_with("ok"), "{replies:?}");
+    for at in [0, 5, 60, 62] {
+        assert_eq!(replies[at], refused, "{at}");
+    }
+}
+
+#[test]
+fn the_quota_is_the_lowest_limit_of_the_members_and_decides_which_writes_are_small() {
+    let mut single = Single::new();
+    let usage = single.database.usage.clone();
+    for (node, bytes, members, quota) in [
+        (1, 7, vec![1, 2], 7),
+        (2, 9, vec![1, 2], 7),
+        (1, 20, vec![1, 2], 9),
+        (1, 20, vec![1], 20),
+    ] {
+        let limit = Header::Limit {
+            node,
+            bytes,
+            members,
+        };
+        let command = limit.with_sql("");
+        assert!(command.starts_with(&single.database.housekeeping()[0]));
+        single.write(command);
+        assert_eq!(usage.quota_bytes(), quota);
+    }
+    let reopened = Database::open(single.dir.path()).expect("opened");
+    assert_eq!(reopened.usage.quota_bytes(), 20);
+
+    let dir = single.dir.path().to_owned();
+    let is_small = |quota, sql| usage.small_write(&dir, quota, sql).is_some();
+    assert!(is_small(1 << 30, "SELECT format FROM t") && !is_small(1 << 20, "SELECT 1"));
+    assert!(!is_small(1 << 30, "SELECT FORMAT ('%.*c', 200000, 'a')"));
+    let table = "CREATE TABLE t (x DEFAULT (printf('%.*c', 200000, 'a')))";
+    assert_eq!(single.write_within(1 << 30, table), "ok 0");
+    assert!(!is_small(1 << 30, "INSERT INTO t DEFAULT VALUES"));
 }
 
 /// Sends a request once. `None`: the answer is missing, or an error.
@@ -583,4 +715,67 @@ fn large_statements_work_on_a_read_only_root() {
     for id in 1..=3 {
         assert_eq!(nodes.ask(id, sorted), r#"[["user1000@example.org"]]"#);
     }
+}
+
+#[test]
+fn a_huge_write_and_a_full_database_stop_no_node_on_a_small_volume() {
+    const SMALL_VOLUME: &str = r#"set -e; mount -t tmpfs -o size=64m none "$0"; exec "$@""#;
+    let confined = |dir: &Path| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", SMALL_VOLUME]).arg(dir);
+        command
+    };
+    let mut nodes = Nodes::new();
+    let dirs = [1, 2, 3].map(|id| nodes.processes.path(id));
+    fs::create_dir(&dirs[2]).expect("created");
+    let trial = confined(&dirs[2]).arg("true").output();
+    if !trial.is_ok_and(|it| it.status.success()) {
+        return skip("cannot mount in a namespace");
+    }
+    for id in 1..=2 {
+        nodes.start(id, &dirs[id - 1], &mut Command::new(example("sqlite")));
+    }
+    nodes.start(3, &dirs[2], confined(&dirs[2]).arg(example("sqlite")));
+    let create = "write CREATE TABLE IF NOT EXISTS orders (id, note); \
+        CREATE TABLE IF NOT EXISTS report (note)";
+    assert_eq!(nodes.ask(1, create), "ok 0");
+    let orders = rows(300, "x, hex(zeroblob(500))");
+    nodes.ask(1, &format!("write INSERT INTO orders {orders}"));
+    let probe = "write INSERT INTO report VALUES (zeroblob(9000000)); SELECT abs(1 << 63)";
+    nodes.processes.until("node 3 has recorded its limit", || {
+        let reply = nodes.ask(1, probe);
+        reply.contains("quota of 8388608").then_some(())
+    });
+
+    // Each would write 90 MB, the later ones into temporary files.
+    let join = "SELECT a.note FROM orders a JOIN orders b";
+    let sorted = format!("{join} ORDER BY a.id * b.id");
+    for sql in [
+        format!("INSERT INTO report {join}"),
+        format!("INSERT INTO orders (note) {join}"),
+        format!("INSERT INTO report SELECT max(note) FROM ({sorted} LIMIT 90000)"),
+    ] {
+        for id in [1, 3] {
+            let reply = nodes.ask(id, &format!("write {sql}"));
+            assert!(reply.starts_with(NO_ROOM), "{sql}: {reply}");
+        }
+    }
+    let mut socket = TcpStream::connect(&nodes.addrs[2]).expect("it listens");
+    writeln!(socket, "read {sorted}").expect("sent");
+    let answer = BufReader::new(socket).lines().next().expect("a line");
+    assert!(answer.expect("text").contains("half of the free space"));
+
+    let add = "write INSERT INTO report VALUES (zeroblob(1000000))";
+    let added = (0..9).take_while(|at| nodes.ask(at % 3 + 1, add) == "ok 1");
+    assert_eq!(added.count(), 8);
+    for id in 1..=2 {
+        nodes.processes.kill(id);
+        nodes.start(id, &dirs[id - 1], &mut Command::new(example("sqlite")));
+    }
+    for id in 1..=3 {
+        assert_eq!(nodes.ask(id, "read SELECT count(*) FROM report"), "[[8]]");
+        assert!(nodes.ask(id, add).starts_with(NO_ROOM));
+    }
+    assert_eq!(nodes.ask(2, "write DELETE FROM report"), "ok 8");
+    assert_eq!(nodes.ask(3, add), "ok 1");
 }
