@@ -30,14 +30,17 @@ mod tests;
 mod tls;
 
 use std::sync::atomic::AtomicBool;
+use std::thread::{self, JoinHandle};
 
 use common::event_loop::{EventLoop, Exit};
 use common::monitor::{Endpoint, Monitor};
-use common::process;
+use common::quota::{self, Limit, Usage};
 use common::secrets::Secrets;
 use common::signs::Reporter;
 use common::start::open_endpoint;
+use common::{capacity, process};
 use prometheus_client::registry::Registry;
+use ringraft::Node;
 
 pub use config::{Config, PeerTls, Setup, Sources};
 pub use migration::{Moved, export, find_log_dir, import};
@@ -50,9 +53,11 @@ use crate::own_address::with_ipv6;
 use crate::ports::Ports;
 use crate::server::{Parts, Server};
 use crate::start::start_guarded;
-use crate::store::audit;
+use crate::store::command::Command;
 use crate::store::machine::Machine;
 use crate::store::notifications::Shared;
+use crate::store::state::FENCED_RESTORES;
+use crate::store::{audit, size};
 
 /// Runs a server until `stop` is set.
 ///
@@ -99,7 +104,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     let Some(setup) = own_address::settle(setup, stop)? else {
         return Ok(());
     };
-    let shared = Shared::new(setup.settings.client_memory);
+    let shared = Shared::new(setup.client_memory(capacity::memory_bytes()));
     let mut machine = Machine::new(shared.clone());
     machine.audits = audits;
     run(setup, machine, shared, metrics, stop)
@@ -113,6 +118,8 @@ fn run(
     stop: &AtomicBool,
 ) -> Result<(), String> {
     let (guard, audits) = (setup.peer_guard()?, setup.settings.audits);
+    let limit = Limit::load(setup.config.max_memory, size::COPIES)?;
+    let usage = shared.usage().clone();
     let mut secrets = Secrets::new(&guard);
     let ports = Ports::load(&setup, &mut secrets)?;
     let sasl = Sasl::load(&setup.settings.auth, &mut secrets)?;
@@ -128,7 +135,7 @@ fn run(
     let published = metrics.as_ref().map(|endpoint| {
         let published = Published::new(node.clone(), shared.clone());
         let monitor = Monitor::new(&node, &setup.config.node_dir(), &guard, ports.client_tls());
-        let monitor = monitor.with_health(reporter.health());
+        let monitor = monitor.with_health(reporter.health()).with_usage(&usage);
         let register = |all: &mut Registry| all.register_collector(Box::new(published.clone()));
         (monitor.named(&setup.cluster_name)).report_with(endpoint, register);
         published
@@ -144,21 +151,34 @@ fn run(
     };
     let server = Server::new(setup, node.clone(), event_loop.waker(), parts);
     let mut server = server.map_err(|error| error.to_string())?;
+    let quota = maintain_quota(node.clone(), limit, usage)?;
     process::notify_ready();
     if audits {
         audit::server("serverStart", "success");
     }
-    let exit = event_loop
-        .run(&mut server, stop)
-        .map_err(|error| error.to_string())?;
+    let exit = event_loop.run(&mut server, stop);
     if audits {
         audit::server("serverStop", "invoked");
     }
     drop((event_loop, server));
     node.shutdown().map_err(|error| error.to_string())?;
+    let _ = quota.join();
     tracing::info!("node shut down");
-    match exit {
+    match exit.map_err(|error| error.to_string())? {
         Exit::Requested => Ok(()),
         Exit::Fault(why) => Err(why),
     }
+}
+
+/// Starts the thread that keeps this server's limit in the log. It ends when the node stops.
+fn maintain_quota(node: Node, limit: Limit, usage: Usage) -> Result<JoinHandle<()>, String> {
+    let run = move || {
+        quota::maintain(&node, limit, &usage, |change| {
+            let mut command = Vec::new();
+            Command::Limit(change).write(&mut command);
+            (node.version_in_force() >= FENCED_RESTORES).then_some(command)
+        });
+    };
+    let thread = thread::Builder::new().name("quota".into()).spawn(run);
+    thread.map_err(|error| format!("the thread for the quota cannot start: {error}"))
 }

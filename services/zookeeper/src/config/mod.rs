@@ -65,8 +65,8 @@ pub struct Config {
     pub enforces_quotas: bool,
     /// Clients may create nodes with a time limit (`extendedTypesEnabled`).
     pub has_time_limits: bool,
-    /// Bytes that nodes and their data may take, about; more are refused. `None`: no limit
-    /// (`maxMemory`).
+    /// This server's limit for the nodes and their data, in bytes (`maxMemory`). The lowest limit
+    /// of all servers is the quota. 0: no limit. `None`: a share of this server's memory.
     pub max_memory: Option<u64>,
     /// The address for operators and their tools, as `host:port` (`admin.serverPort`).
     pub admin_addr: Option<String>,
@@ -113,7 +113,8 @@ pub(crate) struct Settings {
     /// A connection without a session is closed after this silence (`nio.sessionlessCnxnTimeout`).
     pub(crate) silence: Duration,
     /// Bytes for the requests, replies, events and watches of all clients (`maxClientMemory`).
-    pub(crate) client_memory: usize,
+    /// `None`: a share of this server's memory.
+    pub(crate) client_memory: Option<usize>,
     /// Changes are logged with those who have asked for them (`audit.enable`).
     pub(crate) audits: bool,
     /// `0.0.0.0` does not include IPv6 (`java.net.preferIPv4Stack`).
@@ -148,7 +149,7 @@ impl Default for Settings {
             admin: AdminSettings::default(),
             may_stand_alone: true,
             silence: Duration::from_secs(10),
-            client_memory: CLIENT_MEMORY_BYTES,
+            client_memory: None,
             audits: false,
             prefers_ipv4: false,
             limits: [0; 2],
@@ -248,6 +249,18 @@ pub(crate) const GROUP: u32 = 0;
 pub(crate) const POD_PORT: u16 = 2888;
 
 impl Setup {
+    /// The limit for all clients, in a process with `memory_bytes`.
+    pub(crate) fn client_memory(&self, memory_bytes: u64) -> usize {
+        let share = usize::try_from(memory_bytes / 4).unwrap_or(usize::MAX);
+        let default = share.min(CLIENT_MEMORY_BYTES).max(self.min_client_memory());
+        self.settings.client_memory.unwrap_or(default)
+    }
+
+    /// Less would leave no room for the longest request beside the watches.
+    fn min_client_memory(&self) -> usize {
+        32 * self.config.longest_request().max(1 << 20)
+    }
+
     /// Returns the protection of the connections between the servers.
     pub(crate) fn peer_guard(&self) -> Result<Guard, String> {
         let Some(PeerTls { keys, authorities }) = self.config.peer_tls.clone() else {

@@ -71,14 +71,13 @@ impl Setup {
         setup.listens_on_all_addresses = options.flag("quorumListenOnAllIPs", false);
         setup.settings.take(options)?;
         if let Some(bytes) = options.number::<usize>("maxClientMemory")? {
-            // Less would leave no room for the longest request beside the watches.
-            let least = 32 * setup.config.longest_request().max(1 << 20);
+            let least = setup.min_client_memory();
             if bytes < least {
                 return Err(format!(
                     "maxClientMemory: {bytes} is too little. It is in bytes, and at least {least} with this jute.maxbuffer"
                 ));
             }
-            setup.settings.client_memory = bytes;
+            setup.settings.client_memory = Some(bytes);
         }
         security::take(options, &mut setup)?;
         for prefix in ["group.", "weight."] {

@@ -851,3 +851,10 @@ fn a_setting_that_does_not_decode_is_refused_with_its_file_and_line() {
     let error = load_files(&[], &["-Dzookeeper.superUser=\u{fffd}"]).err();
     assert!(error.is_some_and(|it| it.contains("superUser") && it.contains("UTF-8")));
 }
+
+#[test]
+fn the_memory_for_clients_fits_the_machine() {
+    let setup = Setup::from(read("dataDir=DIR\nclientPort=2181", &[]).expect("valid"));
+    let mebibytes = [64, 1024, 1 << 20].map(|memory| setup.client_memory(memory << 20) >> 20);
+    assert_eq!(mebibytes, [32, 256, 2048]);
+}

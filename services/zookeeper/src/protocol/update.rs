@@ -107,11 +107,6 @@ impl<'a> Update<'a> {
         )
     }
 
-    /// Whether requests with this operation may add data.
-    pub(crate) fn adds(operation: i32) -> bool {
-        Self::is(operation) && ![op::DELETE, op::SET_ACL, op::CHECK].contains(&operation)
-    }
-
     pub(crate) fn read(operation: i32, input: &mut Input<'a>) -> Result<Self, Malformed> {
         if operation != op::MULTI {
             return Self::read_one(operation, false, input);

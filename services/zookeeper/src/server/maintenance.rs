@@ -13,9 +13,6 @@ use crate::protocol::records::{Ids, op};
 use crate::store::command::{Command, Policy, Request};
 use crate::store::query::{EXPIRED, FORGET, Query};
 
-/// The approximate memory of a node, beside its path and data.
-const NODE_BYTES: u64 = 300;
-
 impl Server {
     /// Without a leader for long, this server is cut off from the others: its clients have to find
     /// one that is not. Those of a server that is no member have to at once, except for the client
@@ -69,25 +66,10 @@ impl Server {
         self.clients.counters.silent_connections += count as u64;
     }
 
-    /// The approximate memory of the tree.
-    pub(super) fn tree_bytes(&self) -> u64 {
-        let figures = self.shared.figures();
-        let [nodes, bytes, lists] = [&figures.nodes, &figures.bytes, &figures.acl_bytes]
-            .map(|figure| figure.load(Ordering::Relaxed));
-        bytes + lists + nodes * NODE_BYTES
-    }
-
-    /// Whether clients may add more data.
-    pub(super) fn check_memory(&mut self) {
-        let (used, most) = (self.tree_bytes(), self.config.max_memory);
-        let is_full = most.is_some_and(|most| used > most);
-        if is_full && !self.is_full {
-            tracing::error!(
-                used,
-                "data limited: requests that add some are refused (maxMemory)"
-            );
-        }
-        self.is_full = is_full;
+    /// Counts the requests that the quota has refused, as `throttled_ops`.
+    pub(super) fn count_refusals(&mut self) {
+        let refused = &self.shared.figures().beyond_quota;
+        self.clients.counters.throttled += refused.swap(0, Ordering::Relaxed);
     }
 
     /// Removes the watches of connections that have ended, after their queries in flight: those may

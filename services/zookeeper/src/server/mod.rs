@@ -106,8 +106,6 @@ pub(crate) struct Server {
     clients: Clients,
     /// A request went to the node in this turn of the loop.
     has_asked: bool,
-    /// The data takes as much as the configuration allows.
-    is_full: bool,
     news: Vec<(Index, News)>,
     encoded: Vec<u8>,
     /// The term in which this server leads, and has given all sessions their full time.
@@ -175,7 +173,6 @@ impl Server {
             admin_listener: parts.admin_listener,
             clients: Clients::new(memory),
             has_asked: false,
-            is_full: false,
             news: Vec::new(),
             encoded: Vec::new(),
             leading: None,
@@ -353,7 +350,7 @@ impl Service for Server {
         self.answer_reconfigs();
         self.check_leader(state.leader.is_some());
         self.rewind_refused(state.leader.is_some());
-        self.check_memory();
+        self.count_refusals();
         self.clients.check_memory();
         self.forget_watches();
         self.keep_history(leads.then_some(state.term));

@@ -11,7 +11,6 @@ use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
 use crate::protocol::update::Update;
-use crate::store::access_list::UNCOUNTED_BYTES;
 use crate::store::answer::TURN_WORK;
 use crate::store::command::{Command, Policy, Request};
 use crate::store::cost::{Cost, Excess};
@@ -201,15 +200,6 @@ impl Server {
             }
             op::RECONFIG if connection.reconfig_verdict != Some(Ok(())) => {
                 Ok(self.check_reconfig(connection, at, number, body))
-            }
-            operation
-                if self.is_full
-                    && (Update::adds(operation) || cost.acl_bytes > UNCOUNTED_BYTES) =>
-            {
-                connection.reconfig_verdict = None;
-                let taken = refuse(connection, number, Code::THROTTLED);
-                self.clients.counters.throttled += u64::from(matches!(taken, Taken::Yes));
-                Ok(taken)
             }
             operation if Update::is(operation) => {
                 let policy = Policy {

@@ -53,7 +53,7 @@ impl Server {
             newest: snapshot.index.unwrap_or(0),
             is_taking: snapshot.taking.is_some(),
             is_transferring: snapshot.receiving.is_some() || !snapshot.sending.is_empty(),
-            tree_bytes: self.tree_bytes(),
+            tree_bytes: self.shared.usage().used_bytes(),
         };
         // A busy node is asked again after the next scan. The node itself reports other failures.
         if self.snapshots.observe(observation, Instant::now())

@@ -27,8 +27,7 @@ use crate::store::state::State;
 /// Bytes travel in pieces of this size, of which so many wait between the worker and the loop.
 const PIECE: usize = 256 << 10;
 const PIECES: usize = 4;
-/// A snapshot that is restored is no larger, unless `maxMemory` says otherwise: it is read into
-/// memory.
+/// A snapshot that is restored is no larger, unless there is a quota: it is read into memory.
 const MAX_RESTORED: u64 = 16 << 30;
 const UNAUTHORIZED: &str = "401 Unauthorized";
 const BAD_REQUEST: &str = "400 Bad Request";
@@ -163,7 +162,7 @@ impl Server {
         if kind == Kind::Restore {
             let (length, most) = (
                 request.length,
-                self.config.max_memory.unwrap_or(MAX_RESTORED),
+                self.shared.usage().quota_bytes().unwrap_or(MAX_RESTORED),
             );
             need(
                 length.is_some(),
@@ -173,7 +172,7 @@ impl Server {
             need(
                 length <= Some(most),
                 "413 Content Too Large",
-                format!("the snapshot has more than {most} bytes (maxMemory)"),
+                format!("the snapshot has more than {most} bytes: raise maxMemory on all servers"),
             )?;
             let why = "this server has no leader yet; try again later".into();
             need(self.has_seen_leader, UNAVAILABLE, why)?;

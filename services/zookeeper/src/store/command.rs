@@ -1,6 +1,8 @@
 //! The commands in the log: requests, with their clients' ids. Every server decides on them when it
 //! applies them.
 
+use common::quota;
+
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Edition, Ids};
 
@@ -13,6 +15,7 @@ const DIGEST: u8 = 6;
 const IMPORT: u8 = 7;
 const RESTORE: u8 = 8;
 const HISTORY: u8 = 9;
+const LIMIT: u8 = 10;
 
 pub(crate) type Password = [u8; 16];
 
@@ -44,6 +47,8 @@ pub(crate) enum Command<'a> {
     Restore { attempt: i64, step: Import<'a> },
     /// Records the group's history (`server/history.rs`). Needs version 1 of the commands.
     History { id: u64, epoch: u32 },
+    /// Records or removes a server's limit for the size of the tree. Needs version 1 too.
+    Limit(quota::Change),
 }
 
 /// A step of an import. Between the first and the last, no session is opened or continued.
@@ -156,7 +161,7 @@ impl<'a> Command<'a> {
     pub(crate) fn housekeeping() -> Vec<Vec<u8>> {
         let mut of_server = vec![UPDATE];
         of_server.long(0);
-        let others = [OPEN, CONNECT, END, COMPARE, DIGEST, HISTORY].map(|kind| vec![kind]);
+        let others = [OPEN, CONNECT, END, COMPARE, DIGEST, HISTORY, LIMIT].map(|kind| vec![kind]);
         others.into_iter().chain([of_server]).collect()
     }
 
@@ -221,6 +226,10 @@ impl<'a> Command<'a> {
                 out.long(*id as i64);
                 out.int(*epoch as i32);
             }
+            Self::Limit(change) => {
+                out.byte(LIMIT);
+                change.encode(out);
+            }
         }
     }
 
@@ -272,6 +281,7 @@ impl<'a> Command<'a> {
                 id: input.long()? as u64,
                 epoch: input.int()? as u32,
             },
+            LIMIT => Self::Limit(quota::Change::decode(input.0).ok_or(Malformed)?),
             _ => return Err(Malformed),
         })
     }

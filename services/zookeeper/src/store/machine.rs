@@ -20,6 +20,7 @@ use crate::store::notifications::{News, Shared};
 use crate::store::query::{BATCH, EXPIRED, EXPORT, FORGET, PREVIEW, Query};
 use crate::store::query_batch;
 use crate::store::report;
+use crate::store::size;
 use crate::store::state::{FENCED_RESTORES, Session, State};
 use crate::store::tree::{CONFIG, Change, Done, Event};
 use crate::store::watches::Watches;
@@ -69,6 +70,7 @@ impl Machine {
 
     /// Tells the server that the whole state is another one.
     fn announce(&mut self) {
+        self.shared.usage().set_quota(&self.state.quota);
         self.news.push(News::Replaced);
         self.news.push(News::History(self.state.history));
         for (id, session) in &self.state.sessions {
@@ -95,11 +97,11 @@ impl Machine {
     fn publish(&self) {
         let (figures, state, watches) = (self.shared.figures(), &self.state, self.watches.borrow());
         figures.zxid.store(state.zxid(), Ordering::Release);
+        self.shared.usage().set_used_bytes(size::of(&state.tree));
         for (figure, value) in [
             (&figures.nodes, state.tree.len() + 1), // ZooKeeper counts the root twice.
             (&figures.ephemerals, state.tree.ephemerals()),
             (&figures.bytes, state.tree.bytes as usize),
-            (&figures.acl_bytes, state.tree.acl_bytes as usize),
             (&figures.sessions, state.sessions.len()),
             (&figures.watches, watches.len()),
         ] {
@@ -139,8 +141,14 @@ impl Machine {
     pub(crate) fn decide(&mut self, info: EntryInfo, command: &[u8], reply: &mut Vec<u8>) {
         match Command::read(command) {
             Err(_) => reply.push(Reply::Close as u8),
-            Ok(Command::History { .. }) if self.state.version < FENCED_RESTORES => {
+            Ok(Command::History { .. } | Command::Limit(_))
+                if self.state.version < FENCED_RESTORES =>
+            {
                 reply.push(Reply::Close as u8);
+            }
+            Ok(Command::Limit(change)) => {
+                self.state.quota.apply(change, size::of(&self.state.tree));
+                self.shared.usage().set_quota(&self.state.quota);
             }
             Ok(Command::History { id, epoch }) => {
                 if self.state.begin_history(id, epoch) {
@@ -262,7 +270,8 @@ impl Machine {
         let mut events = Vec::new();
         let update = Update::read(request.operation, &mut Input(request.body));
         let done = update.map_err(Code::from).and_then(|update| {
-            let done = self.state.tree.update(change, &update, &mut events);
+            let done = (self.check_quota(request, &update, info))
+                .and_then(|()| self.state.tree.update(change, &update, &mut events));
             if self.audits && info.is_local && request.session != 0 {
                 audit::request(request, &update, done.as_ref().ok());
             }
@@ -280,6 +289,22 @@ impl Machine {
                 write_done(out, done);
             }
         });
+    }
+
+    /// Refuses a request that may add to a tree which has reached the quota.
+    fn check_quota(
+        &self,
+        request: &Request<'_>,
+        update: &Update<'_>,
+        info: EntryInfo,
+    ) -> Result<(), Code> {
+        let State { tree, quota, .. } = &self.state;
+        if quota.check(size::of(tree)).is_ok() || !size::may_grow(tree, request, update) {
+            return Ok(());
+        }
+        let refused = &self.shared.figures().beyond_quota;
+        refused.fetch_add(info.is_local.into(), Ordering::Relaxed);
+        Err(Code::THROTTLED)
     }
 
     /// The text of `/zookeeper/config` if this `reconfig` were applied now.

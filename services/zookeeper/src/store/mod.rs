@@ -14,6 +14,7 @@ pub(crate) mod query_batch;
 pub(crate) mod report;
 #[cfg(test)]
 mod simulation;
+pub(crate) mod size;
 pub(crate) mod state;
 pub(crate) mod tree;
 pub(crate) mod watches;

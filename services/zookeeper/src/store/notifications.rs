@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use common::budget::{Budget, Charge};
 use common::lock::Mutex;
+use common::quota::Usage;
 use ringraft::Index;
 
 use crate::protocol::reconfiguration::Configured;
@@ -14,7 +15,7 @@ use crate::store::command::Password;
 use crate::store::state::State;
 use crate::store::watches::ConnectionId;
 
-/// The default of `maxClientMemory`.
+/// The highest default of `maxClientMemory`.
 pub(crate) const CLIENT_MEMORY_BYTES: usize = 2 << 30;
 /// The capacity that an empty list of news keeps.
 const KEPT_NEWS: usize = 16 << 10;
@@ -58,6 +59,7 @@ struct Inner {
     has_news: AtomicBool,
     wake: OnceLock<Box<dyn Fn() + Send + Sync>>,
     figures: Figures,
+    usage: Usage,
     exported: Mutex<Option<State>>,
 }
 
@@ -69,9 +71,10 @@ pub(crate) struct Figures {
     pub(crate) nodes: AtomicU64,
     pub(crate) ephemerals: AtomicU64,
     pub(crate) bytes: AtomicU64,
-    pub(crate) acl_bytes: AtomicU64,
     pub(crate) sessions: AtomicU64,
     pub(crate) watches: AtomicU64,
+    /// The requests of this server that the quota has refused since the server last took the count.
+    pub(crate) beyond_quota: AtomicU64,
 }
 
 impl std::fmt::Debug for Shared {
@@ -103,6 +106,11 @@ impl Shared {
 
     pub(crate) fn figures(&self) -> &Figures {
         &self.0.figures
+    }
+
+    /// The size of the tree, and its quota.
+    pub(crate) fn usage(&self) -> &Usage {
+        &self.0.usage
     }
 
     /// Hands over the whole state.

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use common::quota::Quota;
 use imbl::OrdMap;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -14,10 +15,11 @@ const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";
 /// The first bytes during a restore. The number of the attempt follows, and then two snapshots: the
 /// present state and the staged one.
 const MAGIC_WITH_STAGED: &[u8; 8] = b"rrzk\0\0\0\x03";
-/// The first bytes from version 1 of the commands on. That version and the history follow, and then
-/// one of the other forms.
+/// The first bytes from version 1 of the commands on. That version, the history and the quota
+/// follow, and then one of the other forms.
 const MAGIC_WITH_VERSION: &[u8; 8] = b"rrzk\0\0\0\x04";
 /// The version of the commands in which a restore ends all sessions, and lowers no fencing token.
+/// It also has the quota.
 pub(crate) const FENCED_RESTORES: u16 = 1;
 /// A snapshot is written in pieces of about this size.
 const PIECE: usize = 64 << 10;
@@ -46,6 +48,8 @@ pub(crate) struct State {
     pub(crate) version: u16,
     /// The identifier of the history that the sessions belong to; 0 until a leader has recorded it.
     pub(crate) history: u64,
+    /// The limits of the servers for the size of the tree.
+    pub(crate) quota: Quota,
     epoch: u32,
     counter: u32,
     /// The state that a restore has brought so far, with the number of its attempt.
@@ -61,6 +65,7 @@ impl State {
             is_importing: false,
             version: 0,
             history: 0,
+            quota: Quota::default(),
             epoch: 0,
             counter: 0,
             staged: None,
@@ -201,6 +206,8 @@ impl State {
                 }
                 // ZooKeeper's log does not have it.
                 self.tree.begin_quotas();
+                // The servers record their limits again, which then leave room for this tree.
+                self.quota = Quota::default();
                 self.is_importing = false;
             }
         }
@@ -215,6 +222,11 @@ impl State {
         for value in [self.zxid(), self.opened, self.sessions.len() as i64] {
             hash.long(value);
         }
+        if self.quota.bytes().is_some() {
+            let mut quota = Vec::new();
+            self.quota.encode(&mut quota);
+            hash.update(&quota);
+        }
         hash.digest()
     }
 
@@ -223,6 +235,9 @@ impl State {
             to.write_all(MAGIC_WITH_VERSION)?;
             to.write_all(&u64::from(self.version).to_be_bytes())?;
             to.write_all(&self.history.to_be_bytes())?;
+            let mut quota = Vec::new();
+            self.quota.encode(&mut quota);
+            to.write_all(&quota)?;
         }
         let Some((attempt, staged)) = &self.staged else {
             return self.write_one(to);
@@ -264,15 +279,17 @@ impl State {
             from: io::BufReader::with_capacity(PIECE, from),
             record: Vec::new(),
         };
-        let (mut version, mut history) = (0, 0);
+        let (mut version, mut history, mut quota) = (0, 0, Quota::default());
         if from.take(MAGIC.len())? == MAGIC_WITH_VERSION {
             version = from.long()? as u16;
             history = from.long()? as u64;
+            quota = Quota::read(&mut from.from)?;
             from.take(MAGIC.len())?;
         }
         Ok(Self {
             version,
             history,
+            quota,
             ..Self::read_with_staged(&mut from)?
         })
     }
@@ -306,6 +323,7 @@ impl State {
             is_importing,
             version: 0,
             history: 0,
+            quota: Quota::default(),
             epoch: (zxid >> 32) as u32,
             counter: zxid as u32,
             staged: None,
@@ -394,6 +412,24 @@ mod tests {
             (state.zxid(), state.sessions.contains_key(&7)),
             (10 << 32, true)
         );
+    }
+
+    #[test]
+    fn a_snapshot_keeps_the_quota_and_an_import_ends_it() {
+        let mut state = State::new();
+        state.version = FENCED_RESTORES;
+        let (before, limit) = (state.digest(), Some(common::quota::Limit::exactly(7)));
+        (state.quota).apply(common::quota::Change { node: 1, limit }, 0);
+        assert_ne!(state.digest(), before);
+        let mut snapshot = Vec::new();
+        state.write(&mut snapshot).expect("memory takes all");
+
+        let mut state = State::read(&mut &snapshot[..]).expect("a snapshot");
+        assert_eq!(state.quota.bytes(), Some(7));
+        state.import(Import::Begin).expect("it is new");
+        let end = Import::End { zxid: 0, nodes: 0 };
+        state.import(end).expect("it is complete");
+        assert_eq!(state.quota.bytes(), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use test_support::zookeeper::{self as client, CREATE, Client, GET, Packet, SET, 
 
 use crate::{Servers, path};
 
+const MULTI: i32 = 14;
 const QUOTA_EXCEEDED: i32 = -125;
 const THROTTLED: i32 = -127;
 
@@ -72,6 +73,42 @@ fn a_full_server_refuses_more_data() {
     servers.until("there is room again", || {
         (create(&mut client, "/more", "") == 0).then_some(())
     });
+}
+
+#[test]
+fn the_smallest_server_sets_the_quota_for_all_and_a_full_tree_can_shrink() {
+    let is_first = Cell::new(true);
+    let limit = |_| {
+        if is_first.replace(false) {
+            "maxMemory=100000"
+        } else {
+            ""
+        }
+        .into()
+    };
+    let servers = Servers::start_with(3, limit);
+    servers.until_logged("quota: this server limits the data to 100000 bytes");
+    let mut client = servers.connect(2, Session::default(), 10_000);
+    assert_eq!(create(&mut client, "/a", "12"), 0);
+    assert_eq!(create(&mut client, "/long", &"x".repeat(100_000)), 0);
+    servers.until("the limit is recorded", || {
+        (create(&mut client, "/a", "") == THROTTLED).then_some(())
+    });
+    let mut call = |operation, body| client.call(operation, body).expect("a reply").0;
+    assert_eq!(call(SET, path("/a").text("123").int(-1)), THROTTLED);
+    assert_eq!(call(SET, path("/a").text("34").int(-1)), 0);
+    let part = |all: Packet, operation| all.int(operation).bool(false).int(-1);
+    let end = |all: Packet| all.int(-1).bool(true).int(-1);
+    let delete = || {
+        part(Packet::default(), client::DELETE)
+            .text("/long")
+            .int(-1)
+    };
+    let with_longer = part(delete(), SET).text("/a").text("123").int(-1);
+    assert_eq!(call(MULTI, end(with_longer)), THROTTLED);
+    assert_eq!(call(MULTI, end(delete())), 0);
+    assert_eq!(create(&mut client, "/b", ""), 0);
+    assert_eq!(data(&mut client, "/a"), "34");
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn auth_expands_within_a_limit_and_long_lists_count_as_data() {
     assert_eq!(call(CREATE, list(path("/a").int(-1), 100).int(0)), -114);
     servers.until_logged("bytes of ids in place of `auth`, the limit is ");
     assert_eq!(call(CREATE, list(path("/a").int(-1), 5).int(0)), 0);
-    servers.until_logged("data limited");
+    servers.until_logged("quota reached");
     assert_eq!(call(7, list(path("/big"), 1).int(-1)), THROTTLED);
     assert_eq!(
         call(
