@@ -1,14 +1,19 @@
 //! The memory that this process may use: the lowest limit of its machine, its control groups and
-//! its own resource limits.
+//! its own resource limits. A limit of address space (`ulimit -v`) also counts the mapped log.
 
 use std::fs;
 use std::path::Path;
 
+use ringraft::Builder;
 use rustix::process::{Resource, getrlimit};
+
+/// From this much address space on, the library's defaults for the log fit into a quarter of it.
+const AMPLE_ADDRESS_SPACE_BYTES: u64 = 32 << 30;
 
 /// The lowest of all limits, in bytes. `u64::MAX` if none is known.
 pub fn memory_bytes() -> u64 {
-    let own = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
+    let beside_log = getrlimit(Resource::As).current.map(|bytes| bytes / 4 * 3);
+    let own = [beside_log, getrlimit(Resource::Data).current];
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let others = [
         physical_bytes(),
@@ -16,6 +21,24 @@ pub fn memory_bytes() -> u64 {
     ];
     let limits = own.into_iter().chain(others).flatten();
     limits.min().unwrap_or(u64::MAX)
+}
+
+/// The limit of address space, if it is too low for the defaults of the log and the allocator.
+pub(crate) fn scarce_address_space() -> Option<u64> {
+    let limit = getrlimit(Resource::As).current;
+    limit.filter(|bytes| *bytes < AMPLE_ADDRESS_SPACE_BYTES)
+}
+
+/// Lowers the sizes of the log so that it fits into a quarter of the address space. A node maps the
+/// log of up to three snapshots, a few segments more, and the log for a follower's catch-up.
+pub fn fit_log(node: Builder, max_entry_bytes: usize) -> Builder {
+    let Some(bytes) = scarce_address_space() else {
+        return node;
+    };
+    let segment_bytes = (bytes / 64).min(64 << 20).max(4 * max_entry_bytes as u64);
+    node.segment_bytes(segment_bytes.next_multiple_of(1 << 20))
+        .snapshot_every_bytes((bytes / 32).min(256 << 20))
+        .catch_up_bytes(bytes / 16)
 }
 
 fn physical_bytes() -> Option<u64> {

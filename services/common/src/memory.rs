@@ -1,4 +1,5 @@
-//! Returns the memory of a replaced state, and of large buffers, to the system.
+//! Returns the memory of a replaced state, and of large buffers, to the system, and keeps the
+//! allocator within a limit of address space.
 //!
 //! The allocator of glibc keeps freed memory in the arena that it came from. A restore builds the
 //! new state on another thread, hence in another arena, so a server would keep several states.
@@ -24,5 +25,16 @@ pub fn map_large_buffers() {
     {
         // SAFETY: This sets a parameter to its initial value. `free` may change it at any time too.
         let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
+    }
+}
+
+/// Limits the number of arenas if address space is scarce. glibc reserves 64 MiB for each, and
+/// gives each thread its own. Call it before any thread starts.
+pub fn limit_arenas() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if let Some(bytes) = crate::capacity::scarce_address_space() {
+        let count = 1 + (bytes >> 30) as libc::c_int;
+        // SAFETY: This sets a parameter, which only the creation of an arena reads.
+        let _ = unsafe { libc::mallopt(libc::M_ARENA_MAX, count) };
     }
 }

@@ -230,14 +230,15 @@ struct ServeArgs {
     /// Never flush: a power cut may lose acknowledged writes. For tests only.
     #[arg(long, help_heading = STORAGE, conflicts_with = "flush")]
     no_sync: bool,
-    /// Size of a log segment in MiB, from 4 to 4096. Segments are preallocated.
-    #[arg(long, help_heading = STORAGE, value_name = "MIB", default_value_t = 64,
+    /// Size of a log segment in MiB, from 4 to 4096. Segments are preallocated [default: 64, or
+    /// less under `ulimit -v`]
+    #[arg(long, help_heading = STORAGE, value_name = "MIB",
         value_parser = clap::value_parser!(u64).range(4..=4096))]
-    segment_mib: u64,
+    segment_mib: Option<u64>,
     /// Take a snapshot after applying this many bytes of the log. 0 turns off snapshots by size,
-    /// and those for a quick restart.
-    #[arg(long, help_heading = STORAGE, value_name = "BYTES", default_value_t = 256 << 20)]
-    snapshot_every_bytes: u64,
+    /// and those for a quick restart [default: 268435456, or less under `ulimit -v`]
+    #[arg(long, help_heading = STORAGE, value_name = "BYTES")]
+    snapshot_every_bytes: Option<u64>,
     /// Take a snapshot after this time, if anything was applied: seconds, or with a unit as in
     /// `10m`. 0 turns off snapshots by time.
     #[arg(long, help_heading = STORAGE, value_name = "TIME", default_value = "0",
@@ -378,6 +379,13 @@ impl ServeArgs {
             (_, FlushArg::IoUring) => Flush::IoUring,
             (_, FlushArg::Thread) => Flush::Thread,
         };
+        let mut node = common::capacity::fit_log(node, limits::MAX_ENTRY_BYTES);
+        if let Some(mib) = self.segment_mib {
+            node = node.segment_bytes(mib << 20);
+        }
+        if let Some(bytes) = self.snapshot_every_bytes {
+            node = node.snapshot_every_bytes((bytes > 0).then_some(bytes));
+        }
         self.timing()
             .apply(node)
             .threads(threads)
@@ -385,12 +393,8 @@ impl ServeArgs {
             .lease(self.lease.map(Lease::with_max_clock_drift_ppm))
             .rejoin_with_empty_dir(self.rejoin)
             .max_entry_bytes(limits::MAX_ENTRY_BYTES)
-            .segment_bytes(self.segment_mib << 20)
-            .snapshot_every_bytes(
-                (self.snapshot_every_bytes > 0).then_some(self.snapshot_every_bytes),
-            )
             .snapshot_every((!self.snapshot_every.is_zero()).then_some(self.snapshot_every))
-            .quick_restart(self.snapshot_every_bytes > 0)
+            .quick_restart(self.snapshot_every_bytes != Some(0))
             .trailing_entries(self.trailing_entries)
             .scrub_every((!self.scrub_every.is_zero()).then_some(self.scrub_every))
     }
@@ -527,6 +531,7 @@ pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCod
         .unwrap_or_else(|error| error.format(&mut command).exit());
     if cli.command.is_some() {
         common::memory::map_large_buffers();
+        common::memory::limit_arenas();
     }
     // The demonstration kills a leader on purpose, and tells its own story.
     let level = cli.command.as_ref().map_or(Level::ERROR, |_| Level::INFO);

@@ -385,9 +385,11 @@ async fn until_listening(
 fn node_builder(options: &Options, listening: &Listening) -> Result<Builder, String> {
     let own = options.own()?;
     let members = options.members(&own);
-    let node = Node::builder(NodeId(own.id), &options.data_dir, members)
-        // The longest content, with all else that describes a configuration.
-        .max_entry_bytes(MAX_CONTENT + (128 << 10))
+    let node = Node::builder(NodeId(own.id), &options.data_dir, members);
+    // The longest content, with all else that describes a configuration.
+    let max_entry_bytes = MAX_CONTENT + (128 << 10);
+    let node = common::capacity::fit_log(node, max_entry_bytes)
+        .max_entry_bytes(max_entry_bytes)
         .quick_restart(true)
         .rejoin_with_empty_dir(options.rejoin)
         .guard(options.guard.clone());

@@ -88,6 +88,7 @@ fn main() -> ExitCode {
         // its file only from here.
         unsafe { std::env::set_var("KRB5_CONFIG", file) };
     }
+    common::memory::limit_arenas();
     let log = args.log.clone();
     log.run("ringraft-zookeeper", Level::INFO, |_| run(args))
 }

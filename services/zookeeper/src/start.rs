@@ -59,7 +59,8 @@ fn node_builder(config: &Config) -> Builder {
     if members.is_empty() {
         members.push(Member::voter(id, "127.0.0.1:2888"));
     }
-    Node::builder(id, config.node_dir(), members)
+    let node = Node::builder(id, config.node_dir(), members);
+    common::capacity::fit_log(node, max_entry_bytes(config))
         .max_entry_bytes(max_entry_bytes(config))
         .quick_restart(true)
 }

@@ -104,14 +104,27 @@ fn a_limit_that_is_not_understood_stops_the_start() {
 #[cfg(target_os = "linux")]
 #[test]
 fn servers_with_200_mib_refuse_keys_and_keep_running() {
+    refuse_keys_and_keep_running("-d", 45 << 20);
+}
+
+/// That limit also counts the mapped log, and the address space that the allocator reserves.
+#[cfg(target_os = "linux")]
+#[test]
+fn servers_with_200_mib_of_address_space_refuse_keys_and_keep_running() {
+    refuse_keys_and_keep_running("-v", 28 << 20);
+}
+
+#[cfg(target_os = "linux")]
+fn refuse_keys_and_keep_running(limit: &str, quota_bytes: u64) {
     let mut cluster = Cluster::prepare(3);
+    let launch = format!(r#"ulimit {limit} 204800 && exec "$@""#);
     for id in cluster.ids() {
-        cluster.set_launcher(id, &["sh", "-c", r#"ulimit -d 204800 && exec "$@""#, "sh"]);
+        cluster.set_launcher(id, &["sh", "-c", &launch, "sh"]);
         cluster.start_node(id);
     }
     let leader = cluster.until_leader();
     cluster.incr(leader, "old");
-    until_in_force(&cluster, leader, |bytes| bytes == 45 << 20);
+    until_in_force(&cluster, leader, |bytes| bytes == quota_bytes);
     fill(&cluster, leader, 4_000);
 
     let follower = leader % 3 + 1;
