@@ -23,6 +23,15 @@ pub fn is_local(peer: IpAddr, own: IpAddr) -> bool {
     peer == own.to_canonical() || peer == Ipv4Addr::LOCALHOST
 }
 
+/// Whether an HTTP request shows that a proxy has passed it on. A proxy on this machine does not
+/// make its own clients local. `headers` are the names of the request's headers.
+///
+/// A plain `proxy_pass` of nginx adds no header, but speaks HTTP/1.0, unlike operators' tools.
+pub fn is_proxied<'a>(is_http_1_0: bool, mut headers: impl Iterator<Item = &'a str>) -> bool {
+    const OF_PROXIES: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+    is_http_1_0 || headers.any(|name| OF_PROXIES.iter().any(|it| it.eq_ignore_ascii_case(name)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

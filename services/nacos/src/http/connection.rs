@@ -71,7 +71,7 @@ pub(crate) async fn serve(
     let budget = app.budgets.connection().requests;
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(|body| Body::new(body, unread.clone()));
-        let peer = peer.of_request(request.headers());
+        let peer = peer.of_request(&request);
         request.extensions_mut().insert(peer);
         path::normalize(request.uri_mut());
         // Here and not in a layer of the router, which would take time for each request. The answer

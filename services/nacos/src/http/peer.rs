@@ -2,15 +2,7 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderName, header};
-
-/// The headers that a proxy adds to a request.
-static PROXY_HEADERS: [HeaderName; 4] = [
-    header::FORWARDED,
-    header::VIA,
-    HeaderName::from_static("x-forwarded-for"),
-    HeaderName::from_static("x-real-ip"),
-];
+use axum::http::{HeaderName, Request, Version};
 
 /// The other end of a connection. Each request has it as an extension.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +22,10 @@ impl Peer {
     }
 
     /// The peer of one request. A proxy on this machine does not make its own clients local.
-    pub(crate) fn of_request(mut self, headers: &HeaderMap) -> Self {
-        self.is_local = self.is_local && !headers.keys().any(|it| PROXY_HEADERS.contains(it));
+    pub(crate) fn of_request<B>(mut self, request: &Request<B>) -> Self {
+        let is_http_1_0 = request.version() == Version::HTTP_10;
+        let headers = request.headers().keys().map(HeaderName::as_str);
+        self.is_local = self.is_local && !common::peer::is_proxied(is_http_1_0, headers);
         self
     }
 }

@@ -34,7 +34,8 @@ fn arguments(places: &Places) -> Vec<String> {
 /// Status and body of a path below the context path.
 fn get(servers: &Servers, path: &str) -> (u16, String) {
     let mut stream = servers.connect(0);
-    write!(stream, "GET /nacos/{path} HTTP/1.0\r\n\r\n").expect("sent");
+    let fields = "host: x\r\nconnection: close";
+    write!(stream, "GET /nacos/{path} HTTP/1.1\r\n{fields}\r\n\r\n").expect("sent");
     let answer = std::io::read_to_string(stream).expect("an answer");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
     (head[9..12].parse().expect("a status"), body.into())

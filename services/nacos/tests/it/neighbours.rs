@@ -164,6 +164,12 @@ fn a_proxy_on_the_servers_machine_makes_nobody_an_operator() {
         assert_eq!(status("GET /v3/admin/cs/config/list"), 403);
         assert_eq!(status("POST auth/users/admin?password=mine"), 403);
     }
+    let in_http_1_0 = |path| crate::settings::status(servers.port(0), path);
+    assert_eq!(
+        in_http_1_0("/nacos/v1/cs/configs?dataId=a&group=g"),
+        Some(200)
+    );
+    assert_eq!(in_http_1_0("/nacos/v3/admin/cs/config/list"), Some(403));
 }
 
 #[test]

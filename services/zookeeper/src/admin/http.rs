@@ -58,6 +58,8 @@ pub(crate) struct Request<'a> {
     pub(crate) length: Option<u64>,
     /// The client sends the body only when it is told to.
     pub(crate) awaits_continue: bool,
+    /// A proxy has passed the request on.
+    pub(crate) is_proxied: bool,
     pub(crate) header_bytes: usize,
 }
 
@@ -89,6 +91,10 @@ impl<'a> Request<'a> {
                 .and_then(|text| str::from_utf8(text).ok()?.parse().ok()),
             awaits_continue: field("Expect")
                 .is_some_and(|text| text.eq_ignore_ascii_case(b"100-continue")),
+            is_proxied: common::peer::is_proxied(
+                request.version == Some(0),
+                request.headers.iter().map(|field| field.name),
+            ),
             header_bytes,
         }))
     }

@@ -12,7 +12,7 @@ use crate::admin::http::{self, FORBIDDEN, Request};
 use crate::clients::connection::Connection;
 use crate::config::MONITORING_WORDS;
 
-const REFUSAL: &str = "Not authorized: this command is only for clients on the server's machine. Ask there, \
+const REFUSAL: &str = "Not authorized: this command is only for clients on the server's machine. Ask there, without a proxy and in HTTP/1.1, \
     send `Authorization: digest USER:PASSWORD` of the super user, \
     or set admin.allowRemote=true";
 
@@ -45,7 +45,7 @@ impl Server {
                 .and_then(|(scheme, proof)| self.prove(connection, scheme, proof));
             ids.is_some_and(|ids| ids.iter().any(|id| &*id.scheme == "super"))
         };
-        connection.socket.is_local
+        (connection.socket.is_local && !request.is_proxied)
             || self.settings.admin.allows_remote
             || connection.certified().is_some()
             || is_super()

@@ -108,6 +108,8 @@ fn only_a_client_with_every_right_on_the_root_gets_or_replaces_protected_nodes()
     assert_eq!(both(""), ["401"; 2]);
     assert_eq!(both("Authorization: Basic YTpi\r\n"), ["401"; 2]);
     assert_eq!(both(AS_ANYBODY), ["200", "400"], "nothing is protected");
+    let by_proxy = format!("{AS_ANYBODY}X-Forwarded-For: 127.0.0.1\r\n");
+    assert_eq!(both(&by_proxy), ["403"; 2]);
     assert_eq!(add_auth(&mut client, "digest", "root:r"), 0);
     assert_eq!(create_for(&mut client, "/closed", ("digest", "a:b")), 0);
     assert_eq!(both(AS_ANYBODY), ["403"; 2]);
