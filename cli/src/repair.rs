@@ -13,7 +13,7 @@ use storage::inspect::{
 use storage::journal::{replay, replay_set_aside};
 use storage::medium::disk::DiskLock;
 use storage::medium::{Dir, LockError};
-use storage::{Decision, Disk, IdentityFile, Log, Options, Recovered, SkipCommand};
+use storage::{Decision, Disk, FlushBackend, IdentityFile, Log, Options, Recovered, SkipCommand};
 
 use crate::out::{self, Output};
 use crate::{CliError, RepairArgs, RepairKind, Verdict, target};
@@ -398,6 +398,8 @@ fn open(dir: &Path, inspection: &Inspection) -> Result<(Log<Disk>, Recovered), C
     };
     let mut options = Options::default();
     options.heal = true;
+    // A filter may forbid io_uring on this machine, and a repair gains nothing from it.
+    options.flush = FlushBackend::Thread;
     // An open log creates a spare segment, which must be as long as the others.
     let longest = inspection
         .segments

@@ -89,7 +89,7 @@ pub enum Flush {
     Auto,
     /// io_uring; the node does not start without it.
     IoUring,
-    /// A thread that calls `fdatasync`.
+    /// A thread that calls `fdatasync`. The host makes no call of io_uring.
     Thread,
     /// **No `fsync`: a power failure may lose acknowledged entries.** For tests and measurements
     /// only.

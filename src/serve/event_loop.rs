@@ -134,7 +134,7 @@ impl EventLoop {
 
     pub(super) fn run(mut self) {
         if let Some(core) = self.options.core {
-            pin_to_core(core);
+            pin_to_core(core, false);
         }
         let (epoch, mut next_tick_us, mut next_settling_us) = (Instant::now(), 0, 0);
         while !self.control.is_closed() {

@@ -6,9 +6,9 @@ use crate::util::panic;
 const MAX_CORES: usize = 1024;
 
 /// Pins the calling thread, but not the helpers that the thread starts. Warns if the system refuses
-/// the core.
-pub(crate) fn pin_to_core(id: usize) {
-    storage::keep_cores_for_helpers(id);
+/// the core. `uses_io_uring`: the thread may submit requests to io_uring.
+pub(crate) fn pin_to_core(id: usize, uses_io_uring: bool) {
+    storage::keep_cores_for_helpers(id, uses_io_uring);
     if id >= MAX_CORES || !core_affinity::set_for_current(core_affinity::CoreId { id }) {
         panic::log(|| {
             tracing::warn!(

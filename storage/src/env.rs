@@ -135,6 +135,11 @@ impl Env {
         self.flusher.backend()
     }
 
+    /// Whether flushes go through io_uring.
+    pub fn uses_io_uring(&self) -> bool {
+        !matches!(*self.flusher, FlushService::Thread(_))
+    }
+
     /// Announces [`Env::close`]. The logs close faster then, and need the journal until that has
     /// succeeded.
     pub fn begin_close(&self) {

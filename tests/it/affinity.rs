@@ -1,12 +1,13 @@
 //! The recipe for bare metal: the cores of the threads, and the sleeps of the port for clients.
 
 use std::collections::BTreeSet;
+use std::ffi::{c_int, c_ulong};
 use std::fs;
 use std::io;
 use std::net::TcpListener;
 
-use ringraft::options::{IdleStrategy, Threads};
-use ringraft::{Batch, Host, Member, Node, NodeId, ServeOptions, StateMachine};
+use ringraft::options::{Flush, IdleStrategy, Threads};
+use ringraft::{Batch, CapturedState, Host, Member, Node, NodeId, ServeOptions, StateMachine};
 use ringraft_client::{Client, Options};
 use test_support::skip::skip;
 
@@ -21,6 +22,14 @@ impl StateMachine for Discard {
     }
 
     fn query(&self, _query: &[u8], _reply: &mut Vec<u8>) {}
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Ok(Box::new(|_| Ok(())))
+    }
+
+    fn restore(&mut self, _from: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Debug)]
@@ -94,6 +103,83 @@ fn helpers() {
     let has_pool = threads.iter().any(|it| it.name.starts_with("rr1-io-"));
     assert!(has_pool, "{threads:#?}");
     host.shutdown().expect("in order");
+}
+
+/// Confines this thread, and the threads that it starts, to `core`. Any call of io_uring by them
+/// ends the process, as under systemd's `SystemCallFilter=~@aio`.
+fn confine_and_forbid_io_uring(core: usize) {
+    /// An instruction of classic BPF: code, two jumps and an operand.
+    #[repr(C)]
+    struct Instruction(u16, u8, u8, u32);
+    #[repr(C)]
+    struct Program(u16, *const Instruction);
+    unsafe extern "C" {
+        fn prctl(option: c_int, ...) -> c_int;
+        fn sched_setaffinity(thread: c_int, bytes: usize, set: *const [u64; 16]) -> c_int;
+    }
+    const SET_DUMPABLE: c_int = 4;
+    const SET_SECCOMP: c_int = 22;
+    const SET_NO_NEW_PRIVS: c_int = 38;
+    // Every use of io_uring begins with this call, which has one number on all architectures.
+    const IO_URING_SETUP: u32 = 425;
+    let rules = [
+        Instruction(0x20, 0, 0, 0), // Loads the number of the call.
+        Instruction(0x15, 0, 1, IO_URING_SETUP),
+        Instruction(6, 0, 0, 0x8000_0000), // Ends the process.
+        Instruction(6, 0, 0, 0x7fff_0000), // Allows the call.
+    ];
+    let program = Program(4, rules.as_ptr());
+    let [off, on, filter]: [c_ulong; 3] = [0, 1, 2];
+    let mut set = [0; 16];
+    set[core / 64] = 1 << (core % 64);
+    // SAFETY: the calls only read `set` and `program`, which have the kernel's layouts.
+    let failed = unsafe {
+        sched_setaffinity(0, size_of_val(&set), &raw const set)
+            | prctl(SET_DUMPABLE, off)
+            | prctl(SET_NO_NEW_PRIVS, on, off, off, off)
+            | prctl(SET_SECCOMP, filter, &raw const program)
+    };
+    assert_eq!(failed, 0, "{}", io::Error::last_os_error());
+}
+
+#[test]
+fn a_host_that_flushes_on_a_thread_makes_no_call_of_io_uring() {
+    if own_cores().is_none() {
+        return skip("it needs two cores");
+    }
+    in_its_own_process("affinity::without_io_uring");
+}
+
+#[test]
+#[ignore = "installs a filter that ends its process; the test above runs it in a separate process"]
+fn without_io_uring() {
+    let (_, own_core) = own_cores().expect("two cores");
+    // As with `isolcpus`: the stages get a core that the other threads do not use.
+    let core = own_core + 1;
+    confine_and_forbid_io_uring(own_core);
+    let temp = tempfile::tempdir().expect("a directory");
+    let backup = temp.path().join("backup");
+    for name in ["first", "restored"] {
+        let (listener, addr) = listen();
+        let members = vec![Member::voter(NodeId(1), addr)];
+        let builder = Node::builder(NodeId(1), temp.path().join(name), members)
+            .cluster(name)
+            .listener(listener)
+            .flush(Flush::Thread)
+            .threads(Threads::PerStage { cores: vec![core] });
+        if backup.exists() {
+            builder.restore(&backup).expect("restored");
+        }
+        let node = builder.start(Discard).expect("it starts");
+        node.wait_for_leader(DEADLINE).expect("a leader");
+        let options = ServeOptions::new().core(core);
+        let server = node.serve("127.0.0.1:0", &options).expect("it listens");
+        let client = Client::new([server.local_addr()], &Options::new()).expect("a client");
+        client.propose(b"x").expect("room").wait().expect("applied");
+        let mut file = fs::File::create(&backup).expect("created");
+        node.export_snapshot(&mut file).expect("written");
+        node.shutdown().expect("in order");
+    }
 }
 
 #[test]

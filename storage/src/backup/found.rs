@@ -19,8 +19,8 @@ use crate::error::{Doing, StorageError};
 use crate::files::host::HostDirectory;
 use crate::files::meta::Vote;
 use crate::log::Log;
-use crate::medium::Dir;
 use crate::medium::disk::Disk;
+use crate::medium::{Dir, FlushBackend};
 use crate::membership::Membership;
 use crate::options::Options;
 use crate::record::{self, Header, KIND_MEMBERSHIP, KIND_SKIPPED, encoded_len};
@@ -82,6 +82,8 @@ impl Backup {
         group: &NewGroup,
     ) -> Result<(), StorageError> {
         let mut options = group.options.clone();
+        // The host may have been told to avoid io_uring, which gains nothing here.
+        options.flush = FlushBackend::Thread;
         options.founding = Some(group.founding.clone());
         options.machine = self.last.machine;
         options.max_record_bytes = options.max_record_bytes.max(self.longest_record);

@@ -23,23 +23,24 @@ thread_local! {
 pub(super) const RING_ENTRIES: u32 = u64::BITS;
 
 /// Call it before a thread is pinned to `core`. The threads of pools that the thread starts later
-/// get the thread's present cores, and its workers of io_uring get those other than `core`. Does
+/// get the thread's present cores. If the thread `uses_io_uring`, its workers get those other than
+/// `core`; otherwise no call of io_uring is made, for which a filter may end the process. Does
 /// nothing on other systems than Linux.
 #[cfg_attr(
     not(all(target_os = "linux", feature = "io-uring")),
     expect(unused_variables)
 )]
-pub fn keep_cores_for_helpers(core: usize) {
+pub fn keep_cores_for_helpers(core: usize, uses_io_uring: bool) {
     #[cfg(target_os = "linux")]
     if let Ok(cores) = sched_getaffinity(None) {
         BEFORE_PINNING.set(Some(cores));
         #[cfg(feature = "io-uring")]
-        {
+        if uses_io_uring {
             let others = (0..CpuSet::MAX_CPU).filter(|it| cores.is_set(*it) && *it != core);
             match (cores.count(), others.clone().count()) {
                 (_, 0) => {}
                 (2, 1) => CONFINES_WORKERS.set(true),
-                // The call fails without io_uring, and on kernels whose workers inherit nothing.
+                // The call fails on kernels whose workers inherit nothing.
                 _ => _ = set_cores_of_workers(others),
             }
         }
