@@ -58,7 +58,7 @@ struct Args {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     rate: Option<u64>,
     /// Number of groups. Several have the limits of `Builder::one_of_many`. Each needs four open
-    /// files for each node (`ulimit -n`).
+    /// files for each node (`ulimit -Hn`).
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024),
         conflicts_with_all = ["follower", "sessions", "snapshot_every_bytes"])]
     groups: u32,

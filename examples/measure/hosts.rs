@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use benches::process::{cpu_seconds, own_kib, thread_counts};
 use benches::{Count, temp_dir};
 use ringraft::{Builder, Host, Member, Node, NodeId, Pending};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use test_support::ports::Ports;
 
@@ -174,9 +173,6 @@ impl Drop for Process {
 
 /// Runs a host, and answers each line of the standard input with a line of JSON.
 pub(crate) fn serve(args: &HostArgs) -> Outcome<()> {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit)?;
     let id = NodeId(args.id);
     let members = (1..)
         .zip(&args.addrs)

@@ -585,7 +585,7 @@ impl Builder<Node> {
     }
 
     /// The fewest descriptors (open files) with which the node starts. The length of the log makes
-    /// no difference.
+    /// no difference. The start raises the process's soft limit to the hard one.
     pub fn min_descriptors(&self) -> u64 {
         self.config.min_descriptors()
     }

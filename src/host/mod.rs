@@ -323,8 +323,11 @@ impl Host {
             let unopened = self.inner.nodes.opening().len();
             (self.inner.groups().by_id.len(), unopened)
         };
-        let _permit = self.inner.open_files.admit(config.host.id, id, count)?;
         let (threads, room) = (&self.inner.threads, &self.inner.room);
+        if !threads.directory()?.group_path(id).exists() {
+            open_files::check_new_group(id, count().0)?;
+        }
+        let _permit = self.inner.open_files.admit(id, count)?;
         let (root, log_bytes) = (&self.inner.config.data_dir, config.group.log_space_bytes());
         room.admit(&*threads.directory()?, root, id, log_bytes)?;
         let handles = build::open_group(threads, Some(number), config, machine);

@@ -1,5 +1,6 @@
-//! Checks the limit of open files before a group opens. A new group would otherwise keep the
-//! descriptors that all logs have in reserve.
+//! Checks the limit of open files before a group opens. A new group has to leave enough for all
+//! groups to be busy. A stored group opens as long as it keeps none of the descriptors that all
+//! logs have in reserve: at worst, the groups then wait for each other's descriptors.
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
@@ -7,7 +8,6 @@ use std::time::{Duration, Instant};
 use storage::lock::{Condvar, Mutex};
 
 use crate::error::StartError;
-use crate::types::NodeId;
 
 /// The descriptors of a group while it opens.
 const TO_OPEN: u64 = 4;
@@ -18,6 +18,8 @@ const WHEN_IDLE: u64 = 2;
 /// The descriptors that a busy group has beyond those of an idle one: its next segment, and the
 /// previous one until the journal has written it back.
 const WHEN_BUSY: u64 = 2;
+/// The descriptors of a small host without groups: the reserve, the journal, ports and peers.
+const OF_HOST: u64 = 64;
 /// An opening holds up others for this long at most. By then it has the descriptors that it needs,
 /// or it hangs.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -32,7 +34,6 @@ pub(super) struct OpenFiles {
 struct State {
     /// When each [`Permit`] ceases to hold up others, in order.
     permits: Vec<Instant>,
-    has_warned: bool,
 }
 
 /// Held while a group opens.
@@ -41,17 +42,38 @@ pub(super) struct Permit<'a> {
     expires: Instant,
 }
 
+/// Refuses a new group if the limit is too low for so many busy `groups`, the new one included.
+pub(super) fn check_new_group(group: u32, groups: usize) -> Result<(), StartError> {
+    let limit = storage::raise_descriptor_limit().unwrap_or(u64::MAX);
+    let needed = needed_when_busy(groups);
+    if limit < needed {
+        return Err(refusal(group, limit, groups, needed));
+    }
+    Ok(())
+}
+
+fn needed_when_busy(groups: usize) -> u64 {
+    OF_HOST + (WHEN_IDLE + WHEN_BUSY) * groups as u64
+}
+
+fn refusal(group: u32, limit: u64, groups: usize, needed: u64) -> StartError {
+    let problem = format!(
+        "the process may have {limit}, so group {group} cannot open: when all its groups ({groups} so far) are busy, \
+         this host needs {needed}; raise the hard limit (ulimit -Hn, LimitNOFILE=) to that and 4 for each further group"
+    );
+    let option = "open files";
+    StartError::Config { option, problem }
+}
+
 impl OpenFiles {
     /// Refuses a group for which too few descriptors are left. Close to the limit, groups open one
-    /// at a time. Warns once as soon as descriptors would run out if all groups were busy.
-    /// `count` returns the number of all groups, and of those that are not open yet.
+    /// at a time. `count` returns the number of all groups, and of those that are not open yet.
     pub(super) fn admit(
         &self,
-        node: NodeId,
         group: u32,
         count: impl Fn() -> (usize, usize),
     ) -> Result<Permit<'_>, StartError> {
-        let limit = storage::descriptor_limit().unwrap_or(u64::MAX);
+        let limit = storage::raise_descriptor_limit().unwrap_or(u64::MAX);
         let least = || {
             let count = || storage::descriptors_in_use().unwrap_or(0) + TO_OPEN + KEPT_FREE;
             let least = count();
@@ -62,26 +84,11 @@ impl OpenFiles {
             count()
         };
         let (mut state, least) = self.wait_for_turn(limit, least);
-        let (groups, unopened) = count();
-        let needed = least + WHEN_BUSY * groups as u64 + WHEN_IDLE * unopened as u64;
         if limit < least {
-            let problem = format!(
-                "the process may have {limit} and has nearly all, so group {group} cannot open: when all its groups \
-                 ({groups} so far) are busy, this host needs {needed}; raise the limit (ulimit -n, LimitNOFILE=) to \
-                 that and 4 for each further group"
-            );
-            let option = "open files";
-            return Err(StartError::Config { option, problem });
-        }
-        if limit < needed && !std::mem::replace(&mut state.has_warned, true) {
-            tracing::warn!(
-                node = node.0,
-                limit,
-                needed,
-                groups,
-                "limit of open files too low: this host may run out when all its groups are busy, and each further one needs 4; \
-                 raise it (ulimit -n, LimitNOFILE=)"
-            );
+            let (groups, unopened) = count();
+            let needed = least + WHEN_BUSY * groups as u64 + WHEN_IDLE * unopened as u64;
+            let needed = needed.max(needed_when_busy(groups));
+            return Err(refusal(group, limit, groups, needed));
         }
         Ok(self.permit(&mut state, MAX_WAIT))
     }

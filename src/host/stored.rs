@@ -132,6 +132,8 @@ impl Inner {
         checked.reduce(Result::or).unwrap_or(Ok(()))?;
         let (directory, group) = (self.threads.directory()?, &config.group);
         backup::check_source(&backup, group)?;
+        let groups = self.groups().by_id.len();
+        super::open_files::check_new_group(group.id, groups)?;
         generation::begin(&directory, group.id, group.generation, true)?;
         backup.found(&directory, &backup::new_group(group, &backup))?;
         let index = backup.last.index;

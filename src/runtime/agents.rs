@@ -410,7 +410,10 @@ impl Agent for Transfer<SharedDisk> {
         if self.has_long_turn() {
             return Ok(1); // Counts as work, so that a draining group waits for the long turn.
         }
-        Ok(self.poll(now_us))
+        // A transfer that finds no descriptor is repeated, and the others free theirs meanwhile.
+        Ok(storage::without_waiting_for_descriptors(|| {
+            self.poll(now_us)
+        }))
     }
     fn has_long_turn(&self) -> bool {
         self.peer_files.has_work()

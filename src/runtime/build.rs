@@ -97,7 +97,7 @@ pub(crate) fn start_driven(
 
 /// Checks the descriptor limit and, if asked to, renumbers the node, before its own host opens.
 fn prepare(config: &Config) -> Result<(), StartError> {
-    config.check_descriptors(storage::descriptor_limit())?;
+    config.check_descriptors(storage::raise_descriptor_limit())?;
     if config.group.renumber {
         stored::renumber(config)
     } else {
@@ -179,6 +179,7 @@ fn open_host(
         option: "guard",
         problem: error.to_string(),
     })?;
+    storage::raise_descriptor_limit();
     let identity = config.identity(surroundings.unnamed_cluster_id);
     let sync = config.flush != Flush::Never;
     let directory = HostDirectory::open(Disk::new(&config.data_dir), &identity, sync)?;

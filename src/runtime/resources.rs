@@ -58,17 +58,16 @@ impl Config {
         (left / 4).clamp(MIN_NON_PEERS, MAX_NON_PEERS) as usize
     }
 
-    /// Refuses a limit that is too low for the node, and warns of one that leaves nothing to the
-    /// embedder.
+    /// Refuses a limit that is too low for the node.
     pub(crate) fn check_descriptors(&self, limit: Option<u64>) -> Result<(), StartError> {
         let Some(limit) = limit else {
             return Ok(());
         };
-        let (least, most) = (self.min_descriptors(), self.max_descriptors());
+        let least = self.min_descriptors();
         if limit < least {
             let problem = format!(
                 "the process may have {limit} and this node needs {least}: {} for its log, {} for its network and {} peers, \
-                 {STANDARD} for standard input and output; raise the limit (ulimit -n, LimitNOFILE=)",
+                 {STANDARD} for standard input and output; raise the hard limit (ulimit -Hn, LimitNOFILE=)",
                 OF_LOG,
                 least - OF_LOG - STANDARD,
                 self.peers()
@@ -77,14 +76,6 @@ impl Config {
                 option: "open files",
                 problem,
             });
-        }
-        if limit < most {
-            tracing::warn!(
-                node = self.host.id.0,
-                limit,
-                most,
-                "limit of open files too low: the node may need all of them, and none is left to the embedder; raise it (ulimit -n)"
-            );
         }
         Ok(())
     }
@@ -284,7 +275,7 @@ mod tests {
             )),
             "{text}"
         );
-        assert!(text.contains("ulimit -n"), "{text}");
+        assert!(text.contains("ulimit -Hn"), "{text}");
     }
 
     #[test]

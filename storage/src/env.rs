@@ -81,6 +81,7 @@ impl Env {
         let flusher = Arc::new(FlushService::start_on(flush, release)?);
         let disks = DiskEnv::with_flusher(flusher.clone());
         let journal = Journal::start(disks.disk(directory), journal)?;
+        disks.wait_for_descriptors(journal.release_request());
         Ok(Env {
             disks,
             flusher,

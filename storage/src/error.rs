@@ -187,7 +187,7 @@ impl StorageError {
     /// Whether the process or the system has run out of file descriptors. That may pass, and says
     /// nothing about the file.
     pub fn is_exhausted(&self) -> bool {
-        matches!(self, StorageError::Io { source, .. } if crate::medium::descriptor::is_exhausted(source))
+        matches!(self, StorageError::Io { source, .. } if crate::medium::reserve::is_exhausted(source))
     }
 
     /// Whether the disk is full, or the quota of this user.

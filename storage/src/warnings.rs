@@ -79,7 +79,7 @@ pub(crate) fn warn(what: Survived, path: &Path, error: &dyn Display) {
         ),
         Survived::Open => tracing::warn!(
             target: LOG_TARGET, %file, suppressed,
-            "file not opened: {error}. The node postpones the purge or scrub"
+            "file not opened: {error}. The node waits for a free descriptor; raise the hard limit of open files (ulimit -Hn, LimitNOFILE=)"
         ),
         Survived::JournalCreation => tracing::warn!(
             target: LOG_TARGET, %file, suppressed,

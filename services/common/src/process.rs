@@ -8,8 +8,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ringraft::Node;
-use rustix::process::{Resource, getrlimit, setrlimit};
-
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -107,13 +105,7 @@ fn notify_address(socket: &OsStr) -> io::Result<SocketAddr> {
     SocketAddr::from_pathname(socket)
 }
 
-/// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the
-/// limit; `None` if unlimited.
-pub fn raise_open_files() -> Option<u64> {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!("open files limit not raised: {error}");
-    }
-    getrlimit(Resource::Nofile).current
+/// The limit of open files that the process has once its node has started; `None` if unlimited.
+pub fn max_open_files() -> Option<u64> {
+    storage::raise_descriptor_limit()
 }

@@ -563,7 +563,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         .metrics
         .addr()
         .map_or(0, |_| Endpoint::MAX_DESCRIPTORS as u64);
-    let open_files = process::raise_open_files().map(|limit| limit.saturating_sub(monitoring));
+    let open_files = process::max_open_files().map(|limit| limit.saturating_sub(monitoring));
     let max_clients = limits::max_clients(
         open_files,
         args.members.len().max(limits::MIN_MEMBERS) - 1,

@@ -53,7 +53,7 @@ pub fn max_clients(open_files: Option<u64>, peers: usize, wanted: usize) -> Resu
     };
     if open_files < LEAST_OPEN_FILES {
         return Err(format!(
-            "the limit of open files is {open_files}, but a node with clients needs {LEAST_OPEN_FILES}: raise it (ulimit -n)"
+            "the limit of open files is {open_files}, but a node with clients needs {LEAST_OPEN_FILES}: raise the hard limit (ulimit -Hn)"
         ));
     }
     let left = open_files - reserved(open_files, peers);

@@ -185,7 +185,6 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
         options.describe_protection(setup.login_scope)
     );
     let limit = Limit::load(None, COPIES)?;
-    process::raise_open_files();
     let stop = process::handle_signals()?;
     let mut secrets = Secrets::new(&options.guard);
     if let Some(tls) = &options.client_tls {

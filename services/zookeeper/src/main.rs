@@ -139,7 +139,6 @@ fn run(args: Args) -> Result<(), String> {
 fn serve(mut setup: Setup, metrics: &MonitorOptions, pod: &PodOptions) -> Result<(), String> {
     let stop = process::handle_signals()?;
     setup.take_pod(pod)?;
-    process::raise_open_files();
     if let Some(addr) = metrics.addr() {
         setup.config.metrics_addr = Some(addr.into());
     }

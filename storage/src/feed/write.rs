@@ -10,7 +10,7 @@ use crate::feed::folder::{
     BEGIN, FOLDER, FeedFiles, Folder, FolderOn, NOTES, NoteFile, indexes, name,
 };
 use crate::feed::format::{Block, HEADER_BYTES, Note, Notes};
-use crate::medium::Dir;
+use crate::medium::{Dir, reserve};
 use crate::snapshot::Snapshots;
 use crate::warnings::{OrWarn, Survived};
 
@@ -300,6 +300,9 @@ impl FeedWriter {
         let kept = if outcome.is_ok() { 0 } else { rest.len() };
         notes.drain(..notes.len() - kept);
         active.notes = notes;
+        if reserve::is_short() {
+            active.file = None;
+        }
         outcome
     }
 

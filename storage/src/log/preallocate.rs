@@ -32,7 +32,7 @@ use crate::log::tail_marker::{MarkerKind, TailMarker};
 use crate::log::wait::SegmentWait;
 use crate::mailbox::Mailbox;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, File, Map};
+use crate::medium::{Dir, File, Map, reserve};
 use crate::snapshot::id::FOLDER;
 use crate::warnings::{OrWarn, Survived, if_present, warn};
 
@@ -64,12 +64,18 @@ pub(crate) struct Segment<F> {
 #[derive(Debug)]
 pub(crate) struct Spare<F> {
     pub(crate) seq: u64,
-    pub(crate) file: F,
+    /// Closed while descriptors are short, until the log takes the segment.
+    file: Handle<F>,
     pub(crate) map: Map,
     pub(crate) index: SparseIndex,
 }
 
-impl<F> Spare<F> {
+impl<F: File> Spare<F> {
+    fn opened(mut self) -> SpareResult<F> {
+        self.file.open()?;
+        Ok(self)
+    }
+
     /// Puts the spare into use: its first record has index `base`, and follows a record of
     /// `prev_term`.
     pub(crate) fn into_segment(self, base: u64, prev_term: u64) -> Segment<F> {
@@ -83,7 +89,7 @@ impl<F> Spare<F> {
         };
         Segment {
             view: Arc::new(view),
-            file: Handle::Open(self.file),
+            file: self.file,
             dirty: false,
         }
     }
@@ -249,7 +255,10 @@ impl<D: Dir> SegmentFactory<D> {
             .rename(from, &name)
             .doing("rename a preallocated segment to", &path)?;
         self.sync_names()?;
-        let file = self.dir.open(&name).doing("open", &path)?;
+        let mut file = Handle::Open(self.dir.open(&name).doing("open", &path)?);
+        if reserve::is_short() {
+            file.close(&self.dir, name);
+        }
         let index = SparseIndex::new(map.len() as u64);
         Ok(Spare {
             seq,
@@ -285,7 +294,7 @@ impl<D: Dir> SegmentFactory<D> {
         };
         let parts = [(0, &header.encode()[..]), (RECORDS_AT, &marker.encode())];
         let created = self.create(header.len, &parts, &AtomicBool::new(false))?;
-        Ok(created.into_segment(base, prev_term))
+        Ok(created.opened()?.into_segment(base, prev_term))
     }
 }
 
@@ -498,17 +507,18 @@ impl<D: Dir> Preallocator<D> {
     /// failed file held nothing durable. A second failure is returned.
     pub(crate) fn take(&mut self, before: u64, least: u64) -> SpareResult<D::File> {
         match self.receive(before, least) {
-            Ok(spare) if spare.map.len() as u64 >= least => return Ok(spare),
+            Ok(spare) if spare.map.len() as u64 >= least => return spare.opened(),
             // The segment was requested before this record arrived, and is too short for the
             // record.
             Ok(spare) => self.add(Job::Retire(spare.into_segment(0, 0))),
             Err(_) => {} // `Jobs::work` has logged the error.
         }
-        self.receive(before, least).inspect_err(|e| {
+        let spare = self.receive(before, least).inspect_err(|e| {
             // The next call tries again.
             self.is_requested = true;
             self.jobs.spare.put(Box::new(Err(e.clone())));
-        })
+        });
+        spare?.opened()
     }
 
     fn receive(&mut self, before: u64, least: u64) -> SpareResult<D::File> {

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::medium::reserve::{RESERVED, is_own_limit};
 
@@ -45,7 +46,23 @@ pub const fn max_descriptors(logs: usize) -> usize {
 
 /// The limit of open files of this process; `None` if there is none.
 pub fn descriptor_limit() -> Option<u64> {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+    getrlimit(Resource::Nofile).current
+}
+
+/// Raises the soft limit of open files of this process to the hard one, as far as the system
+/// allows. Returns the new [`descriptor_limit`].
+pub fn raise_descriptor_limit() -> Option<u64> {
+    /// macOS reports no hard limit, and may refuse a soft one above its `OPEN_MAX`.
+    const OPEN_MAX: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    let before = limit.current?;
+    for wanted in [limit.maximum, Some(OPEN_MAX)] {
+        limit.current = wanted;
+        if wanted.is_some_and(|it| it <= before) || setrlimit(Resource::Nofile, limit).is_ok() {
+            break;
+        }
+    }
+    descriptor_limit()
 }
 
 /// A lower bound of the descriptors that this process has open, at a cost that does not grow with
@@ -69,17 +86,9 @@ pub fn descriptors_in_use() -> Option<u64> {
     u64::try_from(next - free).ok()
 }
 
-/// Whether the process (`EMFILE`) or the system (`ENFILE`) has no descriptor left. That may pass.
-pub(crate) fn is_exhausted(error: &io::Error) -> bool {
-    let code = error.raw_os_error();
-    [Errno::MFILE, Errno::NFILE]
-        .iter()
-        .any(|errno| code == Some(errno.raw_os_error()))
-}
-
 /// The limit of the address space of this process, in bytes; `None` if there is none.
 pub fn address_space_limit() -> Option<u64> {
-    rustix::process::getrlimit(rustix::process::Resource::As).current
+    getrlimit(Resource::As).current
 }
 
 /// Returns advice for the operator, if the error is a lack of file descriptors.
@@ -87,7 +96,7 @@ pub(crate) fn advice(error: &io::Error) -> Option<String> {
     if is_own_limit(error) {
         let limit = descriptor_limit().map_or("no limit".into(), |limit| limit.to_string());
         return Some(format!(
-            "the process has reached its limit of open files, {limit}: raise it (ulimit -n, LimitNOFILE=) and start again"
+            "the process has reached its limit of open files, {limit}: raise the hard limit (ulimit -Hn, LimitNOFILE=) and start again"
         ));
     }
     let is_out = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());

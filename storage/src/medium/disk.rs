@@ -96,7 +96,7 @@ impl Disk {
         path: PathBuf,
         open: impl Fn(&Path) -> io::Result<fs::File>,
     ) -> io::Result<DiskFile> {
-        let file = reserve::open(|| open(&path))?;
+        let file = self.0.env.open(&path, open)?;
         Ok(DiskFile::new(file, path))
     }
 
@@ -106,7 +106,7 @@ impl Disk {
         is_wanted: fn(&fs::DirEntry) -> io::Result<bool>,
     ) -> io::Result<Vec<String>> {
         let path = self.path(folder);
-        let entries = match reserve::open(|| fs::read_dir(&path)) {
+        let entries = match self.0.env.open(&path, fs::read_dir) {
             Ok(entries) => entries,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) => return Err(e),
@@ -130,7 +130,7 @@ impl Disk {
 
     /// Opens a directory to flush it.
     fn open_dir(&self, path: &Path) -> io::Result<ReservedFile> {
-        let dir = reserve::open(|| fs::File::open(path))?;
+        let dir = self.0.env.open(path, fs::File::open)?;
         Ok(ReservedFile::new(dir))
     }
 
@@ -239,7 +239,10 @@ impl Dir for Disk {
 
     fn lock(&self, name: &str) -> Result<DiskLock, LockError> {
         let path = self.path(name);
-        let file = reserve::open(|| private::open_or_create(&path, false));
+        let file = self
+            .0
+            .env
+            .open(&path, |path| private::open_or_create(path, false));
         let file = file.map_err(LockError::Io)?;
         let (lock, name, metadata) = if self.0.env.flusher().is_none() {
             let metadata = file.metadata();

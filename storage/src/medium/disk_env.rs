@@ -5,13 +5,16 @@
 //! - A log fails alone: an error, a panic or a slow disk of one log does not fail the others.
 //! - The threads end when the last user of the environment is gone.
 
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 use crate::medium::budget::Budget;
 use crate::medium::flush::FlushService;
-use crate::medium::reserve::Share;
+use crate::medium::reserve::{self, Share};
 use crate::medium::worker::Worker;
+use crate::warnings::{Survived, warn};
 
 /// Clones are the same environment.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +29,17 @@ struct Shared {
     first_log: OnceLock<Arc<Path>>,
     /// `None`: a log by itself, which flushes as its own options say.
     flusher: Option<Arc<FlushService>>,
+    /// Set if the logs wait for descriptors.
+    release_files: OnceLock<ReleaseFiles>,
+}
+
+/// Asks the journal to close the files that it keeps open. Never waits.
+struct ReleaseFiles(AssertUnwindSafe<Box<dyn Fn() + Send + Sync>>);
+
+impl fmt::Debug for ReleaseFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReleaseFiles").finish_non_exhaustive()
+    }
 }
 
 impl DiskEnv {
@@ -55,6 +69,29 @@ impl DiskEnv {
     /// Adds this environment's share to the reserve of descriptors, once.
     pub(crate) fn reserve_descriptors(&self) {
         self.0.reserve.get_or_init(Share::of_logs);
+    }
+
+    /// From now on, an open waits until a descriptor is free, and calls `release_files` meanwhile.
+    pub(crate) fn wait_for_descriptors(&self, release_files: impl Fn() + Send + Sync + 'static) {
+        let release_files = ReleaseFiles(AssertUnwindSafe(Box::new(release_files)));
+        let _ = self.0.release_files.set(release_files);
+    }
+
+    /// Opens the file or folder at `path` with `open`, if necessary from the reserve of
+    /// descriptors.
+    pub(crate) fn open<'a, T>(
+        &self,
+        path: &'a Path,
+        open: impl Fn(&'a Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let Some(ReleaseFiles(release_files)) = self.0.release_files.get() else {
+            return reserve::open(|| open(path));
+        };
+        let on_wait = |error: &io::Error| {
+            warn(Survived::Open, path, error);
+            (release_files.0)();
+        };
+        reserve::open_or_wait(|| open(path), on_wait)
     }
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {

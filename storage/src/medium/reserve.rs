@@ -8,12 +8,21 @@
 //!
 //! The size of the reserve follows the threads that open files. Each environment has a [`Share`],
 //! which also serves the first two threads of each pool, and the caller of a parallel step. Every
-//! further thread needs a share of its own to start, so no log ever waits for a descriptor.
+//! further thread needs a share of its own to start.
+//!
+//! An open that finds no descriptor has done nothing. So the logs of a host [wait](open_or_wait)
+//! when the reserve is used up too, as they wait for a slow disk. Invariant: a descriptor of the
+//! reserve comes back without a further open. While the reserve [is short](is_short), a log closes
+//! its next segment, its full segments and its notes at once, and the journal releases its files on
+//! request. Snapshot transfers share a thread, which [never
+//! waits](without_waiting_for_descriptors).
 
+use std::cell::Cell;
 use std::ops::Deref;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::{fs, io};
+use std::time::Duration;
+use std::{fs, io, thread};
 
 use rustix::io::fcntl_dupfd_cloexec;
 
@@ -24,6 +33,13 @@ pub(crate) const RESERVED: usize = 20;
 
 /// The descriptors that no thread's share takes. Sockets and user code cannot use the reserve.
 const KEPT_FREE: usize = 12;
+
+/// The pause between two attempts to open a file. Nothing announces that a descriptor is free.
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
+
+thread_local! {
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+}
 
 static RESERVE: Mutex<Reserve> = Mutex::new(Reserve {
     template: None,
@@ -134,7 +150,9 @@ impl Drop for Share {
     }
 }
 
-fn is_short() -> bool {
+/// Whether the process has run out of descriptors, so that files are open in place of reserved
+/// ones.
+pub(crate) fn is_short() -> bool {
     IS_SHORT.load(Ordering::Relaxed)
 }
 
@@ -159,6 +177,11 @@ pub(super) fn is_own_limit(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error())
 }
 
+/// Whether the process (`EMFILE`) or the system (`ENFILE`) has no descriptor left. That may pass.
+pub(crate) fn is_exhausted(error: &io::Error) -> bool {
+    is_own_limit(error) || error.raw_os_error() == Some(rustix::io::Errno::NFILE.raw_os_error())
+}
+
 /// Opens a file with `open`. While the process has no descriptor left, frees a reserved one, and
 /// tries again.
 pub(super) fn open<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
@@ -174,6 +197,34 @@ pub(super) fn open<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> 
             done => return done,
         }
     }
+}
+
+/// Like [`open`], but waits until there is a descriptor. Calls `on_wait` before each pause.
+pub(super) fn open_or_wait<T>(
+    mut attempt: impl FnMut() -> io::Result<T>,
+    on_wait: impl Fn(&io::Error),
+) -> io::Result<T> {
+    loop {
+        match open(&mut attempt) {
+            Err(error) if is_exhausted(&error) && MAY_WAIT.get() => on_wait(&error),
+            done => return done,
+        }
+        thread::sleep(RETRY_PAUSE);
+        fill();
+    }
+}
+
+/// Runs `work`, in which an open fails if no descriptor is free. For a thread that holds many
+/// files, and so might wait for itself, and that repeats failed work later.
+pub fn without_waiting_for_descriptors<T>(work: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            MAY_WAIT.set(self.0);
+        }
+    }
+    let _restore = Restore(MAY_WAIT.replace(false));
+    work()
 }
 
 /// An open file whose descriptor returns to the reserve when the file is dropped.

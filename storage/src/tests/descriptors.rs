@@ -12,10 +12,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::*;
 use crate::log::MAX_OPEN;
 use crate::log::handle::Handle;
-use crate::medium::descriptor::is_exhausted;
 use crate::medium::parallel;
 use crate::medium::pool::{MAX_THREADS, Pool};
-use crate::medium::reserve::Share;
+use crate::medium::reserve::{Share, is_exhausted};
 use crate::simulated::memory::Loss;
 use crate::{Disk, Env, FlushBackend, max_descriptors, min_descriptors};
 
@@ -221,7 +220,7 @@ fn a_lack_of_descriptors_is_not_damage() {
         log.wait_flush().expect("flushed");
     };
     assert!(error.contains("limit of open files, 128"), "{error}");
-    assert!(error.contains("ulimit -n"), "{error}");
+    assert!(error.contains("ulimit -Hn"), "{error}");
     drop((log, taken));
     drop(held);
     open(&disk).append_some(10, 1, 500);
