@@ -668,6 +668,15 @@ impl Node {
         self.inner.shared.apply.versions.in_force()
     }
 
+    /// The present [log time](crate::Entry::time_us) by this node's estimate, in microseconds since
+    /// the Unix epoch; `None` until the node has learned it. Compare a deadline of the state with
+    /// this time, not with the wall clock. It differs from the leader's by up to a round trip and
+    /// the drift of the clocks. Takes no lock.
+    pub fn log_time_us(&self) -> Option<u64> {
+        let shared = &self.inner.shared;
+        shared.consensus.log_time_us(shared.clock.now_us())
+    }
+
     /// Subscribes to changes of role, term, leader, health and shutdown.
     ///
     /// ```no_run

@@ -79,6 +79,10 @@ pub(crate) struct SimHost {
     pub(crate) wall_offset_us: i64,
     /// The largest error that its wall clock has had for more than a moment.
     pub(crate) worst_wall_us: u64,
+    /// The wall clock has been wrong in a way that `worst_wall_us` does not excuse.
+    pub(crate) has_had_wrong_clock: bool,
+    /// The host has led a group as its only voter.
+    pub(crate) has_led_alone: bool,
     /// When its nodes start for the first time.
     pub(crate) first_start_us: u64,
     /// While paused: the end of the pause.
@@ -111,6 +115,8 @@ impl SimHost {
             rate_ppm,
             wall_offset_us,
             worst_wall_us: wall_offset_us.unsigned_abs(),
+            has_had_wrong_clock: false,
+            has_led_alone: false,
             first_start_us: rng.below(100_000),
             paused_until_us: None,
             slow_until_us: 0,

@@ -708,6 +708,70 @@ mod tests {
         }
     }
 
+    /// Sets the wall clock of a running node.
+    fn set_clock(cluster: &mut TestCluster, id: NodeId, error_us: i64) {
+        let host = &mut cluster.world.hosts[id.0 as usize - 1];
+        host.wall_offset_us = error_us;
+        host.worst_wall_us = host.worst_wall_us.max(error_us.unsigned_abs());
+        host.set_clock_back();
+    }
+
+    /// Appends an entry each second, and returns how much log time has gained on the true time.
+    fn gain_us(cluster: &mut TestCluster, seconds: u32) -> i64 {
+        let lead_us = |cluster: &mut TestCluster| {
+            let leader = cluster.leader();
+            let pending = cluster.node(leader).propose(b"").expect("it leads");
+            let now_us = cluster.world.now_us;
+            cluster.block_on(pending).expect("it is applied");
+            last_time_us(&cluster.node(leader)) as i64 - now_us as i64
+        };
+        let before_us = lead_us(cluster);
+        for _ in 0..seconds {
+            cluster.run_for(Duration::from_secs(1));
+            lead_us(cluster);
+        }
+        lead_us(cluster) - before_us
+    }
+
+    #[test]
+    fn lifetimes_keep_their_length_whatever_the_wall_clocks_do() {
+        const HOUR_US: i64 = 3_600_000_000;
+        // The errors of the clocks from the leader's on, and the direction in which log time moves.
+        let cases: [(&[i64], i64); 5] = [
+            (&[HOUR_US, 0, 0], 0),
+            (&[-HOUR_US, 0, 0], 0),
+            (&[HOUR_US, HOUR_US, 0], 1),
+            (&[-HOUR_US; 3], -1),
+            (&[HOUR_US], 1),
+        ];
+        for (errors, direction) in cases {
+            let count = errors.len() as u32;
+            let mut cluster = TestCluster::new(1, count as _, Sum::default);
+            let first = cluster.leader();
+            let ahead_us = cluster.node(first).log_time_us().expect("it leads") as i64
+                - crate::sim::node::clock::true_unix_us(cluster.world.now_us) as i64;
+            let id = |step: u32| NodeId((first.0 - 1 + step) % count + 1);
+            for (step, error_us) in (0..).zip(errors) {
+                set_clock(&mut cluster, id(step), ahead_us + error_us);
+            }
+            let gained_us = gain_us(&mut cluster, 80);
+            let off_us = gained_us.abs_diff(direction * 40_000);
+            assert!(off_us < 10_000, "{gained_us} with {errors:?}");
+            for (step, error_us) in (0..).zip(errors) {
+                let skew = cluster.node(id(step)).status().log_time_skew;
+                let seconds = skew.as_secs_f64().round() as i64;
+                assert_eq!(seconds, error_us.abs() / 1_000_000, "{errors:?}");
+            }
+            // So a change of the leader makes log time jump neither way.
+            let times = (0..count).map(|step| cluster.node(id(step)).log_time_us());
+            let times = Vec::from_iter(times.map(|it| it.expect("it is known")));
+            assert!(
+                times.iter().all(|it| it.abs_diff(times[0]) < 20_000),
+                "{times:?}"
+            );
+        }
+    }
+
     #[test]
     fn a_follower_that_was_paused_asks_for_log_time_on_its_next_connection() {
         for is_leader_lost in [false, true] {

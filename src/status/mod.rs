@@ -107,6 +107,9 @@ pub struct Status {
     /// Whether [`host_lag`](Self::host_lag) exceeds twice that of half of the hosts by half an
     /// election timeout. Leaders prefer other successors, and are not spread to such a host.
     pub is_host_slow: bool,
+    /// The difference between [log time](crate::Node::log_time_us) and this node's wall clock, in
+    /// either direction. Zero up to a second, and until the node has learned the log time.
+    pub log_time_skew: Duration,
     /// How long the state machine took for each batch of entries, in microseconds. While it applies
     /// one, it answers no read.
     pub apply_times: Histogram,

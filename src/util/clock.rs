@@ -80,6 +80,16 @@ impl Clock {
         }
     }
 
+    /// [`Clock::now_us`] and [`Clock::unix_us`] of the same moment.
+    pub(crate) fn now_and_unix_us(&self) -> (u64, u64) {
+        /// After a longer gap, the thread has lost its core between the two readings.
+        const MAX_GAP_US: u64 = 100;
+        let read = || (self.now_us(), self.unix_us());
+        let mut attempts = std::iter::repeat_with(read).take(3);
+        let close = attempts.find(|(now_us, _)| self.now_us() - now_us <= MAX_GAP_US);
+        close.unwrap_or_else(read)
+    }
+
     /// Microseconds since the Unix epoch, by the wall clock, which may jump.
     pub(crate) fn unix_us(&self) -> u64 {
         match self {

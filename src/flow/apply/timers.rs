@@ -14,7 +14,6 @@ use crate::error::{Fault, StateMachineFailure};
 use crate::flow::apply::state::{State, machine_fault};
 use crate::flow::links::rings::{Control, Proposal};
 use crate::flow::links::shared::Shared;
-use crate::util::clock::TOLERANCE_US;
 
 /// The most entries in a wave. A wave takes at most a quarter of the propose ring.
 const MAX_WAVE_ENTRIES: usize = 1024;
@@ -78,19 +77,14 @@ impl TimerProposer {
             *wave = None;
             return 0;
         }
-        let (now_us, wall_us) = (shared.clock.now_us(), shared.clock.unix_us());
+        let now_us = shared.clock.now_us();
         let wave = wave.get_or_insert_default();
         wave.in_flight = wave.in_flight.saturating_sub(applied_entries);
         wave.due_us = u64::MAX;
         if wave.in_flight > 0 {
             return 0;
         }
-        let offset = shared.consensus.log_time_offset();
-        let log_us = reached_us(
-            offset.reference_us,
-            now_us.wrapping_add(offset.offset_us),
-            wall_us,
-        );
+        let log_us = shared.consensus.log_time_us(now_us).unwrap_or(0);
         let mut pause_us = u64::MAX;
         let most = MAX_WAVE_ENTRIES.min(propose.gauge().capacity() / 4);
         for (due_us, key) in state.effects().timers.by_time().take(most) {
@@ -117,16 +111,6 @@ impl TimerProposer {
     }
 }
 
-/// A log time that the leader's next entry reaches. `steady_us`: log time if nothing steers it. The
-/// entry may get the time of a wall clock that is a little behind, as far as half the speed since
-/// `reference_us` allows (`consensus/log_clock.rs`).
-fn reached_us(reference_us: u64, steady_us: u64, wall_us: u64) -> u64 {
-    match steady_us.checked_sub(wall_us) {
-        Some(..=TOLERANCE_US) => wall_us.max(reference_us.min(steady_us).midpoint(steady_us)),
-        _ => steady_us,
-    }
-}
-
 /// The time until a timer is due. The last applied entry may be ahead of the log time that is
 /// `reached_us`, but its time stands still: a delay measured from there would repeat.
 fn delay_us(due_us: u64, applied_us: u64, reached_us: u64) -> u64 {
@@ -142,24 +126,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_wall_clock_that_is_a_little_behind_delays_a_timer() {
-        let reached = [0, 8_500_000, 9_000_000, 9_500_000, u64::MAX]
-            .map(|wall_us| reached_us(0, 9_000_000, wall_us));
-        assert_eq!(
-            reached,
-            [9_000_000, 8_500_000, 9_000_000, 9_000_000, 9_000_000]
-        );
-    }
-
-    #[test]
     fn a_timer_just_after_the_last_entry_needs_one_wake_up() {
         let delays = [9_000, 9_001].map(|due_us| delay_us(due_us, 9_000, 4_000));
         assert_eq!(delays, [0, 5_001]);
         assert_eq!(delay_us(9_001, 9_000, 4_000 + 5_001), 0);
-    }
-
-    #[test]
-    fn a_timer_takes_at_most_twice_its_time() {
-        assert_eq!(reached_us(8_900_000, 9_000_000, 8_500_000), 8_950_000);
     }
 }

@@ -5,35 +5,42 @@
 //!
 //! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a
 //!   snapshot gives no reference: its timestamp may have any age, and an old timestamp cannot be
-//!   told from a wall clock that is ahead. The node asks again on each new connection: the
-//!   monotonic clock of a virtual machine may miss a pause.
-//! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its
-//!   monotonic clock. The leader ignores a difference of more than [`TOLERANCE_US`] until the
-//!   difference has lasted for [`GRACE_US`].
+//!   told from a wall clock that is ahead. The node asks again on each new connection, since the
+//!   monotonic clock of a virtual machine may miss a pause. It also asks each new leader, and now
+//!   and then while entries arrive, since clocks drift.
+//! - A leader steers log time only towards a time that the wall clocks of a majority of the voters
+//!   have reached or passed, and only by [`SLEW_PPM`]. Any faster correction would change the
+//!   length of the lifetimes that run meanwhile.
 //! - A leader without a reference begins with the median of the voters' wall clocks. A leader lacks
 //!   a reference after all nodes were down: a node without a reference answers with its wall clock.
 //!   The answers arrive during the election, which never waits for them. With an even number of
-//!   clocks the earlier of the two middle readings counts, because log time can catch up but never
-//!   goes back.
+//!   clocks the earlier of the two middle readings counts, so that lifetimes end late, not early.
 //!
-//! So log time equals the wall clock while all clocks are right. Timestamps never decrease in the
-//! whole log: the simulator's reference history checks each entry.
+//! So log time equals the wall clock while all clocks are right, and keeps the pace of the
+//! monotonic clocks whatever the wall clocks do. Timestamps never decrease in the whole log. The
+//! simulator checks all three for each entry.
 
 use std::time::Duration;
 
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::BulkMessage;
-use crate::raft::{Id, Message};
-use crate::types::NodeId;
+use crate::raft::{Id, Membership, Message};
+use crate::types::{NodeId, Term};
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
 
-/// How long a leader's wall clock has to disagree with log time before the wall clock counts.
-const GRACE_US: u64 = 60_000_000;
+/// The most that steering changes the speed of log time, in parts per million. NTP changes the
+/// speed of the monotonic clock by as much, so no lifetime is more exact than that anyway.
+const SLEW_PPM: u64 = 500;
+/// A leader whose wall clock is this near to log time does not steer, and asks no peer.
+const DEAD_BAND_US: u64 = 10_000;
 /// A larger difference between log time and the wall clock is logged.
 const MAX_UNLOGGED_SKEW: Duration = Duration::from_secs(60);
-/// How long a leader uses a reference.
+/// How long a leader uses a reference before it steers again.
 const REFERENCE_US: u64 = 1_000_000;
+/// The age at which the answer of a peer is renewed, if entries are appended. It also limits the
+/// time for which a leader steers at once, so a follower's log time is within 5 ms of its leader's.
+const RENEWAL_US: u64 = 10_000_000;
 /// The pause before a question for the time is repeated.
 const ASK_AGAIN_US: u64 = 100_000;
 
@@ -44,15 +51,15 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
-    /// This node leads, or its leader has answered since the last new connection. Until then the
-    /// node repeats the question.
-    is_confirmed: bool,
-    /// The latest answer of each voter, while this node has no reference.
+    /// The term in which this node leads, or whose leader has answered since the last new
+    /// connection. In any other term the node repeats the question.
+    confirmed_term: Option<Term>,
+    /// The latest answer of each voter, while this node has no reference or steers.
     wall_clocks: Vec<WallClock>,
-    /// Set while this leader's wall clock disagrees with log time.
-    suspicion: Option<Suspicion>,
     /// No question is repeated before this time on the monotonic clock.
     next_question_us: u64,
+    /// A leader does not ask for the wall clocks again before this time.
+    next_survey_us: u64,
     /// A difference was logged, but its end has not been logged yet.
     warned: bool,
 }
@@ -85,41 +92,64 @@ struct WallClock {
     age_us: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Suspicion {
-    /// When the disagreement was first seen, on the monotonic clock.
-    since_us: u64,
-    /// The wall clock at the time of the reference.
-    wall_us: u64,
+impl WallClock {
+    /// Of all times that the clock may show at `now_us`, the nearest to `time_us`.
+    fn nearest(&self, now_us: u64, time_us: u64) -> u64 {
+        let earliest_us = self.reading.at(now_us);
+        time_us.clamp(earliest_us, earliest_us.saturating_add(self.age_us))
+    }
 }
 
 impl Engine {
     /// The log time of entries that this leader appends now.
-    pub(super) fn stamp(&mut self, turn_us: u64) -> u64 {
-        let wall_us = self.shared.clock.unix_us();
-        let followed = self.log_clock.follow(turn_us, wall_us);
-        followed.unwrap_or_else(|| self.steer(wall_us))
+    pub(super) fn stamp(&mut self) -> u64 {
+        // The turn's time may be too old: the thread can be suspended at any point.
+        let steady = self.log_clock.steady(self.shared.clock.now_us());
+        steady.unwrap_or_else(|| self.steer())
     }
 
     /// The log time of the first entry of this leader's term.
     pub(super) fn first_stamp(&mut self) -> u64 {
-        let wall_us = self.shared.clock.unix_us();
+        let (now_us, wall_us) = self.shared.clock.now_and_unix_us();
         let (_, members) = self.core.membership();
-        let is_voter = |peer| members.is_voter(Id(peer));
-        self.log_clock
-            .lead(self.shared.clock.now_us(), wall_us, is_voter);
-        self.steer(wall_us)
+        self.log_clock.confirmed_term = Some(self.core.term());
+        self.log_clock.lead(now_us, wall_us, members);
+        self.steer()
     }
 
     #[cold]
-    fn steer(&mut self, wall_us: u64) -> u64 {
-        // The turn's time may be too old: the thread can be suspended at any point.
-        let now_us = self.shared.clock.now_us();
-        let log_us = self.log_clock.steer(now_us, wall_us);
-        self.shared
-            .consensus
-            .set_log_time(&self.writer, now_us, log_us);
+    fn steer(&mut self) -> u64 {
+        let (now_us, wall_us) = self.shared.clock.now_and_unix_us();
+        let (_, members) = self.core.membership();
+        let log_us = self.log_clock.steer(now_us, wall_us, members);
+        self.publish_log_time();
+        if log_us.abs_diff(wall_us) > DEAD_BAND_US && self.log_clock.next_survey_us <= now_us {
+            self.log_clock.next_survey_us = now_us + RENEWAL_US;
+            self.ask_voters_for_wall_clocks(now_us);
+        }
         log_us
+    }
+
+    fn publish_log_time(&self) {
+        if let Some(Reference { log_us, at_us }) = self.log_clock.reference {
+            (self.shared.consensus).set_log_time(&self.writer, at_us, log_us);
+        }
+    }
+
+    /// A voter that does not answer, or answers only with its log time as in 0.1.5, agrees with log
+    /// time from now on.
+    fn ask_voters_for_wall_clocks(&mut self, now_us: u64) {
+        self.log_clock.wall_clocks.clear();
+        let own = self.log_clock.id();
+        let peer_at = |members: &Membership, at| {
+            let is_peer = |id: &Id| *id != own && members.is_voter(*id);
+            members.members().filter(is_peer).nth(at)
+        };
+        let mut at = 0;
+        while let Some(Id(peer)) = peer_at(self.core.membership().1, at) {
+            self.ask_for_time(now_us, peer);
+            at += 1;
+        }
     }
 
     /// Entries or a snapshot of another leader have arrived, up to this timestamp.
@@ -134,14 +164,14 @@ impl Engine {
     /// A peer has connected.
     pub(super) fn ask_new_peer_for_time(&mut self, now_us: u64, peer: u64) {
         if !self.core.is_leader() {
-            self.log_clock.is_confirmed = false;
+            self.log_clock.confirmed_term = None;
             self.ask_for_time(now_us, peer);
         }
     }
 
     /// A peer has sent a message.
     pub(super) fn ask_for_unconfirmed_time(&mut self, now_us: u64, peer: u64, message: &Message) {
-        if self.log_clock.is_confirmed {
+        if self.log_clock.confirmed_term == Some(self.core.term()) {
             return;
         }
         if let Message::VoteReply { pre: true, .. } = message {
@@ -176,43 +206,45 @@ impl Engine {
     /// Answers a question for the time, or takes an answer.
     #[cold]
     pub(super) fn exchange_time(&mut self, peer: u64, message: TimeMessage) {
-        let (wall_us, now_us) = (self.shared.clock.unix_us(), self.shared.clock.now_us());
+        let (now_us, wall_us) = self.shared.clock.now_and_unix_us();
+        let is_from_leader = self.core.leader() == Some(Id(peer));
         match (message, self.log_clock.reference) {
-            (TimeMessage::Question { token }, None) => {
-                let answer = BulkMessage::Time(TimeMessage::WallClock { token, wall_us });
-                self.try_send_bulk(peer, answer);
-            }
-            (TimeMessage::Question { token }, Some(reference)) => {
-                let log_us = if self.core.is_leader() {
-                    self.steer(wall_us)
-                } else {
-                    reference.at(now_us)
-                };
-                let answer = BulkMessage::Time(TimeMessage::Answer { token, log_us });
-                self.try_send_bulk(peer, answer);
+            (TimeMessage::Question { token }, reference) => {
+                if let Some(log_us) = reference.map(|own| own.at(now_us)) {
+                    let answer = BulkMessage::Time(TimeMessage::Answer { token, log_us });
+                    self.try_send_bulk(peer, answer);
+                }
+                if reference.is_none() || is_from_leader {
+                    let answer = BulkMessage::Time(TimeMessage::WallClock { token, wall_us });
+                    self.try_send_bulk(peer, answer);
+                }
             }
             (TimeMessage::Answer { token, log_us }, reference) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
                 let counts = match (reference, self.core.leader()) {
                     (None, _) => true,
-                    (Some(_), Some(leader)) => leader == Id(peer),
+                    (Some(_), Some(_)) => is_from_leader,
                     // A clock that has missed a pause is behind, so the later of two references is
                     // better.
                     (Some(own), None) => own.at(now_us).saturating_add(TOLERANCE_US) < log_us,
                 };
                 if counts && round_trip_us <= now_us {
                     self.log_clock.set(now_us, wall_us, log_us, round_trip_us);
-                    self.log_clock.is_confirmed |= self.core.leader() == Some(Id(peer));
+                    self.publish_log_time();
+                    if is_from_leader {
+                        self.log_clock.confirmed_term = Some(self.core.term());
+                    }
                 }
             }
-            (TimeMessage::WallClock { token, wall_us }, None) => {
+            (TimeMessage::WallClock { token, wall_us }, reference) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
-                if self.core.membership().1.is_voter(Id(peer)) && round_trip_us <= now_us {
+                let is_wanted = reference.is_none() || self.core.is_leader();
+                let is_voter = self.core.membership().1.is_voter(Id(peer));
+                if is_wanted && is_voter && round_trip_us <= now_us {
                     self.log_clock
                         .note_wall_clock(now_us, peer, wall_us, round_trip_us);
                 }
             }
-            (TimeMessage::WallClock { .. }, Some(_)) => {}
         }
     }
 }
@@ -234,20 +266,26 @@ impl LogClock {
             group,
             last_us,
             reference: None,
-            is_confirmed: false,
+            confirmed_term: None,
             wall_clocks: Vec::new(),
-            suspicion: None,
             next_question_us: 0,
+            next_survey_us: 0,
             warned: false,
         }
     }
 
-    /// A timestamp of another leader arrived at `now_us`. Returns whether the timestamp agrees with
-    /// this node's log time. If not, either time may be wrong, or the timestamp is old.
+    fn id(&self) -> Id {
+        Id(self.node.0.into())
+    }
+
+    /// A timestamp of another leader arrived at `now_us`. Returns whether this node's reference is
+    /// recent, and agrees with the timestamp. If they disagree, either time may be wrong, or the
+    /// timestamp is old.
     fn observe(&mut self, now_us: u64, stamp_us: u64) -> bool {
         self.last_us = self.last_us.max(stamp_us);
         let agrees = |own: Reference| own.at(now_us).abs_diff(stamp_us) <= TOLERANCE_US;
-        self.reference.is_some_and(agrees)
+        let recent = (self.reference).filter(|own| own.elapsed_us(now_us) < RENEWAL_US);
+        recent.is_some_and(agrees)
     }
 
     /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time changes only as
@@ -275,78 +313,67 @@ impl LogClock {
         });
     }
 
-    /// This node begins to lead. Without a reference the node takes the median of the voters' wall
-    /// clocks, unless its own wall clock is near the median.
-    fn lead(&mut self, now_us: u64, wall_us: u64, is_voter: impl Fn(u64) -> bool) {
-        self.suspicion = None;
-        self.is_confirmed = true;
+    /// This node begins to lead. Without a reference it takes the median of the voters' wall
+    /// clocks.
+    fn lead(&mut self, now_us: u64, wall_us: u64, members: &Membership) {
         let clocks = std::mem::take(&mut self.wall_clocks);
-        if self.reference.is_some() {
-            return;
-        }
-        let present = |clock: &WallClock| {
-            let earliest_us = clock.reading.at(now_us);
-            wall_us.clamp(earliest_us, earliest_us.saturating_add(clock.age_us))
+        let median = || {
+            let of_voters = clocks.iter().filter(|it| members.is_voter(Id(it.peer)));
+            let present = of_voters.map(|clock| clock.nearest(now_us, wall_us));
+            let mut times = Vec::from_iter(present.chain([wall_us]));
+            times.sort_unstable();
+            times[(times.len() - 1) / 2]
         };
-        let of_voters = clocks.iter().filter(|clock| is_voter(clock.peer));
-        let mut times: Vec<u64> = of_voters.map(present).chain([wall_us]).collect();
-        times.sort_unstable();
-        let median_us = times[(times.len() - 1) / 2];
-        if median_us.abs_diff(wall_us) > TOLERANCE_US {
-            self.set(now_us, wall_us, median_us, 0);
-        }
-    }
-
-    /// The wall clock as the next timestamp, if nothing needs [steering](Self::steer). `now_us` may
-    /// be a little old.
-    fn follow(&mut self, now_us: u64, wall_us: u64) -> Option<u64> {
-        let reference = self.reference.filter(|_| self.suspicion.is_none())?;
-        let elapsed_us = reference.elapsed_us(now_us);
-        let is_near = reference.at(now_us).abs_diff(wall_us) <= elapsed_us / 2;
-        (is_near && elapsed_us < REFERENCE_US && self.last_us <= wall_us).then(|| {
-            self.last_us = wall_us;
-            wall_us
-        })
-    }
-
-    /// The next timestamp, which becomes the reference: `now_us` on the monotonic clock, `wall_us`
-    /// on the wall clock.
-    fn steer(&mut self, now_us: u64, wall_us: u64) -> u64 {
-        let log_us = match self.reference {
-            None => wall_us,
-            Some(reference) => {
-                let most_us = self.trusted_us(reference, now_us, wall_us) / 2;
-                let own_us = reference.at(now_us);
-                wall_us.clamp(
-                    own_us.saturating_sub(most_us),
-                    own_us.saturating_add(most_us),
-                )
-            }
-        };
-        self.last_us = self.last_us.max(log_us);
+        let log_us = self.reference.map_or_else(median, |own| own.at(now_us));
         self.reference = Some(Reference {
-            log_us: self.last_us,
+            log_us,
             at_us: now_us,
         });
+    }
+
+    /// The next timestamp, unless it is time to [steer](Self::steer).
+    fn steady(&mut self, now_us: u64) -> Option<u64> {
+        let reference = (self.reference).filter(|own| own.elapsed_us(now_us) < REFERENCE_US)?;
+        self.last_us = self.last_us.max(reference.at(now_us));
+        Some(self.last_us)
+    }
+
+    /// Renews the reference, and returns the next timestamp: `now_us` on the monotonic clock,
+    /// `wall_us` on the wall clock.
+    fn steer(&mut self, now_us: u64, wall_us: u64, members: &Membership) -> u64 {
+        let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
+        let mut log_us = own_us.max(self.last_us);
+        if log_us.abs_diff(wall_us) > DEAD_BAND_US {
+            let elapsed_us = self.reference.map_or(0, |own| own.elapsed_us(now_us));
+            let most_us = elapsed_us.min(RENEWAL_US) * SLEW_PPM / 1_000_000;
+            let agreed_us = self.agreed_us(now_us, wall_us, log_us, members);
+            log_us = agreed_us.clamp(
+                log_us.saturating_sub(most_us),
+                log_us.saturating_add(most_us),
+            );
+        }
+        self.reference = Some(Reference {
+            log_us,
+            at_us: now_us,
+        });
+        self.last_us = self.last_us.max(log_us);
         self.compare(wall_us);
         self.last_us
     }
 
-    /// For how much of the time since the reference the wall clock counts.
-    fn trusted_us(&mut self, reference: Reference, now_us: u64, wall_us: u64) -> u64 {
-        let elapsed_us = reference.elapsed_us(now_us);
-        let earlier = self.suspicion.take();
-        if reference.at(now_us).abs_diff(wall_us) <= TOLERANCE_US {
-            return elapsed_us;
-        }
-        // A clock that was set again has to wait again.
-        let has_run_on = |suspicion: &Suspicion| {
-            let expected_us = suspicion.wall_us.saturating_add(elapsed_us);
-            expected_us.abs_diff(wall_us) <= TOLERANCE_US + elapsed_us / 2
+    /// The time nearest to `log_us` from which no majority of the voters' wall clocks differs in
+    /// the same direction.
+    fn agreed_us(&self, now_us: u64, wall_us: u64, log_us: u64, members: &Membership) -> u64 {
+        let clock_of = |id: Id| {
+            if id == self.id() {
+                return wall_us;
+            }
+            let clock = self.wall_clocks.iter().find(|clock| clock.peer == id.0);
+            clock.map_or(log_us, |clock| clock.nearest(now_us, log_us))
         };
-        let since_us = earlier.filter(has_run_on).map_or(now_us, |it| it.since_us);
-        self.suspicion = Some(Suspicion { since_us, wall_us });
-        elapsed_us.min(now_us.saturating_sub(since_us.saturating_add(GRACE_US)))
+        let earliest_us = members.quorum_index(clock_of);
+        let latest_us = u64::MAX - members.quorum_index(|id| u64::MAX - clock_of(id));
+        log_us.max(earliest_us).min(latest_us)
     }
 
     /// Logs once that log time and the wall clock differ, and once that they agree again.
@@ -369,8 +396,8 @@ impl LogClock {
                 group,
                 log_us,
                 wall_us,
-                "log time differs from the wall clock: it is {difference:?} {side} this leader's, and approaches it slowly. This clock or an earlier \
-                 leader's is or was wrong; check time synchronization"
+                "log time differs from the wall clock: it is {difference:?} {side} this leader's. Lifetimes keep their length, but timestamps \
+                 may be off: this clock is wrong, or the clocks were when log time began; check time synchronization"
             );
         } else {
             tracing::info!(
@@ -395,10 +422,18 @@ mod tests {
         LogClock::new(NodeId(1), 0, last_us)
     }
 
+    fn voters(count: u64) -> Membership {
+        Membership::of_voters((1..=count).map(Id).collect())
+    }
+
     impl LogClock {
+        fn stamp_among(&mut self, now_us: u64, wall_us: u64, count: u64) -> u64 {
+            let steady = self.steady(now_us);
+            steady.unwrap_or_else(|| self.steer(now_us, wall_us, &voters(count)))
+        }
+
         fn stamp(&mut self, now_us: u64, wall_us: u64) -> u64 {
-            let followed = self.follow(now_us, wall_us);
-            followed.unwrap_or_else(|| self.steer(now_us, wall_us))
+            self.stamp_among(now_us, wall_us, 3)
         }
     }
 
@@ -427,30 +462,48 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_for_less_than_a_minute_changes_nothing() {
-        let wrong: [fn(u64) -> u64; 3] = [
-            |right| right + 2 * SECOND,
-            |right| right + TEN_YEARS,
-            |right| right - TEN_YEARS,
+    fn log_time_moves_only_towards_a_majority_and_only_by_its_slew() {
+        const HOUR: i64 = 3_600 * SECOND as i64;
+        // The number of voters, the errors of the clocks from the leader's on, and how far log time
+        // moves in 100 s. The other voters do not tell their wall clocks.
+        let cases: [(u64, &[i64], i64); 13] = [
+            (3, &[HOUR, 0, 0], 0),
+            (3, &[-HOUR, 0, 0], 0),
+            (3, &[900_000, 0, 0], 0),
+            (3, &[HOUR, -HOUR, 0], 0),
+            (3, &[HOUR], 0),
+            (2, &[HOUR, 0], 0),
+            (4, &[-HOUR, -HOUR, 0, 0], 0),
+            (3, &[HOUR, HOUR], 50_000),
+            (3, &[-HOUR, -HOUR, -HOUR], -50_000),
+            (3, &[HOUR, -HOUR, -HOUR], -50_000),
+            (3, &[HOUR, 20_000, 0], 20_000),
+            (1, &[HOUR], 50_000),
+            (1, &[-HOUR], -50_000),
         ];
-        for (wrong, quiet) in wrong.into_iter().zip([0, 3_600 * SECOND, 600 * SECOND]) {
+        for (count, errors, moved) in cases {
             let mut log = clock(0);
-            log.stamp(0, EPOCH);
-            for now in (1..60).map(|second| quiet + second * SECOND) {
-                assert_eq!(log.stamp(now, wrong(EPOCH + now)), EPOCH + now);
+            let mut last = log.stamp_among(0, EPOCH, count);
+            for (peer, error) in (2..).zip(&errors[1..]) {
+                log.note_wall_clock(0, peer, EPOCH.saturating_add_signed(*error), 0);
             }
-            let later = quiet + 61 * SECOND;
-            assert_eq!(log.stamp(later, EPOCH + later), EPOCH + later);
-            assert!(!log.warned);
+            for now in (1..=1_000).map(|step| step * SECOND / 10) {
+                let wall = (EPOCH + now).saturating_add_signed(errors[0]);
+                let stamp = log.stamp_among(now, wall, count);
+                assert!((stamp - last).abs_diff(SECOND / 10) <= 500, "{errors:?}");
+                last = stamp;
+            }
+            let expected = (EPOCH + 100 * SECOND).saturating_add_signed(moved);
+            assert_eq!(last, expected, "{errors:?} among {count}");
         }
     }
 
     #[test]
-    fn two_wrong_moments_in_a_quiet_group_are_no_lasting_difference() {
-        let mut log = clock(0);
-        for (now, error) in [(0, 0), (SECOND, TEN_YEARS), (600 * SECOND, 3_600 * SECOND)] {
-            assert_eq!(log.stamp(now, EPOCH + now + error), EPOCH + now);
-        }
+    fn a_quiet_time_is_not_made_up_for_in_one_step() {
+        let (mut log, now) = (clock(0), 86_400 * SECOND);
+        log.stamp_among(0, EPOCH, 1);
+        let stamp = log.stamp_among(now, EPOCH + TEN_YEARS, 1);
+        assert_eq!(stamp, EPOCH + now + 5_000);
     }
 
     #[test]
@@ -473,7 +526,7 @@ mod tests {
             (behind, &[right, right], right),
             (right, &[ahead, behind], right),
             (ahead, &[ahead, right, right, right], right),
-            (right, &[right - SECOND / 2, right - SECOND / 2], right),
+            (right + SECOND / 2, &[right, right], right),
             // Of two clocks the earlier one counts, but log time does not go back.
             (ahead, &[right], right),
             (right, &[ahead], right),
@@ -487,8 +540,12 @@ mod tests {
                 log.note_wall_clock(0, peer, 0, 0);
                 log.note_wall_clock(SECOND, peer, wall - 4 * SECOND, 0);
             }
-            log.lead(now, own, |peer| peer != 9);
-            assert_eq!(log.stamp(now, own), first, "{own} beside {peers:?}");
+            log.lead(now, own, &voters(5));
+            assert_eq!(
+                log.steer(now, own, &voters(5)),
+                first,
+                "{own} beside {peers:?}"
+            );
         }
     }
 
@@ -496,42 +553,22 @@ mod tests {
     fn a_late_reading_of_a_right_clock_does_not_set_log_time_back() {
         let (mut log, now) = (clock(0), 600 * SECOND);
         log.note_wall_clock(now, 2, EPOCH + SECOND, now);
-        log.lead(now, EPOCH + now, |_| true);
+        log.lead(now, EPOCH + now, &voters(3));
         assert_eq!(log.stamp(now, EPOCH + now), EPOCH + now);
     }
 
     #[test]
-    fn log_time_advances_after_a_clock_was_ahead() {
+    fn log_time_keeps_its_pace_after_a_clock_was_ahead() {
         // The log was stamped by a clock ten years ahead; this leader's clock is right.
         for step in [3_001, 700_001, 100 * SECOND] {
             let mut log = clock(EPOCH + TEN_YEARS);
-            let first = log.stamp(0, EPOCH);
+            let first = log.stamp_among(0, EPOCH, 1);
             assert_eq!(first, EPOCH + TEN_YEARS, "timestamps never decrease");
             assert!(log.warned);
-            let (mut now, mut last) = (0, first);
-            while now < 200 * SECOND {
-                now += step;
-                let stamp = log.stamp(now, EPOCH + now);
-                assert!((step / 2..=step).contains(&(stamp - last)), "at {now}");
-                last = stamp;
+            for now in (step..=200 * SECOND).step_by(step as usize) {
+                let elapsed = log.stamp_among(now, EPOCH + now, 1) - first;
+                assert!((now - now / 2_000..=now).contains(&elapsed), "at {now}");
             }
-            assert!(last - first < now, "it waits for the wall clock");
-        }
-    }
-
-    #[test]
-    fn log_time_meets_a_clock_that_is_a_minute_off_within_three_minutes() {
-        for wall in [EPOCH + 60 * SECOND, EPOCH - 60 * SECOND] {
-            let mut log = clock(0);
-            let (mut now, mut last) = (0, log.stamp(0, EPOCH));
-            let step = SECOND / 10;
-            while now < 181 * SECOND {
-                now += step;
-                let stamp = log.stamp(now, wall + now);
-                assert!((step / 2..=step * 3 / 2).contains(&(stamp - last)));
-                last = stamp;
-            }
-            assert_eq!(last, wall + now);
         }
     }
 

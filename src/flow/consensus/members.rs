@@ -257,24 +257,19 @@ impl Engine {
     ) {
         self.with_facts(|it, facts| it.confirm_addresses(facts, &mut membership));
         let (index, ids) = (membership.index, ids_of(&membership));
-        let bytes = self.encode_membership(now_us, membership, answered);
+        let bytes = self.encode_membership(membership, answered);
         self.append_batch(now_us, index, |core, sizes| {
             core.append_membership(now_us, ids, bytes, sizes)
         });
     }
 
     /// Encodes the entry with a membership as the next batch, and returns its length.
-    pub(super) fn encode_membership(
-        &mut self,
-        now_us: u64,
-        membership: Membership,
-        answered: Token,
-    ) -> u64 {
+    pub(super) fn encode_membership(&mut self, membership: Membership, answered: Token) -> u64 {
         let index = membership.index;
         let header = Header {
             index,
             term: self.core.term(),
-            time_us: self.stamp(now_us),
+            time_us: self.stamp(),
             origin: self.shared.identity.origin,
             token: answered.0,
             kind: KIND_MEMBERSHIP,

@@ -120,7 +120,7 @@ impl Engine {
         let members = self.membership();
         let alone = members.reduced_to(own.id, own.incarnation, founding, index);
         let alone = alone.expect("it is a member, as checked above");
-        self.encode_membership(now_us, alone, token);
+        self.encode_membership(alone, token);
         self.append_batch(now_us, index, |core, _| core.reset_members(now_us));
     }
 }

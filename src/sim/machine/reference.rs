@@ -382,6 +382,8 @@ impl ReferenceHistory {
             self.true_times
                 .check_stamp((entry.term, index), entry.time_us),
         );
+        let pace = (self.true_times).check_pace((entry.term, index), entry.time_us);
+        self.note(pace);
         self.entries.push(entry);
         if let Some(op) = entry.applied_op {
             self.record_effect(op, index);

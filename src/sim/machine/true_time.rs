@@ -3,12 +3,17 @@
 //! An entry happens at the true time at which a leader appends it. The checks allow for what the
 //! clocks of the run can be wrong by: the largest error of a wall clock so far, and what the worst
 //! monotonic clock has gained or lost since the run began. With right clocks they allow nothing.
+//! Within a term they allow nothing for the wall clocks: there, a lifetime has its true length.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{TRUE_RATE, true_unix_us};
 use crate::types::{Index, Term};
+
+/// The manual's promise: steering changes the length of a lifetime by at most so many parts per
+/// million.
+pub(crate) const STEERING_PPM: u64 = 500;
 
 /// The largest errors of the clocks in a run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +102,17 @@ pub(crate) struct TrueTimes {
     appends: BTreeMap<Term, Vec<(Index, u64)>>,
     /// By session: the index and the true time of each use.
     uses: BTreeMap<u64, Vec<(Index, u64)>>,
+    /// The first and the last entry that were checked in the latest term.
+    of_term: Option<[Stamped; 2]>,
     pub(crate) sessions_expired: u64,
+}
+
+/// An entry's true time and log time.
+#[derive(Clone, Copy, Debug)]
+struct Stamped {
+    term: Term,
+    at_us: u64,
+    time_us: u64,
 }
 
 impl TrueTimes {
@@ -126,6 +141,7 @@ impl TrueTimes {
     /// history uses that term and the later ones again, perhaps with the same leaders.
     pub(crate) fn begin_history(&mut self, kept: Index, term: Term) {
         self.appends.split_off(&term);
+        self.of_term = None;
         for uses in self.uses.values_mut() {
             uses.retain(|(index, _)| *index <= kept);
         }
@@ -145,6 +161,38 @@ impl TrueTimes {
                 "entry {index} has {time_us}, and was appended at {right_us}; the clocks are off by at most {allowed_us}"
             ),
         )
+    }
+
+    /// Between two entries of one leader, as much log time passes as true time, whatever the wall
+    /// clocks do. Takes the entries in order.
+    pub(crate) fn check_pace(&mut self, (term, index): (Term, Index), time_us: u64) -> CheckResult {
+        /// Clocks round their readings, and steering takes small steps.
+        const PRECISION_US: u64 = 2_000;
+        let Some(at_us) = self.of(term, index) else {
+            return Ok(());
+        };
+        let entry = Stamped {
+            term,
+            at_us,
+            time_us,
+        };
+        let earlier = self.of_term.filter(|[first, _]| first.term == term);
+        self.of_term = Some([earlier.map_or(entry, |[first, _]| first), entry]);
+        let rate_ppm = self.errors.rate_ppm;
+        let error_ppm = rate_ppm + (STEERING_PPM * (TRUE_RATE + rate_ppm)).div_ceil(TRUE_RATE);
+        for earlier in earlier.into_iter().flatten() {
+            let true_us = at_us - earlier.at_us;
+            let log_us = time_us.saturating_sub(earlier.time_us);
+            if log_us.abs_diff(true_us) > true_us * error_ppm / TRUE_RATE + PRECISION_US {
+                return violation(
+                    "log time keeps pace",
+                    format!(
+                        "{log_us} us of log time have passed in {true_us} us before entry {index}; the monotonic clocks are off by {rate_ppm} ppm"
+                    ),
+                );
+            }
+        }
+        Ok(())
     }
 
     /// A timer fires in this entry.
@@ -230,6 +278,16 @@ mod tests {
             |wall_us, delay_us| times(wall_us).check_timer((1, 4), timer(delay_us)).is_ok();
         assert!(passes(0, 3000) && !passes(0, 3001));
         assert!(passes(10, 3020) && !passes(10, 3021));
+    }
+
+    #[test]
+    fn no_error_of_a_wall_clock_excuses_a_wrong_pace() {
+        let passes = |log_us| {
+            let mut times = times(3_600_000_000);
+            let first = times.check_pace((1, 1), 0);
+            first.and(times.check_pace((1, 9), log_us)).is_ok()
+        };
+        assert_eq!([4_000, 8_000, 12_000].map(passes), [false, true, false]);
     }
 
     #[test]

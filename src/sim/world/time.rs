@@ -1,31 +1,35 @@
 //! Gives the checks of time (`machine/true_time.rs`) the true time of each entry, and checks that
 //! no timer is late.
 
+use crate::raft::Id;
 use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::machine::true_time::ClockErrors;
+use crate::sim::machine::true_time::{ClockErrors, STEERING_PPM};
 use crate::sim::node::clock::TRUE_RATE;
 use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 use crate::util::clock::micros;
 
-/// A wall clock that is wrong for less than this is wrong for a moment.
-const MOMENT_US: u64 = 60_000_000;
 const YEAR_US: u64 = 365 * 86_400_000_000;
 
 impl World<'_> {
     fn clock_errors(&self) -> ClockErrors {
-        self.hosts
-            .iter()
-            .fold(ClockErrors::default(), |worst, host| ClockErrors {
-                wall_us: worst.wall_us.max(host.worst_wall_us),
-                rate_ppm: worst.rate_ppm.max(host.rate_ppm.abs_diff(TRUE_RATE)),
-            })
+        let mut errors = ClockErrors::default();
+        for host in &self.hosts {
+            errors.wall_us = errors.wall_us.max(host.worst_wall_us);
+            errors.rate_ppm = errors.rate_ppm.max(host.rate_ppm.abs_diff(TRUE_RATE));
+        }
+        // Wrong clocks may steer log time only if they can have been a majority.
+        let mut wrong = self.hosts.iter().filter(|host| host.has_had_wrong_clock);
+        if (wrong.next()).is_some_and(|first| first.has_led_alone || wrong.next().is_some()) {
+            errors.rate_ppm += STEERING_PPM;
+        }
+        errors
     }
 
-    /// Makes a wall clock wrong by years, for a moment, which the checks do not allow for. Only on
-    /// a host that leads all groups, and until a node starts there: a node that has nobody to ask
-    /// can only believe its clock.
+    /// Makes a wall clock wrong by years, which the checks do not allow for. Only on a host that
+    /// leads all groups, and until a node starts there: a node that has nobody to ask can only
+    /// believe its clock.
     pub(super) fn set_clock_wrong(&mut self, host: usize) -> bool {
         let leads = |at: Replica| {
             let process = self.nodes[at].process.as_ref();
@@ -38,7 +42,8 @@ impl World<'_> {
         let rng = &mut self.faults.rng;
         let error_us = rng.between(YEAR_US, 10 * YEAR_US) as i64;
         process.clock.jump(rng.pick(&[error_us, -error_us]));
-        let until_us = self.now_us + rng.around(self.plan.fault_duration_us).min(MOMENT_US - 1);
+        let until_us = self.now_us + rng.around(self.plan.fault_duration_us);
+        self.hosts[host].has_had_wrong_clock = true;
         self.faults.undos.push((until_us, Undo::Clock(host)));
         self.counts
             .add("fault: clock of a leader wrong for a moment");
@@ -46,10 +51,12 @@ impl World<'_> {
     }
 
     /// Notes the entries that a leader has appended in its last poll.
-    pub(super) fn note_true_time(&self, at: Replica) {
+    pub(super) fn note_true_time(&mut self, at: Replica) {
         let node = &self.nodes[at];
         let core = node.running().core();
         if core.is_leader() && !node.is_left_behind {
+            let is_own = |id: Id| u64::from(id.0 == at.id());
+            self.hosts[at.host].has_led_alone |= core.membership().1.quorum_index(is_own) == 1;
             let times = &mut self.groups[at.group].reference.lock().true_times;
             times.errors = self.clock_errors();
             times.note_log(core.term(), core.last_index(), self.now_us);
@@ -95,9 +102,9 @@ impl World<'_> {
             for (number, group) in self.groups.iter().enumerate() {
                 let reference = group.reference.lock();
                 for timer in reference.timers.pending() {
-                    // Whatever the wall clocks show, log time has at least half the speed of a
-                    // monotonic clock.
-                    let latest_us = from_us + 3 * timer.delay_us;
+                    // Whatever the wall clocks show, log time has the speed of a monotonic clock,
+                    // of which none is half as fast as another.
+                    let latest_us = from_us + 2 * timer.delay_us;
                     let due_us = reference.true_times.due_us(timer).unwrap_or(latest_us);
                     let due_us = due_us + errors.of_duration(self.now_us);
                     if self.now_us > due_us.clamp(from_us, latest_us) + 4 * election_us {

@@ -125,8 +125,8 @@ fn timers_are_on_time_under_a_leader_that_has_caught_up_with_old_entries() {
         let mut feed = node
             .subscribe_at(Position::at(from))
             .expect("it is in the log");
-        // The wall clocks of two nodes differ by up to two seconds.
-        let margin = Duration::from_millis(2_100);
+        // The wall clocks of two nodes differ by up to two seconds, which steers by 0.05 %.
+        let margin = Duration::from_millis(300);
         for (due, key) in [(short_due, 2), (long_due, 1)] {
             cluster.run_for(due - margin - cluster.elapsed());
             assert_eq!(fired(&mut feed), []);

@@ -25,21 +25,12 @@ pub(crate) struct ConsensusCells {
     pub(crate) fitness: PublishedFitness,
     pub(crate) events: Arc<EventLog>,
     commit_bound: CommitBound,
+    /// Log time less the monotonic clock, wrapping; 0 while it is unknown.
     log_offset_us: AtomicU64,
-    log_reference_us: AtomicU64,
     /// `version << 32 | member`: the member lacks this version of the commands, which another
     /// member has. 0 unless this node leads.
     lacking: AtomicU64,
     has_ended: AtomicBool,
-}
-
-/// How a leader's log time relates to the monotonic clock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogTimeOffset {
-    /// Log time less the monotonic clock, wrapping.
-    pub(crate) offset_us: u64,
-    /// The log time at which the offset was found.
-    pub(crate) reference_us: u64,
 }
 
 impl ConsensusCells {
@@ -50,7 +41,6 @@ impl ConsensusCells {
             events,
             commit_bound: CommitBound::default(),
             log_offset_us: AtomicU64::new(0),
-            log_reference_us: AtomicU64::new(0),
             lacking: AtomicU64::new(0),
             has_ended: AtomicBool::new(false),
         }
@@ -98,18 +88,16 @@ impl ConsensusCells {
         self.commit_bound.set(bound);
     }
 
-    pub(crate) fn log_time_offset(&self) -> LogTimeOffset {
-        LogTimeOffset {
-            offset_us: self.log_offset_us.load(Ordering::Relaxed),
-            reference_us: self.log_reference_us.load(Ordering::Relaxed),
-        }
+    /// The log time at `now_us` on the monotonic clock; `None` until the node has learned it.
+    pub(crate) fn log_time_us(&self, now_us: u64) -> Option<u64> {
+        let offset_us = self.log_offset_us.load(Ordering::Relaxed);
+        (offset_us != 0).then(|| now_us.wrapping_add(offset_us))
     }
 
     /// Publishes the log time of `now_us`, about once a second under load.
     pub(crate) fn set_log_time(&self, _: &ConsensusWriter, now_us: u64, log_us: u64) {
-        let offset_us = log_us.wrapping_sub(now_us);
+        let offset_us = log_us.wrapping_sub(now_us).max(1);
         self.log_offset_us.store(offset_us, Ordering::Relaxed);
-        self.log_reference_us.store(log_us, Ordering::Relaxed);
     }
 
     /// A member that has not announced a version above `in_force`, which another member has.

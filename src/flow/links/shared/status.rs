@@ -9,6 +9,7 @@ use crate::flow::links::shared::Shared;
 use crate::life_cycle::members::open_seats;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
 use crate::types::NodeId;
+use crate::util::clock::TOLERANCE_US;
 use crate::wire::level::Level;
 
 impl Shared {
@@ -49,6 +50,12 @@ impl Shared {
         propose.depth = propose.capacity - self.room_for_proposals();
         propose.full += self.requests.intake.full_count.load(Ordering::Relaxed);
         rings
+    }
+
+    fn log_time_skew(&self) -> Duration {
+        let (now_us, wall_us) = self.clock.now_and_unix_us();
+        let skew_us = (self.consensus.log_time_us(now_us)).map(|it| it.abs_diff(wall_us));
+        Duration::from_micros(skew_us.filter(|it| *it > TOLERANCE_US).unwrap_or(0))
     }
 
     /// The parts are copied one after the other, each under its own lock, if any.
@@ -97,6 +104,7 @@ impl Shared {
             flush_sizes: watermarks.flush_sizes(),
             direct_flushes: watermarks.direct_flushes.get(),
             batch_pause: self.requests.intake.pause(self.clock.now_us()),
+            log_time_skew: self.log_time_skew(),
             host_lag: Duration::from_micros(self.host.lags.get().map_or(0, |it| it.host_lag_us())),
             is_host_slow: self.host.is_slow(),
             apply_times: watermarks.apply_times(),
