@@ -87,7 +87,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Log time differs from the clock of node {{ $labels.node }} by {{ $value | humanizeDuration }}"
-          description: If one node reports this, synchronize its clock. If all do, their clocks were wrong, and log time is still catching up with them.
+          description: If one node reports this, synchronize its clock. If all do, their clocks were wrong when they started. Lifetimes keep their length, but timestamps are off until log time is corrected; see Log time in docs/embedding.md.
 
       - alert: RingraftStoppedByFault
         expr: ringraft_failed == 1

@@ -1,8 +1,6 @@
 //! The metrics and the probes of a server: `/metrics`, `/healthz` and `/readyz`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, fs};
 
 use clap::Args;
@@ -54,16 +52,6 @@ pub struct Monitor {
     health: Option<Health>,
     liveness: Option<Liveness>,
     usage: Option<Usage>,
-    skew: Option<SkewSource>,
-}
-
-#[derive(Clone)]
-struct SkewSource(Arc<dyn Fn() -> Duration + Send + Sync>);
-
-impl fmt::Debug for SkewSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SkewSource").finish_non_exhaustive()
-    }
 }
 
 impl Monitor {
@@ -83,7 +71,6 @@ impl Monitor {
             health: None,
             liveness: None,
             usage: None,
-            skew: None,
         }
     }
 
@@ -112,16 +99,6 @@ impl Monitor {
     #[must_use]
     pub fn with_usage(mut self, usage: &Usage) -> Self {
         self.usage = Some(usage.clone());
-        self
-    }
-
-    /// Shows the difference between log time and this server's wall clock, as `measure` returns it.
-    #[must_use]
-    pub fn with_log_time_skew(
-        mut self,
-        measure: impl Fn() -> Duration + Send + Sync + 'static,
-    ) -> Self {
-        self.skew = Some(SkewSource(Arc::new(measure)));
         self
     }
 
@@ -193,7 +170,6 @@ impl Monitor {
         status.log_bytes = segment_bytes(&self.data_dir, SEGMENT_DEPTH);
         status.state_bytes = self.usage.as_ref().map(Usage::used_bytes);
         status.quota_bytes = self.usage.as_ref().and_then(Usage::quota_bytes);
-        status.log_time_skew = self.skew.as_ref().map(|source| source.0());
         let clients = self.client_tls.as_ref().map(TlsServer::certificates);
         let chains = [
             ("peers", self.guard.certificates()),

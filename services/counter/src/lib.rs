@@ -603,9 +603,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     // No other server depends on this loop, so the node may lead while it hangs.
     let watchdog = Watchdog::start(args.timing(), None);
     if let Some(endpoint) = &metrics {
-        let clock = clock.clone();
         Monitor::new(&node, &args.data, &guard, access.tls())
-            .with_log_time_skew(move || Duration::from_millis(clock.difference_ms().unsigned_abs()))
             .with_usage(&usage)
             .with_liveness(watchdog.liveness())
             .report(endpoint);

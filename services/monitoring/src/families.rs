@@ -119,6 +119,8 @@ pub(crate) const FAMILIES: &[Family] = &[
         |status, out| out.value(status.refusals.len() as u64)),
     family("ringraft_rejected_connections", Counter, "Connections that ended before the other side had proved to be a node or a client",
         Fold(u64::max), |status, out| out.value(status.rejected)),
+    family("ringraft_log_time_skew_seconds", Gauge, "Difference between log time and the wall clock, in either direction",
+        Fold(u64::max), |status, out| out.time(status.log_time_skew.as_micros() as u64)),
     family("ringraft_healing", Gauge, "1 while the node refetches data that its disk has lost",
         Trouble(|status| status.healing),
         |status, out| out.value(status.healing)),

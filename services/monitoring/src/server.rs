@@ -2,7 +2,6 @@
 //! log and its state, its certificates.
 
 use std::fmt;
-use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -26,8 +25,6 @@ pub struct ServerStatus {
     pub state_bytes: Option<u64>,
     /// The size of the state from which on the server refuses writes that add data.
     pub quota_bytes: Option<u64>,
-    /// The difference between log time and the server's wall clock, in either direction.
-    pub log_time_skew: Option<Duration>,
     /// For each port with TLS: its name, and when its certificate expires, in seconds since 1970.
     pub expiries: Vec<(&'static str, u64)>,
 }
@@ -40,7 +37,6 @@ impl From<Status> for ServerStatus {
             log_bytes: 0,
             state_bytes: None,
             quota_bytes: None,
-            log_time_skew: None,
             expiries: Vec::new(),
         }
     }
@@ -69,7 +65,7 @@ impl fmt::Debug for ServerMetrics {
 type Write = fn(&ServerStatus, &mut Values<'_, '_>) -> fmt::Result;
 
 #[rustfmt::skip] // A line for the name, a line for the value.
-const GAUGES: [(&str, &str, Write); 6] = [
+const GAUGES: [(&str, &str, Write); 5] = [
     ("ringraft_cluster_info", "1, with the id and the name of the cluster as labels",
         write_cluster),
     ("ringraft_log_disk_bytes", "Size of the log on disk",
@@ -78,8 +74,6 @@ const GAUGES: [(&str, &str, Write); 6] = [
         |status, out| status.state_bytes.map_or(Ok(()), |bytes| out.value(bytes))),
     ("ringraft_state_quota_bytes", "Size of the state from which on writes that add data are refused",
         |status, out| status.quota_bytes.map_or(Ok(()), |bytes| out.value(bytes))),
-    ("ringraft_log_time_skew_seconds", "Difference between log time and the wall clock, in either direction",
-        |status, out| status.log_time_skew.map_or(Ok(()), |skew| out.time(skew.as_micros() as u64))),
     ("ringraft_certificate_expiry_timestamp_seconds", "When the certificate in use expires, or one of its chain",
         |status, out| status.expiries.iter().try_for_each(|(port, at)| out.labelled(&[("port", Name(port))], *at))),
 ];

@@ -2,8 +2,8 @@
 //!
 //! - For any test: `ports`, the workspace's `programs`, servers as `processes`, a `wait` for a
 //!   condition, the corpus of a fuzz target (`replay`), a client for `zookeeper`, a counting
-//!   `allocator`, a TCP `proxy`, a `small_disk`, and a way to `skip` a test. A program that links
-//!   this crate starts with a raised limit of `open_files`.
+//!   `allocator`, a TCP `proxy`, a `small_disk`, a `wall_clock`, and a way to `skip` a test. A
+//!   program that links this crate starts with a raised limit of `open_files`.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their
 //!   `tools`, `error` and `rng`; a `volume` that freezes, and other `hangs`.
 //! - With the feature `certificates`: an `authority` that issues them.
@@ -59,6 +59,7 @@ pub mod tools;
 pub mod trial;
 pub mod volume;
 pub mod wait;
+pub mod wall_clock;
 pub mod zookeeper;
 
 use std::path::Path;

@@ -107,7 +107,6 @@ impl StateMachine for Counters {
             self.publish_counts();
         }
         self.publish_mean_deadline();
-        self.clock.observe(self.keyspace.now_ms());
         Ok(())
     }
 
@@ -208,7 +207,6 @@ impl StateMachine for Counters {
         self.publish_counts();
         self.publish_mean_deadline();
         // A snapshot has no time, which calls for a measurement.
-        self.clock.observe(self.keyspace.now_ms());
         Ok(())
     }
 }

@@ -1,51 +1,33 @@
 //! Tests of lifetimes on servers whose wall clocks are wrong, or were. The test's clock is right.
 
-use std::fs;
-use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use redis::Value;
 use test_support::counters::{Cluster, ask_line};
-use test_support::skip::skip;
+use test_support::wall_clock::WallClock;
 
 use crate::monitoring::Monitored;
 use crate::{until, until_some};
 
 /// Starts three servers whose clocks are ahead by these seconds. `None` without libfaketime.
-fn start(seconds: i64) -> Option<Monitored> {
-    let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let mut files = dirs.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
-    let Some(library) = files.find(|file| file.exists()) else {
-        skip("libfaketime is not installed");
-        return None;
-    };
-    let mut servers = Monitored::prepare(3);
+fn start(seconds: i64) -> Option<(Monitored, Vec<WallClock>)> {
+    let (mut servers, mut clocks) = (Monitored::prepare(3), Vec::new());
     for id in 1..=3 {
-        set_clock(&servers.cluster, id, seconds);
-        let file = clock_file(&servers.cluster, id);
-        let launcher = [
-            "env",
-            &format!("LD_PRELOAD={}", library.display()),
-            &format!("FAKETIME_TIMESTAMP_FILE={}", file.display()),
-            "FAKETIME_CACHE_DURATION=1",
-            "FAKETIME_DONT_FAKE_MONOTONIC=1",
-        ];
-        servers.cluster.set_launcher(id, &launcher);
+        let file = servers.cluster.path().join(format!("clock-{id}"));
+        let clock = WallClock::new(file, seconds)?;
+        let variables = clock
+            .variables()
+            .map(|(name, value)| format!("{name}={value}"));
+        let launcher = ["env"]
+            .into_iter()
+            .chain(variables.iter().map(String::as_str));
+        servers.cluster.set_launcher(id, &Vec::from_iter(launcher));
         servers.start_node(id, &[]);
+        clocks.push(clock);
     }
     servers.cluster.incr(1, "started");
     (1..=3).for_each(|id| servers.cluster.until_info(id, "command_version", "2"));
-    Some(servers)
-}
-
-fn clock_file(cluster: &Cluster, id: usize) -> PathBuf {
-    cluster.path().join(format!("clock-{id}"))
-}
-
-fn set_clock(cluster: &Cluster, id: usize, seconds: i64) {
-    let new = cluster.path().join("new-clock");
-    fs::write(&new, format!("{seconds:+}\n")).expect("written");
-    fs::rename(new, clock_file(cluster, id)).expect("renamed");
+    Some((servers, clocks))
 }
 
 fn unix_seconds() -> i64 {
@@ -90,54 +72,56 @@ fn check_limiter(cluster: &Cluster, id: usize) {
 
 /// Starts three servers whose clocks were ahead by these seconds, and are right now.
 fn start_corrected(seconds: i64) -> Option<Monitored> {
-    let servers = start(seconds)?;
-    (1..=3).for_each(|id| set_clock(&servers.cluster, id, 0));
+    let (servers, clocks) = start(seconds)?;
+    clocks.iter().for_each(|clock| clock.set(0));
     (1..=3).for_each(|id| until_skew_is_measured(&servers, id));
     Some(servers)
 }
 
-#[test]
-fn absolute_times_are_right_after_clocks_that_were_ahead() {
-    let Some(servers) = start_corrected(600) else {
-        return;
-    };
-    let cluster = &servers.cluster;
-    until("the skew is in force", || {
-        cluster.ask::<()>(1, &["SET", "started", "1", "EX", "1000"]);
-        let end: i64 = cluster.ask(1, &["EXPIRETIME", "started"]);
-        end.abs_diff(unix_seconds() + 1000) < 100
+/// Nobody else gets a lock before its time, and somebody gets it soon after.
+fn check_lock(cluster: &Cluster, id: usize) {
+    let lock = || cluster.ask::<Option<String>>(id, &["SET", "lock", "1", "NX", "PX", "1000"]);
+    let before = Instant::now();
+    assert!(lock().is_some());
+    let taken = Instant::now();
+    until("the lock is free", || {
+        let held = taken.elapsed();
+        let is_free = lock().is_some();
+        assert!(is_free || held < Duration::from_millis(1100), "{held:?}");
+        is_free
     });
-    (1..=3).for_each(|id| check_limiter(cluster, id));
+    assert!(before.elapsed() > Duration::from_millis(990));
+    cluster.ask::<i64>(id, &["DEL", "lock"]);
 }
 
-/// Log time has caught up by then, so the deadline has to be the client's own number.
 #[test]
-fn a_far_deadline_does_not_end_early_after_clocks_that_were_behind() {
-    let Some(servers) = start_corrected(-600) else {
-        return;
-    };
-    let cluster = &servers.cluster;
-    // Each measurement is an entry.
-    let applied = || servers.gauge(1, "ringraft_applied_index");
-    let before = applied();
-    until("the servers have measured again", || {
-        applied() > before + 9.0
-    });
-    let end = unix_seconds() + 86_400;
-    cluster.ask::<i64>(1, &["EXPIREAT", "started", &end.to_string()]);
-    let left: i64 = cluster.ask(1, &["TTL", "started"]);
-    assert!(left > 86_400 + 300, "{left} s of log time are left");
-    assert_eq!(cluster.ask::<i64>(1, &["EXPIRETIME", "started"]), end);
+fn lifetimes_are_right_after_the_correction_of_all_clocks() {
+    for seconds in [600, -600] {
+        let Some(servers) = start_corrected(seconds) else {
+            return;
+        };
+        let cluster = &servers.cluster;
+        until("the skew is in force", || {
+            cluster.ask::<()>(1, &["SET", "started", "1", "EX", "1000"]);
+            let end: i64 = cluster.ask(1, &["EXPIRETIME", "started"]);
+            end.abs_diff(unix_seconds() + 1000) < 100
+        });
+        (1..=3).for_each(|id| check_limiter(cluster, id));
+        check_lock(cluster, 1);
+    }
 }
 
 #[test]
 fn one_wrong_clock_changes_no_absolute_time_and_no_read() {
-    let Some(servers) = start(0) else { return };
+    let Some((servers, clocks)) = start(0) else {
+        return;
+    };
     let cluster = &servers.cluster;
-    let wrong = cluster.until_leader() % 3 + 1;
-    set_clock(cluster, wrong, 600);
+    let wrong = cluster.until_leader();
+    clocks[wrong - 1].set(600);
     until_skew_is_measured(&servers, wrong);
     (1..=3).for_each(|id| check_limiter(cluster, id));
+    check_lock(cluster, wrong);
     let end_ms = unix_seconds() * 1000 + 200_123;
     cluster.ask::<i64>(wrong, &["PEXPIREAT", "started", &end_ms.to_string()]);
     assert_eq!(

@@ -22,9 +22,18 @@ impl App {
         given.map(Vec::as_slice).chain(agreed.map(|key| &key.0[..]))
     }
 
+    /// The time by which tokens expire: log time, on which all servers agree whatever their wall
+    /// clocks show.
+    fn token_time_s(&self) -> u64 {
+        let log_ms = self.node.log_time_us().map(|time_us| time_us / 1_000);
+        log_ms.unwrap_or_else(now_ms) / 1_000
+    }
+
     /// A new token. `None`: the servers have yet to agree on a key.
     pub(crate) fn token_for(&self, login: &Login) -> Option<String> {
-        let until_s = (now_ms() / 1_000).saturating_add(self.options.token_seconds);
+        let until_s = self
+            .token_time_s()
+            .saturating_add(self.options.token_seconds);
         let state = self.shared.state();
         let key = self.token_keys(&state.access).next()?;
         Some(sign(key, login, until_s))
@@ -36,7 +45,7 @@ impl App {
     /// The reason, in Nacos's words.
     pub(crate) fn user_of(&self, token: &str, access: &State) -> Result<String, &'static str> {
         for key in self.token_keys(access) {
-            match verify(key, token, now_ms() / 1_000) {
+            match verify(key, token, self.token_time_s()) {
                 Ok(login) if access.is_current(&login) => return Ok(login.name),
                 Ok(_) => return Err("user not found!"),
                 Err(Invalid::Expired) => return Err("token expired!"),

@@ -1,6 +1,7 @@
 //! Tests of logins: which clients need one, and the ways in which clients identify themselves.
 
 use serde_json::json;
+use test_support::wall_clock::WallClock;
 
 use crate::grpc;
 use crate::servers::Servers;
@@ -64,6 +65,33 @@ fn the_file_of_nacos_3_makes_operators_log_in_and_no_clients() {
     assert_eq!(removal.status, 403);
     let wrong = servers.request(0, "POST auth/login?username=nacos&password=no", &[]);
     assert_eq!(wrong.status, 403);
+}
+
+#[test]
+fn a_token_outlasts_a_jump_of_the_clock() {
+    let mut servers = Servers::prepare(1);
+    let Some(clock) = WallClock::new(servers.processes.path("clock"), 0) else {
+        return;
+    };
+    let variables = clock
+        .variables()
+        .map(|(name, value)| (name, &*String::from(value).leak()));
+    servers.variables.extend(variables);
+    servers.variables.push(("NACOS_AUTH_ENABLE", "true"));
+    servers.restart(0);
+    servers.leader();
+    let token = admin(&servers);
+    clock.set(86_400);
+    let publish = || {
+        let line = "POST cs/configs?dataId=a&group=G&content=1";
+        let answer = servers.request(0, line, &[("accessToken", &token)]);
+        assert_eq!(answer.status, 200, "{answer:?}");
+    };
+    servers.until("the server has noticed its clock", || {
+        publish();
+        servers.log("log time differs")
+    });
+    publish();
 }
 
 #[test]

@@ -90,8 +90,8 @@ impl Server {
 
     /// Asks the state machine for nodes that the servers delete.
     pub(super) fn scan(&self) {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let now = now.map_or(0, |now| now.as_millis() as i64);
+        // The times of the nodes are log times, from which the wall clock may differ.
+        let now = (self.node.log_time_us().unwrap_or(0) / 1_000) as i64;
         let mut body = now.to_be_bytes().to_vec();
         body.extend(self.encoded_unused_limit());
         let query = Query::own(EXPIRED, 0, &body);

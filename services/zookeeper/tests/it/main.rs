@@ -1,6 +1,7 @@
 //! Servers as processes, and clients that speak the protocol.
 
 mod addresses;
+mod clocks;
 mod elections;
 mod harmless_settings;
 mod idle;
