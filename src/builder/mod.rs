@@ -19,7 +19,7 @@ use crate::config::host::Threads;
 use crate::error::StartError;
 use crate::host::{Host, serve_clients};
 use crate::node::Node;
-use crate::node::backup::{self, OtherCluster};
+use crate::node::backup;
 use crate::runtime::build;
 use crate::runtime::driver::Driver;
 use crate::runtime::listen::listen;
@@ -193,7 +193,7 @@ impl Builder<Node> {
     /// directory has this group already or belongs to another node, or the disk is full. Nothing of
     /// the group was created.
     pub fn restore(&self, backup: impl AsRef<Path>) -> Result<Index, StartError> {
-        backup::create_directory(backup.as_ref(), &self.config, OtherCluster::SameGroup)
+        backup::create_directory(backup.as_ref(), &self.config)
     }
 }
 

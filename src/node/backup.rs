@@ -153,30 +153,15 @@ fn failed(error: io::Error) -> SnapshotError {
     SnapshotError::Failed(Arc::new(error))
 }
 
-/// The backups of another cluster that a restore takes, unless `backup_of_group` names a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OtherCluster {
-    /// Only that of the group with the same number.
-    SameGroup,
-    AnyGroup,
-}
-
 /// Creates the data directory of a stopped node from a backup.
-pub(crate) fn create_directory(
-    backup: &Path,
-    config: &Config,
-    takes: OtherCluster,
-) -> Result<Index, StartError> {
+pub(crate) fn create_directory(backup: &Path, config: &Config) -> Result<Index, StartError> {
     check_founders(config)?;
     let (host, group) = (config.host.clone().checked()?, &config.group);
     group.check(host.id)?;
     let backup = Backup::open(backup)?;
     let is_new = !HostDirectory::exists(&host.data_dir);
     let identity = host.identity(config.unnamed_cluster_id());
-    let takes_any = takes == OtherCluster::AnyGroup && backup.cluster_id != identity.cluster_id;
-    if group.backup_of_group.is_some() || !takes_any {
-        check_source(&backup, group)?;
-    }
+    check_source(&backup, group)?;
     let directory = open_directory(&host.data_dir, &identity)?;
     let begun = group
         .generation

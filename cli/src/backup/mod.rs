@@ -99,7 +99,7 @@ pub(crate) struct RestoreArgs {
     /// The group in the new cluster
     #[arg(long, help_heading = GROUPS, default_value_t = 0)]
     group: u32,
-    /// The group that the backup has to be from; needed to copy another group of the same cluster
+    /// The group that the backup has to be from; needed if that is not --group
     #[arg(long, help_heading = GROUPS, value_name = "GROUP")]
     backup_of_group: Option<u32>,
     /// Restore every group of the folder FILE that this node gets; the same command continues an
@@ -358,10 +358,8 @@ fn restore_file(file: &Path, args: &RestoreArgs, out: &mut Output) -> Result<Exi
     let node = Node::builder(NodeId(args.id), &path, args.members.clone())
         .cluster(cluster)
         .group_id(args.group);
-    let restored = match args.backup_of_group {
-        Some(source) => node.backup_of_group(source).restore(file),
-        None => node.restore_any_foreign_group(file),
-    };
+    let source = args.backup_of_group.unwrap_or(args.group);
+    let restored = node.backup_of_group(source).restore(file);
     let index = restored.map_err(|error| CliError::Message(error.to_string()))?;
     let dir = path.display();
     if args.json {

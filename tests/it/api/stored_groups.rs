@@ -153,15 +153,6 @@ fn a_stopped_node_takes_the_backup_of_another_group_only_on_request() {
     assert_eq!(std::fs::read_dir(&dir).expect("listed").count(), 0);
     assert!(restore(&["--backup-of-group", "1"]).status.success());
     assert!(dir.path().join("group-2").exists());
-
-    // The groups of another cluster may have any numbers.
-    let other = tempfile::tempdir().expect("a temporary directory");
-    let mut command = Command::new(ringraft());
-    command.arg("restore").args([backup.path(), other.path()]);
-    command.args("--id 1 --members 1=127.0.0.1:7100 --cluster other --group 4".split(' '));
-    let restored = command.output().expect("it runs");
-    assert!(restored.status.success(), "{restored:?}");
-    assert!(other.path().join("group-4").exists());
 }
 
 #[test]
