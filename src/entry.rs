@@ -22,6 +22,9 @@ pub(crate) const KIND_VERSION: u8 = 8;
 /// A request of a session's owner (`session/table.rs`). It is applied like a command. A release
 /// that knows no owners stops at it, and so never misjudges the commands of that session.
 pub(crate) use storage::record::KIND_CLAIM;
+/// The end of a backup from which the group was restored. Empty. `Sessions` gets it as an empty
+/// claim, which ends all sessions.
+pub(crate) use storage::record::KIND_RESTORED;
 
 /// The bit in the session of a numbered command by which a port for clients says that the sender
 /// has claimed the session. No id has it.

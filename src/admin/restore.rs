@@ -61,7 +61,8 @@ impl Restorer {
 /// Whether a group's directory was created from `backup` for `new`, and has not changed since.
 fn is_as_restored(found: &Inspection, backup: &Backup, new: &NewGroup) -> bool {
     let founding = found.identity.value().and_then(|it| it.founding.as_ref());
+    let end = backup.last.index + u64::from(new.ends_sessions);
     founding == Some(&new.founding)
-        && found.vote().is_some_and(|it| it.term == backup.last.term)
-        && matches!(found.alone, Outcome::Opens { last, .. } if last == backup.last.index)
+        && found.vote().is_some_and(|it| it.voted_for.is_none())
+        && matches!(found.alone, Outcome::Opens { last, .. } if last == end)
 }

@@ -188,6 +188,10 @@ impl Builder<Node> {
     /// of the old one are refused in the same way, and so are the positions of its subscribers. A
     /// backup has no holds.
     ///
+    /// The terms of the new cluster begin at least 2^20 above those of the backup, so they go on
+    /// rising as fencing tokens. Indexes continue from the backup. With
+    /// [`Sessions`](crate::session::Sessions), the next entry ends all sessions of the backup.
+    ///
     /// # Errors
     /// [`StartError`]: the backup is damaged or [of another group](Builder::backup_of_group), the
     /// directory has this group already or belongs to another node, or the disk is full. Nothing of

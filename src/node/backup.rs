@@ -14,6 +14,7 @@ use crate::flow::links::shared::Stop;
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
 use crate::runtime::group::generation;
+use crate::state_machine::Kind;
 use crate::types::Index;
 use crate::util::clock::Clock;
 
@@ -24,6 +25,12 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_WRITE_BYTES: usize = 64 << 10;
 /// The pause before another caller's snapshot is awaited again.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// The least step of the term at a restore. It exceeds the elections that the original can have had
+/// since the backup, and lets two thousand restores fit the 31 bits of a ZooKeeper epoch.
+const MIN_TERM_STEP: u64 = 1 << 20;
+/// Eight years. It limits the terms that a wrong clock can use up.
+const MAX_AGE_SECONDS: u64 = 1 << 28;
 
 /// # Snapshots and backups
 impl Node {
@@ -236,8 +243,18 @@ pub(crate) fn new_group(group: &GroupConfig, backup: &Backup) -> NewGroup {
     NewGroup {
         group_id: group.id,
         founding: group.membership_from_backup(backup.digest),
+        term_step: term_step(options.created_us.saturating_sub(backup.last.time_us)),
+        // The backup of an early release may not record its kind.
+        ends_sessions: Kind::recorded(backup.last.machine.kind)
+            .is_none_or(|it| it == Kind::Sessions),
         options,
     }
+}
+
+/// How far a restore raises the term. The age of the backup puts the terms above those of an
+/// earlier restore too, since a group has less than one election a second.
+pub(crate) fn term_step(backup_age_us: u64) -> u64 {
+    MIN_TERM_STEP + (backup_age_us / 1_000_000).min(MAX_AGE_SECONDS)
 }
 
 /// Whether a directory has files of which this library knows nothing. A missing one has none.

@@ -65,7 +65,7 @@
 //!
 //! The wrapped machine can tie a part of its state to a session: a lock, a lease, a job.
 //! [`Entry::session`] names the session of a command, and [`StateMachine::end_session`] is called
-//! when it has ended.
+//! when it has ended. A [restore](crate::Builder::restore) ends all sessions of its backup.
 //!
 //! Every command lets idle sessions expire, also one of another client. In a group without commands
 //! nothing expires: a client that waits for a lock keeps its own session alive

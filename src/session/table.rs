@@ -276,6 +276,13 @@ impl Table {
 
     #[cold]
     fn claim(&mut self, entry: &Entry<'_>) -> Result<Answer<'static>, Answer<'static>> {
+        // The entry of a restore. Every claim of a client has fields.
+        if entry.command.is_empty() {
+            while self.oldest != NONE {
+                self.remove(self.oldest);
+            }
+            return Ok(Answer::Done);
+        }
         self.has_claims = true;
         let claim = Claim::decode(entry.command).ok_or(Answer::Malformed)?;
         let session_index = match claim.session {

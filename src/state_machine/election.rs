@@ -19,6 +19,7 @@ type Callback = Box<dyn FnMut(Term) + Send>;
 /// another one was elected, so for a while two nodes may both do the work. Send the term with each
 /// request to what the work changes (a database, a device), and refuse there what has a lower term
 /// than an earlier request. Terms rise with each leader, and no two leaders have the same.
+/// They also rise across a [restore](crate::Builder::restore).
 ///
 /// ```
 /// # use ringraft::machine::Election;

@@ -46,6 +46,9 @@ pub const KIND_SKIPPED_TIMER: u8 = 7;
 /// The kind of a request of a session's owner. It may end sessions, and is skipped like a command.
 pub const KIND_CLAIM: u8 = 9;
 
+/// The kind of the entry that a restore appends to a backup. It ends all sessions.
+pub const KIND_RESTORED: u8 = 10;
+
 /// The longest payload that the format allows, in bytes (1 GiB).
 pub const MAX_PAYLOAD: usize = 1 << 30;
 

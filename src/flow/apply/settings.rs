@@ -30,6 +30,9 @@ use crate::state_machine::timers::Timers;
 use crate::state_machine::{Effects, End, Entry, Kind, Lend, StateMachine};
 use crate::util::clock::micros;
 
+/// A list that has one command, which is empty.
+pub(super) const ONE_EMPTY_COMMAND: &[u8] = &[0; 4];
+
 /// The settings of this node's state machine, encoded.
 pub(crate) fn configured(machine: &dyn StateMachine) -> Vec<u8> {
     encode(machine.settings().iter().map(Vec::as_slice))
@@ -243,8 +246,8 @@ impl Change {
     }
 }
 
-/// The settings in the first entry of the log, as a batch.
-pub(super) struct Founding<'a> {
+/// A list of commands that belong to one entry, as a batch.
+pub(super) struct CommandList<'a> {
     header: Header,
     command: &'a [u8],
     rest: &'a [u8],
@@ -256,7 +259,7 @@ pub(super) struct Founding<'a> {
     shared: &'a Shared,
 }
 
-impl<'a> Founding<'a> {
+impl<'a> CommandList<'a> {
     pub(super) fn new(
         header: Header,
         list: &'a [u8],
@@ -285,7 +288,7 @@ impl<'a> Founding<'a> {
     }
 }
 
-impl Lend for Founding<'_> {
+impl Lend for CommandList<'_> {
     fn advance(&mut self) -> bool {
         self.reply.clear();
         if *self.has_ended.get_or_insert(false) {

@@ -17,12 +17,12 @@ use storage::record::Header;
 use storage::{Dir, Membership, Reader, SnapshotMeta, StorageError};
 
 use crate::entry::{
-    KIND_CLAIM, KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER,
-    KIND_TERM_START, KIND_TIMER, KIND_VERSION,
+    KIND_CLAIM, KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_RESTORED, KIND_SKIPPED,
+    KIND_SKIPPED_TIMER, KIND_TERM_START, KIND_TIMER, KIND_VERSION,
 };
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::held_replies::{HeldReplies, KEEP_REPLY_BYTES};
-use crate::flow::apply::settings::{Founding, OwnSettings};
+use crate::flow::apply::settings::{CommandList, ONE_EMPTY_COMMAND, OwnSettings};
 use crate::flow::links::context::{Context, StartState};
 use crate::flow::links::gap::Gap;
 use crate::flow::links::shared::Shared;
@@ -33,7 +33,7 @@ use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
-use crate::state_machine::{Batch, Effects, End, EntryStamp, StateMachine};
+use crate::state_machine::{Batch, Effects, End, EntryStamp, Kind, StateMachine};
 use crate::types::Index;
 
 /// Capacity of the reply buffer after a long reply.
@@ -205,14 +205,21 @@ impl State {
         match header.kind {
             KIND_TERM_START => {
                 if index == 1 {
-                    self.apply_founding_settings(shared, header, settings.founding(payload))?;
+                    self.apply_list(shared, header, settings.founding(payload))?;
                 }
                 self.advance(header); // So a fault names this entry.
                 self.guard("new_term", |machine| machine.new_term(term, index, time_us))?;
                 // Every entry of an earlier term that is in the log is applied by now.
                 shared.requests.table.replace_before(term);
             }
-            KIND_QUERY | KIND_SKIPPED => {}
+            KIND_RESTORED if shared.identity.machine.kind == Kind::Sessions as u16 => {
+                let claim = Header {
+                    kind: KIND_CLAIM,
+                    ..*header
+                };
+                self.apply_list(shared, &claim, ONE_EMPTY_COMMAND)?;
+            }
+            KIND_QUERY | KIND_SKIPPED | KIND_RESTORED => {}
             KIND_SKIPPED_TIMER => _ = self.effects.timers.fire(header.token, time_us),
             KIND_MEMBERSHIP => self.apply_membership(shared, header, payload)?,
             KIND_VERSION => self.apply_version(shared, index, payload)?,
@@ -228,19 +235,14 @@ impl State {
         self.stamp = EntryStamp::of(last);
     }
 
-    /// Gives the settings of the log's first entry to the machine.
-    fn apply_founding_settings(
-        &mut self,
-        shared: &Shared,
-        header: &Header,
-        list: &[u8],
-    ) -> Result<(), Fault> {
-        let mut settings = Founding::new(*header, list, &mut self.effects, shared);
+    /// Gives a list of commands to the machine, all as this entry.
+    fn apply_list(&mut self, shared: &Shared, header: &Header, list: &[u8]) -> Result<(), Fault> {
+        let mut commands = CommandList::new(*header, list, &mut self.effects, shared);
         let failed = |failure| machine_fault("apply", header.index, failure);
-        while !settings.is_empty() {
-            apply_batch(here(&mut self.machine), &mut Batch::lent(&mut settings))
+        while !commands.is_empty() {
+            apply_batch(here(&mut self.machine), &mut Batch::lent(&mut commands))
                 .map_err(failed)?;
-            if !settings.resume() && !settings.is_empty() {
+            if !commands.resume() && !commands.is_empty() {
                 return Err(failed(StateMachineFailure::CommandsLeft));
             }
         }

@@ -218,6 +218,9 @@ fn restore(config: &Config, host: &HostDirectory, former: &Path) -> Result<(), S
     let new = NewGroup {
         group_id: group.id,
         founding: group.membership_from_backup(backup.digest),
+        // The whole log is taken over, so no term or session is lost.
+        term_step: 0,
+        ends_sessions: false,
         options,
     };
     Ok(backup.found(host, &new)?)

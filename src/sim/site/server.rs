@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::error::Fault;
 use crate::flow::network;
 use crate::flow::network::multiplexer::OpenGroups;
+use crate::node::backup::term_step;
 use crate::runtime::group::origin::HostCluster;
 use crate::runtime::group::rings::RingSizes;
 use crate::session::{SessionLimits, Sessions};
@@ -458,8 +459,9 @@ impl Site<'_> {
         let _ = std::io::Write::write_all(&mut file, &backup.state);
         file.finish()?;
         log.reset_to(meta.index, meta.term)?;
+        let term = meta.term + term_step(created_us.saturating_sub(meta.time_us));
         log.save_vote(storage::Vote {
-            term: meta.term,
+            term,
             voted_for: None,
         })?;
         log.start_flush()?;
@@ -468,7 +470,7 @@ impl Site<'_> {
         // The directory belongs to its history before its first start, and so does a copy that is
         // made by then.
         dir.written = Position {
-            term: meta.term,
+            term,
             entry: (meta.term, meta.index),
         };
         dir.durable = dir.written;

@@ -23,7 +23,7 @@ use crate::medium::disk::Disk;
 use crate::medium::{Dir, FlushBackend};
 use crate::membership::Membership;
 use crate::options::Options;
-use crate::record::{self, Header, KIND_MEMBERSHIP, KIND_SKIPPED, encoded_len};
+use crate::record::{self, Header, KIND_MEMBERSHIP, KIND_RESTORED, KIND_SKIPPED, encoded_len};
 use crate::snapshot::SnapshotMeta;
 use crate::warnings::{Survived, if_present};
 
@@ -39,6 +39,10 @@ pub struct NewGroup {
     /// [`Membership::founding`] has to follow from
     /// [`Backup::digest`]: it keeps out those that do not.
     pub founding: Membership,
+    /// The group's term is this much above the last term of the backup. Members may differ in it.
+    pub term_step: u64,
+    /// Whether an entry of [`KIND_RESTORED`] follows the last entry of the backup.
+    pub ends_sessions: bool,
     /// The options of its log.
     pub options: Options,
 }
@@ -111,14 +115,32 @@ impl Backup {
         if digest != self.digest {
             return Err(StorageError::backup(&self.path, "it has just been changed"));
         }
+        if group.ends_sessions {
+            append_restored(&self.last, &mut log)?;
+        }
         log.save_vote(Vote {
-            term: self.last.term,
+            term: self.last.term.saturating_add(group.term_step),
             voted_for: None,
         })?;
         log.start_flush()?;
         log.wait_flush()?;
         log.close()
     }
+}
+
+/// Each member creates this entry by itself, so its bytes depend on the backup alone.
+fn append_restored(last: &SnapshotMeta, log: &mut Log<Disk>) -> Result<(), StorageError> {
+    let header = Header {
+        index: last.index + 1,
+        term: last.term,
+        time_us: last.time_us,
+        origin: 0,
+        token: 0,
+        kind: KIND_RESTORED,
+    };
+    let mut bytes = Vec::new();
+    record::encode_into(&mut bytes, &header, &[]);
+    log.append(&bytes, header.index, header.index).map(drop)
 }
 
 /// Copies the state into a snapshot that names the new members, after which the log begins.

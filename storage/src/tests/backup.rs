@@ -73,6 +73,8 @@ impl Fixture {
 fn group(backup: &Backup) -> NewGroup {
     let members = vec![Member::voter(7, "n7:7100"), Member::voter(8, "n8:7100")];
     NewGroup {
+        term_step: 0,
+        ends_sessions: false,
         group_id: 9,
         founding: Membership::new(backup.digest, 0, members).expect("valid"),
         options: small(),

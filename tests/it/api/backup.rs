@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use ringraft::admin::{AdminError, Hosts};
 use ringraft::error::SnapshotError;
+use ringraft::machine::SessionEnd;
 use ringraft::options::Guard;
 use ringraft::session::{Session, SessionError, SessionLimits, Sessions};
 use ringraft::{CapturedState, Host};
@@ -376,4 +377,80 @@ fn an_administration_client_gets_a_backup_from_a_follower_one_at_a_time() {
         let next = hosts(DEADLINE).back_up(0, Some(node), &mut io::sink());
         next.is_ok()
     });
+}
+
+/// One lock. Each command tries to take it for its session, and gets 1 if that session holds it.
+#[derive(Default)]
+struct Lock(u64);
+
+impl StateMachine for Lock {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            if self.0 == 0 {
+                self.0 = entry.session.unwrap_or(0);
+            }
+            reply.push((entry.session == Some(self.0)).into());
+        }
+        Ok(())
+    }
+
+    fn end_session(&mut self, end: &mut SessionEnd<'_>) {
+        if end.session == self.0 {
+            self.0 = 0;
+        }
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let holder = self.0.to_le_bytes();
+        Ok(Box::new(move |out: &mut dyn Write| out.write_all(&holder)))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut holder = [0; 8];
+        from.read_exact(&mut holder)?;
+        self.0 = u64::from_le_bytes(holder);
+        Ok(())
+    }
+}
+
+#[test]
+fn a_restore_releases_the_locks_of_old_sessions_and_lowers_no_term() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let start = |planned: Builder| {
+        let planned = planned.election_timeout(Duration::from_millis(200));
+        let planned = planned.follow_list(true);
+        let machine = Sessions::new(Lock::default(), SessionLimits::default());
+        planned.start(machine).expect("the node starts")
+    };
+    let takes_lock = |node: &Node| {
+        let mut session = Session::open([node.clone()], DEADLINE).expect("a session");
+        session.propose(b"lock").expect("an answer") == [1]
+    };
+    let old = start(plan(&dir, "old", &[1]).remove(0));
+    let mut holder = Session::open([old.clone()], DEADLINE).expect("a session");
+    assert_eq!(holder.propose(b"lock").expect("an answer"), [1]);
+    assert!(!takes_lock(&old));
+    let (records, snapshot) = (dir.path().join("records"), dir.path().join("snapshot"));
+    let mut bytes = Vec::new();
+    storage::back_up(&dir.path().join("old-1/group-0"), None, &mut bytes).expect("it is sound");
+    std::fs::write(&records, bytes).expect("written");
+    back_up(&old, &snapshot);
+
+    for (name, file) in [("records", &records), ("snapshot", &snapshot)] {
+        let name = format!("from-{name}");
+        let planned = plan(&dir, &name, &[1, 2, 3]);
+        // The third member gets the end of the sessions from its leader.
+        for member in &planned[..2] {
+            member.restore(file).expect("restored");
+        }
+        let nodes = Vec::from_iter(planned.into_iter().map(start));
+        until("the empty member has the state", || {
+            nodes[2].status().applied > 0
+        });
+        assert!(takes_lock(&nodes[2]), "{name}");
+        assert!(!takes_lock(&nodes[0]), "{name}");
+        assert!(nodes[0].status().term > old.status().term + (1 << 20));
+    }
 }

@@ -21,6 +21,8 @@ use crate::store::state::FENCED_RESTORES;
 const FIRST_EPOCH_SECONDS: u64 = 1_767_225_600;
 /// Leaves a clock that is far ahead enough epochs below the sign bit of a zxid.
 const MAX_EPOCH: u32 = 0x7000_0000;
+/// Only a group that was restored has such terms (`Builder::restore`).
+const MIN_RESTORED_TERM: Term = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct History {
@@ -85,7 +87,15 @@ impl Server {
     }
 
     fn record_history(&mut self, term: Term) {
-        let (id, epoch) = (self.history.id, epoch_at(SystemTime::now()));
+        // The backup of an earlier release records no history. Any other identifier stands in for
+        // that record, so that the next one ends the sessions.
+        let lacks_record = self.clients.history == 0 && MIN_RESTORED_TERM <= term;
+        let id = if lacks_record {
+            !self.history.id
+        } else {
+            self.history.id
+        };
+        let epoch = epoch_at(SystemTime::now());
         self.encoded.clear();
         Command::History { id, epoch }.write(&mut self.encoded);
         // After a failure, the next check tries again.

@@ -149,3 +149,42 @@ fn a_restored_backup_has_no_session_and_its_zxids_are_above_the_lost_ones() {
         });
     }
 }
+
+#[test]
+fn a_restore_ends_the_sessions_of_a_backup_that_records_no_history() {
+    let (mut servers, _) = start(3, "maxCommandVersion=0");
+    let _holder = hold_lock(&servers);
+    let config = fs::read_to_string(servers.config(0)).expect("a configuration");
+    let lines = config
+        .lines()
+        .filter_map(|it| it.strip_prefix("server.")?.strip_suffix(":1"));
+    let members = Vec::from_iter(lines);
+    let backup = servers.processes.path("backup");
+    let mut tool = Command::new(ringraft());
+    tool.args(["backup", "--peers", &members[0][2..]])
+        .arg(&backup);
+    run_with(tool, "").expect("a backup");
+    for at in 0..3 {
+        servers.kill(at);
+        let config = fs::read_to_string(servers.config(at)).expect("a configuration");
+        fs::write(
+            servers.config(at),
+            config.replace("maxCommandVersion=0", ""),
+        )
+        .expect("written");
+        let data = servers.processes.path(at);
+        fs::remove_dir_all(data.join("ringraft")).expect("it has run");
+        let mut tool = Command::new(ringraft());
+        tool.arg("restore").args([&backup, &data]);
+        tool.args([
+            "--id",
+            &(at + 1).to_string(),
+            "--members",
+            &members.join(","),
+        ]);
+        run_with(tool, "").expect("a restore");
+    }
+    (0..3).for_each(|at| servers.restart(at));
+    servers.until_logged("ends_sessions=true");
+    hold_lock(&servers);
+}
