@@ -176,10 +176,14 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Lets empty directories bootstrap a group only when all listed nodes are connected. So no
-    /// second group (split brain) arises while the nodes with history cannot be reached, and a new
-    /// group does not begin while one of its nodes is missing. Set it on every node. Default:
-    /// false, a majority bootstraps the group after a few election timeouts.
+    /// Lets a new group, empty or restored, begin only when all its voters have connected. So nodes
+    /// that start without their volumes never serve an empty state while a node with the data is
+    /// down. Once it has begun, a group needs only a majority.
+    /// [`Status::list_problem`](crate::status::Status::list_problem) names the missing voters.
+    /// Default: true.
+    ///
+    /// With false on all of its nodes, a majority bootstraps the group. Pass that only for a start
+    /// at which you know that the group is new, as when you create it while a host is down.
     #[doc(alias = "bootstrap")]
     pub fn found_with_all(mut self, needs_all: bool) -> Self {
         self.config.group.found_with_all = needs_all;

@@ -113,7 +113,7 @@ impl GroupConfig {
             id,
             members,
             follow_list: false,
-            found_with_all: false,
+            found_with_all: true,
             renumber: false,
             generation: None,
             max_version: None,

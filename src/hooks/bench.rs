@@ -38,7 +38,7 @@ impl Trio {
                 max_inflight_messages: 256,
                 max_inflight_bytes: 8 << 20,
                 disk_stall_us: u64::MAX,
-                founding_wait_us: 0,
+                founds_with_all: false,
                 lease_us: None,
                 quiesce_after_us: u64::MAX,
             };
@@ -53,7 +53,7 @@ impl Trio {
                 stored_commit: 0,
                 data_loss: None,
                 excluded: false,
-                has_met_nobody: false,
+                is_as_restored: false,
                 memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
             };
             Core::new(config, initial, 0)

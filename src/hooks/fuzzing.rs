@@ -274,7 +274,7 @@ impl Lone {
             max_inflight_messages: 3,
             max_inflight_bytes: 900,
             disk_stall_us: 5000,
-            founding_wait_us: 0,
+            founds_with_all: false,
             lease_us: Some(900),
             quiesce_after_us: 300,
         };
@@ -289,7 +289,7 @@ impl Lone {
             stored_commit: 0,
             data_loss: None,
             excluded: false,
-            has_met_nobody: false,
+            is_as_restored: false,
             memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
         };
         Self {

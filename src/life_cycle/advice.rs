@@ -109,6 +109,15 @@ pub(crate) fn restore_waits(ids: &str) -> String {
     )
 }
 
+/// A new group needs these voters to begin.
+pub(crate) fn founding_waits(ids: &str) -> String {
+    format!(
+        "a new group needs all its voters once, and waits for {ids}. If this node's volume is not mounted, mount it. Otherwise start \
+         these with the same list. To begin without them, give the others RINGRAFT_FOUND_WITH_ALL=false (found_with_all). See \
+         docs/life-cycle.md#bootstrap"
+    )
+}
+
 /// Founders have not run yet.
 pub(crate) fn open_seats(ids: &str) -> String {
     format!(
@@ -201,6 +210,7 @@ mod tests {
             other_directory(&refusal, false),
             new_directory(&refusal),
             restore_waits("4, 5"),
+            founding_waits("4, 5"),
             other_history(number, number),
             other_address(12),
             waiting_to_join(),

@@ -141,10 +141,6 @@ impl MetNodes {
         met
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The directory of a node.
     pub(crate) fn get(&self, id: u64) -> Option<u64> {
         let found = self.0.iter().find(|node| node.id == id);

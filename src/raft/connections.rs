@@ -32,8 +32,8 @@ impl Connections {
         connection.map(|peer| peer.1)
     }
 
-    pub(super) fn are_all_up_since(&self, at_us: u64) -> bool {
-        self.since_us.iter().all(|peer| peer.1 <= at_us)
+    pub(super) fn is_up_since(&self, id: Id, at_us: u64) -> bool {
+        self.since_us(id).is_none_or(|since_us| since_us <= at_us)
     }
 
     pub(super) fn was_lost_last(&self, id: Id) -> bool {
@@ -69,6 +69,7 @@ impl Core {
         if self.is_leader() {
             self.wake(now_us); // There may be no quorum left.
         }
+        self.keep_founding();
         self.connections.set(id, u64::MAX);
         self.connections.lost = Some(id);
         self.fitness.on_disconnected(id);

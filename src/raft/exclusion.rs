@@ -12,27 +12,22 @@
 //! messages that wait for its disk are never sent. The core gets the refusal at once; the status
 //! shows the exclusion once the exclusion is durable. Only the operator lifts an exclusion.
 //!
-//! **Founding.** A node that has never met a peer with its directory first waits for a refusal that
-//! may still come. The directory may have been created just now, empty or from a backup, in the
-//! place of another directory. So the node neither campaigns nor votes until it has been connected
-//! to every peer for a quarter of an election timeout (a refusal comes at once), or until
-//! `founding_wait_us` has passed. The node also waits for as long as a listed peer answers without
-//! showing whether it has history: that peer may still be reading its log. A waiting node follows a
-//! leader at once.
+//! **Founding.** A directory that is empty or was just restored is *untried*: it may stand in the
+//! place of another directory, and only a peer can tell. So the node neither campaigns nor votes
+//! until all voters have been connected as new nodes for a quarter of an election timeout (a
+//! refusal comes at once). Without `founds_with_all` it waits for no absent voter. In any case it
+//! waits for as long as a listed peer answers without showing whether it has history: that peer may
+//! still be reading its log. A waiting node follows a leader at once.
 //!
 //! **Waiting to join.** A node without entries has promised nothing with this directory that the
 //! log of any group depends on. So instead of staying excluded the node can forget its members, and
 //! wait until a leader adds it as a new member ([`Core::wait_to_join`]).
 //!
-//! One case remains: a majority of empty directories that can reach none of the other members
-//! during the whole wait elects a leader and acknowledges writes. These nodes detect the mistake as
-//! soon as they reach another member.
-//!
 //! Tests: `tests/exclusion.rs`.
 
 use crate::raft::membership::Memberships;
 use crate::raft::quiesce::Quiescence;
-use crate::raft::{Core, Membership};
+use crate::raft::{Core, Id, Membership};
 
 /// Whether the node is kept out of its group, permanently or until a refusal could have come.
 #[derive(Debug)]
@@ -40,18 +35,15 @@ pub(super) struct Exclusion {
     is_excluded: bool,
     /// The term of a directory that may be the wrong directory, until the node is in a later term.
     untried_term: Option<u64>,
-    /// End of the wait in [`Core::awaits_refusal`].
-    founding_until_us: u64,
     /// See [`Core::set_undecided`].
     undecided_until_us: u64,
 }
 
 impl Exclusion {
-    pub(super) fn new(term: u64, has_met_nobody: bool, founding_until_us: u64) -> Self {
+    pub(super) fn new(term: u64, is_as_restored: bool) -> Self {
         Self {
             is_excluded: false,
-            untried_term: (has_met_nobody || term == 0).then_some(term),
-            founding_until_us,
+            untried_term: (is_as_restored || term == 0).then_some(term),
             undecided_until_us: 0,
         }
     }
@@ -100,15 +92,48 @@ impl Core {
         self.transfers.end_pause();
     }
 
-    /// Whether this node has never taken part in anything with this directory and a peer may still
-    /// refuse the node.
+    /// Whether this node has never taken part in anything with this directory.
+    pub(super) fn is_untried(&self) -> bool {
+        self.exclusion.untried_term == Some(self.term())
+    }
+
+    /// Whether this node is untried, and a peer may still refuse the node.
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);
-        let (state, now_us) = (&self.exclusion, self.now_us);
-        let has_all = || self.connections.are_all_up_since(latest_us);
-        let waits = || now_us < state.founding_until_us && !has_all();
-        state.untried_term == Some(self.term()) && (now_us < state.undecided_until_us || waits())
+        self.is_untried() && self.now_us < self.exclusion.undecided_until_us
+            || self.lacks_founder_since(latest_us)
+    }
+
+    fn lacks_founder_since(&self, at_us: u64) -> bool {
+        let mut ids = self.peers.iter().map(|peer| peer.id);
+        self.is_untried() && ids.any(|id| self.awaits_founder_since(id, at_us))
+    }
+
+    fn awaits_founder_since(&self, id: Id, at_us: u64) -> bool {
+        let has_history = self.peers.iter().any(|it| it.id == id && it.has_history);
+        let is_missing = has_history || !self.connections.is_up_since(id, at_us);
+        self.config.founds_with_all && self.is_voter(id) && is_missing
+    }
+
+    /// Whether the group cannot begin until this voter has connected as a new node.
+    pub(crate) fn awaits_founder(&self, id: Id) -> bool {
+        self.is_untried() && !self.is_excluded() && self.awaits_founder_since(id, self.now_us)
+    }
+
+    /// Says whether a peer that connects belongs to a group that has begun, while this node is
+    /// about to found one. Such a peer does not refuse a node that its log has forgotten.
+    pub(crate) fn set_has_history(&mut self, id: Id, has_history: bool) {
+        if let Some(peer) = self.peer_mut(id) {
+            peer.has_history = has_history;
+        }
+    }
+
+    /// A connection is about to end. All voters are needed only once.
+    pub(super) fn keep_founding(&mut self) {
+        if self.config.founds_with_all && !self.awaits_refusal() {
+            self.exclusion.untried_term = None;
+        }
     }
 
     /// Sets the time until which a listed node answers without showing whether it has history.

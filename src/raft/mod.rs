@@ -166,9 +166,8 @@ pub(crate) struct CoreConfig {
     pub(crate) max_inflight_bytes: u64,
     /// The shortest wait for the disk or the state machine that counts as a stall (`successor.rs`).
     pub(crate) disk_stall_us: u64,
-    /// How long a node with an untried directory waits for a connection to every peer before it
-    /// campaigns or votes.
-    pub(crate) founding_wait_us: u64,
+    /// A node with an untried directory neither campaigns nor votes until all voters have connected.
+    pub(crate) founds_with_all: bool,
     /// The duration of a leader lease, less than an election timeout. `None`: this node neither
     /// requests nor grants leases.
     pub(crate) lease_us: Option<u64>,
@@ -196,8 +195,8 @@ pub(crate) struct InitialState {
     pub(crate) data_loss: Option<DataLoss>,
     /// A peer has refused this node's directory.
     pub(crate) excluded: bool,
-    /// No peer has ever connected to this node with this directory.
-    pub(crate) has_met_nobody: bool,
+    /// The directory was made from a backup, and has taken part in no election.
+    pub(crate) is_as_restored: bool,
     /// The founding membership (index 0; without members if the node joins) or the snapshot's
     /// membership, and the later memberships in the log, each with the index of its entry.
     pub(crate) memberships: Vec<(u64, Membership)>,
@@ -298,7 +297,6 @@ impl Core {
         // the vote file lacks.
         let term = initial.term.max(log.last_term());
         let vote = initial.vote.filter(|_| term == initial.term);
-        let founding_until_us = now_us.saturating_add(config.founding_wait_us);
 
         let mut core = Self {
             role: RoleState::new(term, vote, memberships.may_campaign(config.id)),
@@ -318,7 +316,7 @@ impl Core {
             quiescence: Quiescence::default(),
             fitness: Fitness::default(),
             comparison: Comparison::default(),
-            exclusion: Exclusion::new(term, initial.has_met_nobody, founding_until_us),
+            exclusion: Exclusion::new(term, initial.is_as_restored),
             healing,
             rng: Rng::new(config.seed),
             now_us,
@@ -330,7 +328,8 @@ impl Core {
         core.reset_election_timer();
         if initial.excluded {
             core.stop_participating();
-        } else if is_sole_voter {
+        } else if is_sole_voter && (core.peers.is_empty() || !core.is_untried()) {
+            // An untried voter waits for its timer, so that a learner can show its history.
             core.set_election_timer(now_us, 0); // No other node could lead.
         }
         core

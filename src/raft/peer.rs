@@ -20,6 +20,8 @@ pub(super) struct Peer {
     pub(super) link: Link,
     /// `election.rs`: see [`Core::set_empty_voter`].
     pub(super) is_empty_voter: bool,
+    /// `exclusion.rs`: see [`Core::set_has_history`].
+    pub(super) has_history: bool,
 }
 
 impl Peer {
@@ -31,6 +33,7 @@ impl Peer {
             progress: None,
             link: Link::default(),
             is_empty_voter: false,
+            has_history: false,
         }
     }
 

@@ -334,6 +334,7 @@ impl RunPlan {
         for sessions in plan.workloads.iter_mut().flat_map(|it| &mut it.sessions) {
             sessions.has_unequal_lengths = plan.has_unequal_limits;
         }
+        plan.config.group.found_with_all = rng.fork().chance(700_000);
         plan
     }
 

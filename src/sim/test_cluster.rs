@@ -175,7 +175,7 @@ impl TestCluster {
     /// # fn machine() -> Election { Election::new(|_| (), |_| ()) }
     /// # use ringraft::{Builder, Host, Member, Node, error::StartError, options::Group};
     /// fn options(group: Builder<Group>) -> Builder<Group> {
-    ///     group.election_only().found_with_all(true)
+    ///     group.election_only().follow_list(true)
     /// }
     ///
     /// fn open(host: &Host, id: u32, members: Vec<Member>) -> Result<Node, StartError> {
@@ -603,7 +603,6 @@ mod tests {
         group
             .max_entry_bytes(2 << 20)
             .follow_list(true)
-            .found_with_all(true)
             .quick_restart(true)
             .max_batch_interval(Duration::from_millis(1))
             .snapshot_every_entries(5)

@@ -189,16 +189,11 @@ fn empty_majority_waits(pods: &mut Pods<'_>) {
     pods.api.set(Some(3));
     (0..2).for_each(|ordinal| pods.lose_volume(ordinal));
     let name = pods.name(1);
-    let notices = |site: &Site<'_>| {
-        site.log(&name)
-            .matches("only when all 3 replicas run")
-            .count()
-    };
-    assert_eq!(notices(&pods.site), 1, "only its first start was empty");
+    let notices = |site: &Site<'_>| site.log(&name).matches("and waits for 3.").count();
+    let before = notices(&pods.site);
     pods.create(0..2);
-    (pods.site).until("it says what it waits for", |site| notices(site) == 2);
+    (pods.site).until("it says what it waits for", |site| notices(site) > before);
     pods.until_all_pass("livenessProbe");
-    thread::sleep(USUAL_FOUNDING); // Nothing is to happen, so there is no condition to wait for.
     for pod in pods.site.running.values() {
         assert!(
             !passes(&pods.manifest, pod, "readinessProbe"),

@@ -53,7 +53,12 @@ impl Engine {
             PeerEvent::Up {
                 incarnation,
                 has_joined,
-            } => self.on_peer_up(now_us, slot.from, incarnation, has_joined),
+                has_history,
+            } => {
+                self.core
+                    .update(|core| core.set_has_history(from, has_history));
+                self.on_peer_up(now_us, slot.from, incarnation, has_joined);
+            }
             PeerEvent::Down => self.on_peer_down(now_us, slot.from),
             PeerEvent::Silent { silent_us } => {
                 self.step(now_us, |core, _| core.peer_silent(now_us, from, silent_us));

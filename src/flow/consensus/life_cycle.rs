@@ -88,6 +88,7 @@ impl Engine {
             published: &shared.life_cycle,
             has_caught_up: &|id| core.has_caught_up(Id(id)),
             is_empty_voter: &|id| core.empty_voters().any(|empty| empty == Id(id)),
+            awaits_founder: &|id| core.awaits_founder(Id(id)),
             is_refused: &|id| {
                 let shown = shared.report.refusals.shown(shared.clock.now_us());
                 shown.iter().any(|one| u64::from(one.peer.0) == id)

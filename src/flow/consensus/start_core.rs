@@ -1,60 +1,33 @@
 //! Starts the Raft core from the configuration and the recovered log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use storage::{Dir, Membership, Recovered};
 
 use crate::config::Config;
+use crate::config::group::is_restored;
 use crate::flow::links::context::Context;
 use crate::life_cycle::members::Own;
 use crate::raft::{self, Core, Id};
 use crate::util::clock::micros;
 
-/// The minimum time for which a new cluster waits for all of its members before a majority elects a
-/// leader.
-const FOUNDING_WAIT: Duration = Duration::from_secs(1);
-
-pub(super) fn start_core<D: Dir>(
-    context: &Context<'_, D>,
-    applied: u64,
-    has_met_nobody: bool,
-) -> Core {
+pub(super) fn start_core<D: Dir>(context: &Context<'_, D>, applied: u64) -> Core {
     let Context {
         config,
         recovered,
         member,
         ..
     } = context;
-    let wait = if context.config.group.found_with_all {
-        Duration::MAX
-    } else {
-        founding_wait(config)
-    };
     let stored_commit = context.log.committed();
-    let state = initial_state(
-        recovered,
-        &member.memberships,
-        applied,
-        stored_commit,
-        has_met_nobody,
-    );
+    let state = initial_state(recovered, &member.memberships, applied, stored_commit);
     Core::new(
-        core_config(config, wait, context.nonce),
+        core_config(config, context.nonce),
         state,
         context.clock.now_us(),
     )
 }
 
-/// How long a new cluster waits for all of its members before a majority elects a leader. A listed
-/// node with history has to get a word in.
-fn founding_wait(config: &Config) -> Duration {
-    FOUNDING_WAIT
-        .max(config.group.election_timeout * 3)
-        .max(config.host.redial_time())
-}
-
-fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::CoreConfig {
+fn core_config(config: &Config, seed: u64) -> raft::CoreConfig {
     raft::CoreConfig {
         id: config.host.id.into(),
         election_timeout_us: micros(config.group.election_timeout),
@@ -65,7 +38,7 @@ fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::Cor
         max_inflight_messages: config.group.max_inflight_messages,
         max_inflight_bytes: config.group.max_inflight_bytes as u64,
         disk_stall_us: micros(config.group.election_timeout * 4),
-        founding_wait_us: micros(founding_wait),
+        founds_with_all: config.group.found_with_all,
         quiesce_after_us: config.group.rest_after.map_or(u64::MAX, micros),
         lease_us: config.group.lease.map(|lease| {
             raft::lease_duration_us(
@@ -81,7 +54,6 @@ fn initial_state(
     memberships: &[Arc<Membership>],
     applied: u64,
     stored_commit: u64,
-    has_met_nobody: bool,
 ) -> raft::InitialState {
     let own = Own::of(recovered);
     raft::InitialState {
@@ -101,12 +73,24 @@ fn initial_state(
             has_new_directory: loss.replaces,
         }),
         excluded: recovered.excluded.is_some(),
-        has_met_nobody,
+        is_as_restored: is_as_restored(recovered, memberships),
         memberships: memberships
             .iter()
             .map(|membership| (membership.index, own.ids_of(membership)))
             .collect(),
     }
+}
+
+/// A restore raises the term above that of the last entry. Any election stores a vote or an entry.
+fn is_as_restored(recovered: &Recovered, memberships: &[Arc<Membership>]) -> bool {
+    let last_term = recovered
+        .term_runs
+        .last()
+        .map_or(recovered.prev_term, |run| run.0);
+    let members = memberships.last();
+    members.is_some_and(|it| it.index == 0 && is_restored(it))
+        && recovered.vote.voted_for.is_none()
+        && last_term < recovered.vote.term
 }
 
 #[cfg(test)]
@@ -156,8 +140,8 @@ mod tests {
 
         let (log, recovered) = open();
         let memberships = known_memberships(&recovered);
-        let initial = initial_state(&recovered, &memberships, 0, 0, true);
-        let mut core = Core::new(core_config(&config, founding_wait(&config), 1), initial, 0);
+        let initial = initial_state(&recovered, &memberships, 0, 0);
+        let mut core = Core::new(core_config(&config, 1), initial, 0);
         assert_eq!(core.membership().0, 2);
         let mut append = Append {
             term: 2,

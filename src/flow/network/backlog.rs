@@ -288,6 +288,7 @@ mod tests {
             PeerEvent::Up {
                 incarnation: 20,
                 has_joined: false,
+                has_history: false,
             },
             &[],
         );
@@ -308,6 +309,7 @@ mod tests {
         let up = |incarnation| PeerEvent::Up {
             incarnation,
             has_joined: false,
+            has_history: false,
         };
         let reconnection = |round| {
             [

@@ -363,6 +363,7 @@ impl Admission {
         let up = PeerEvent::Up {
             incarnation: directory.incarnation,
             has_joined: directory.has_joined,
+            has_history: self.peers.history.is_tentative && !directory.history.is_tentative,
         };
         tools.report(peer, up);
     }

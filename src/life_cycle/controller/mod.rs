@@ -145,6 +145,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
     /// `life_cycle::is_empty_voter`
     pub(crate) is_empty_voter: &'a dyn Fn(u64) -> bool,
+    /// Whether the group cannot begin until this voter has connected.
+    pub(crate) awaits_founder: &'a dyn Fn(u64) -> bool,
     pub(crate) is_refused: &'a dyn Fn(u64) -> bool,
 }
 

@@ -1,5 +1,6 @@
 //! Tells the operator what the members wait for (`Status::list_problem`). The first of these is
-//! shown: a restored group lacks voters; the majority is lost; a changed list cannot be followed.
+//! shown: a restored or new group lacks voters; the majority is lost; a changed list cannot be
+//! followed.
 
 use storage::Member;
 
@@ -8,8 +9,8 @@ use crate::life_cycle::controller::{Facts, LifeCycle, Requester};
 use crate::life_cycle::desired::is_as_listed;
 use crate::life_cycle::reconcile::{Group, Step, lost_quorum};
 
-/// After this many election timeouts without a leader, a node reports that the majority may be
-/// lost.
+/// After this many election timeouts without a leader, a node reports that founders are missing, or
+/// that the majority may be lost.
 const LEADERLESS_TIMEOUTS: u64 = 3;
 
 /// A problem to report to the operator, by severity.
@@ -45,6 +46,12 @@ impl LifeCycle {
             (unfollowed(), u64::MAX)
         } else if let Some(text) = incomplete_restore(facts, group) {
             (Some(Problem::Note(text)), u64::MAX)
+        } else if let Some(text) = missing_founders(facts) {
+            if alarm_us <= now_us {
+                (Some(Problem::Note(text)), u64::MAX)
+            } else {
+                (None, alarm_us)
+            }
         } else {
             match requester.and_then(|it| self.lost_majority(it, facts, group)) {
                 Some(text) if alarm_us <= now_us => (Some(Problem::Error(text)), u64::MAX),
@@ -119,6 +126,13 @@ fn incomplete_restore(facts: &Facts<'_>, group: &Group<'_>) -> Option<String> {
     let absent = voters.filter(|one| !(group.is_up)(one.id));
     let absent = Vec::from_iter(absent.map(|one| one.id.to_string()));
     (!absent.is_empty()).then(|| advice::restore_waits(&absent.join(", ")))
+}
+
+fn missing_founders(facts: &Facts<'_>) -> Option<String> {
+    let ids = facts.members.members().iter().map(|one| one.id);
+    let missing = ids.filter(|id| (facts.awaits_founder)(*id));
+    let missing = Vec::from_iter(missing.map(|id| id.to_string()));
+    (!missing.is_empty()).then(|| advice::founding_waits(&missing.join(", ")))
 }
 
 /// Shows the problem in the status, and logs it once.

@@ -130,6 +130,7 @@ impl Node {
             published: &self.published,
             has_caught_up: &|_| true,
             is_empty_voter: &|_| false,
+            awaits_founder: &|_| false,
             is_refused: &|_| false,
         };
         call(&mut self.life_cycle, &facts)

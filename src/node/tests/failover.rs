@@ -52,6 +52,7 @@ impl Cluster {
     fn start(&self, id: u8, fatal: Option<u8>) -> Node {
         let (dir, bytes) = (self.dir.path().join(id.to_string()), Vec::new());
         Node::builder(NodeId(id.into()), dir, self.members.clone())
+            .found_with_all(false)
             .threads(self.threads.clone())
             .election_timeout(self.election_timeout)
             .segment_bytes(1 << 20)

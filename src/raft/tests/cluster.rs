@@ -456,7 +456,7 @@ pub(crate) fn config() -> CoreConfig {
         max_inflight_messages: 4,
         max_inflight_bytes: 4000,
         disk_stall_us: 400_000,
-        founding_wait_us: 0,
+        founds_with_all: false,
         lease_us: None,
         quiesce_after_us: u64::MAX,
     }

@@ -18,15 +18,15 @@ fn initial(term: u64, excluded: bool) -> InitialState {
         stored_commit: 0,
         data_loss: None,
         excluded,
-        has_met_nobody: false,
+        is_as_restored: false,
         memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     }
 }
 
 /// Node 1 of three.
-fn started(initial: InitialState, founding_wait_us: u64) -> Core {
+fn started(initial: InitialState, founds_with_all: bool) -> Core {
     let mut config = config();
-    (config.id, config.founding_wait_us) = (Id(1), founding_wait_us);
+    (config.id, config.founds_with_all) = (Id(1), founds_with_all);
     Core::new(config, initial, 0)
 }
 
@@ -139,27 +139,28 @@ fn takes_no_part(core: &mut Core, from_us: u64) {
 
 #[test]
 fn a_directory_made_from_a_backup_may_be_the_wrong_one() {
-    let from_backup = |has_met_nobody| InitialState {
+    let from_backup = |is_as_restored| InitialState {
         base_index: 9,
         base_term: 9,
         last_index: 9,
-        has_met_nobody,
+        is_as_restored,
         ..initial(9, false)
     };
-    let mut core = started(from_backup(true), 3_000_000);
+    let mut core = started(from_backup(true), true);
     core.tick(2_900_000, &NoSizes);
     assert_eq!(sent(&mut core, 2_900_000), [], "it does not campaign");
     assert_eq!(receive(&mut core, 2_900_000, 2, vote(10, false)), []);
+    (2..=3).for_each(|id| core.peer_up(2_900_000, Id(id), &NoSizes));
     assert!(!receive(&mut core, 3_000_000, 2, vote(10, false)).is_empty());
 
-    // A node that has met its peers was not refused by them.
-    let mut core = started(from_backup(false), 3_000_000);
+    // A node that has taken part was not refused by its peers.
+    let mut core = started(from_backup(false), true);
     assert!(!receive(&mut core, 1, 2, vote(10, false)).is_empty());
 }
 
 #[test]
 fn the_vote_of_an_empty_voter_counts_only_if_all_voters_agree() {
-    let (mut core, now_us) = (started(initial(0, false), 0), 1_000_000);
+    let (mut core, now_us) = (started(initial(0, false), false), 1_000_000);
     core.set_empty_voter(0, Id(2), true, true);
     core.tick(now_us, &NoSizes);
     for (pre, before) in [(true, Role::PreCandidate), (false, Role::Candidate)] {
@@ -186,7 +187,7 @@ fn a_learner_forgets_a_leader_that_it_hears_no_more() {
             memberships,
             ..initial(1, false)
         },
-        0,
+        false,
     );
     receive(&mut core, 1, 2, heartbeat(1));
     assert_eq!((core.role(), core.leader()), (Role::Learner, Some(Id(2))));
@@ -196,7 +197,7 @@ fn a_learner_forgets_a_leader_that_it_hears_no_more() {
 
 #[test]
 fn an_excluded_leader_steps_down_and_takes_no_part() {
-    let mut core = started(initial(0, false), 0);
+    let mut core = started(initial(0, false), false);
     elect(&mut core, 1_000_000);
     core.exclude(1_000_001);
     sent(&mut core, 1_000_001);
@@ -211,14 +212,14 @@ fn an_excluded_leader_steps_down_and_takes_no_part() {
 
 #[test]
 fn an_excluded_follower_or_candidate_takes_no_part() {
-    let mut core = started(initial(0, false), 0);
+    let mut core = started(initial(0, false), false);
     receive(&mut core, 10, 2, heartbeat(5));
     assert_eq!(core.leader(), Some(Id(2)));
     core.exclude(20);
     sent(&mut core, 20);
     takes_no_part(&mut core, 20);
 
-    let mut core = started(initial(0, false), 0);
+    let mut core = started(initial(0, false), false);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(core.role(), Role::PreCandidate);
     core.exclude(1_000_000);
@@ -228,7 +229,7 @@ fn an_excluded_follower_or_candidate_takes_no_part() {
 
 #[test]
 fn an_excluded_node_drops_messages_that_wait_for_its_disk() {
-    let mut core = started(initial(0, false), 0);
+    let mut core = started(initial(0, false), false);
     core.receive(10, Id(2), &vote(3, false), &[], &NoSizes);
     let write = match core.pop_output() {
         Some(Output::SaveVote { write, .. }) => write,
@@ -241,14 +242,13 @@ fn an_excluded_node_drops_messages_that_wait_for_its_disk() {
 
 #[test]
 fn a_node_that_starts_excluded_takes_no_part() {
-    takes_no_part(&mut started(initial(4, true), 0), 0);
+    takes_no_part(&mut started(initial(4, true), false), 0);
 }
 
 #[test]
 fn a_node_without_a_term_waits_for_its_peers() {
-    const WAIT: u64 = 5_000_000;
     // It waits for a connection to all of them.
-    let mut core = started(initial(0, false), WAIT);
+    let mut core = started(initial(0, false), true);
     core.peer_up(1, Id(2), &NoSizes);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(sent(&mut core, 1_000_000), []);
@@ -261,21 +261,28 @@ fn a_node_without_a_term_waits_for_its_peers() {
     assert_ne!(receive(&mut core, 1_025_000, 2, vote(1, true)), []);
     elect(&mut core, 2_000_000);
 
-    let mut core = started(initial(0, false), WAIT);
-    core.tick(WAIT, &NoSizes);
-    assert_eq!(
-        core.role(),
-        Role::PreCandidate,
-        "the wait is over; the others may be down"
-    );
+    let mut core = started(initial(0, false), true);
+    core.tick(3_600_000_000, &NoSizes);
+    assert_eq!(core.role(), Role::Follower, "no time ends the wait");
+    assert!(core.awaits_founder(Id(3)) && !core.awaits_founder(Id(1)));
+
+    // A peer with history is no founder, and a founder is needed only once.
+    for has_history in [true, false] {
+        let mut core = started(initial(0, false), true);
+        core.set_has_history(Id(3), has_history);
+        (2..=3).for_each(|id| core.peer_up(1, Id(id), &NoSizes));
+        core.peer_down(1_000_000, Id(3));
+        let replies = receive(&mut core, 1_000_000, 2, vote(1, true));
+        assert_eq!(replies.is_empty(), has_history);
+    }
 
     // The peers already know a node with a term.
-    let mut core = started(initial(1, false), WAIT);
+    let mut core = started(initial(1, false), true);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(core.role(), Role::PreCandidate);
 
     // It follows a leader at once.
-    let mut core = started(initial(0, false), WAIT);
+    let mut core = started(initial(0, false), true);
     assert_ne!(receive(&mut core, 10, 3, heartbeat(2)), []);
     assert_eq!((core.leader(), core.term()), (Some(Id(3)), 2));
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(3, true)), []);
@@ -283,7 +290,7 @@ fn a_node_without_a_term_waits_for_its_peers() {
 
 #[test]
 fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
-    let mut core = started(initial(0, false), 0);
+    let mut core = started(initial(0, false), false);
     core.exclude(1);
     core.wait_to_join(2);
     core.peer_down(3, Id(2));

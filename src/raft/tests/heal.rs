@@ -19,7 +19,7 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
         stored_commit: 0,
         data_loss,
         excluded: false,
-        has_met_nobody: false,
+        is_as_restored: false,
         memberships: vec![(0, Membership::of_voters(ids(voters.to_vec())))],
     }
 }

@@ -29,7 +29,7 @@ fn started(base_index: u64, seed: u64) -> Core {
         stored_commit: 0,
         data_loss: None,
         excluded: false,
-        has_met_nobody: false,
+        is_as_restored: false,
         memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     };
     let mut config = config();

@@ -22,7 +22,7 @@ fn initial(
         stored_commit: 0,
         data_loss: None,
         excluded: false,
-        has_met_nobody: false,
+        is_as_restored: false,
         memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     }
 }

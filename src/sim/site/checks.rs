@@ -12,6 +12,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
+//! | *an empty majority serves no empty state*: a group is founded only after each of its voters has run without data | a site without `found_with_all` |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | a member that the digests stop during the check |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
 //! | *no fault without a cause*; *a node starts* (`server.rs`) | a disk whose power is about to fail; digests that differ after a rollback; a list that the start has to refuse |
@@ -56,8 +57,8 @@ use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
 use crate::types::Member;
 
-/// Time without faults in which a site has done what it does by itself: a start, the wait of
-/// founders, and a few elections.
+/// Time without faults in which a site has done what it does by itself: a start, a founding, and a
+/// few elections.
 const SETTLES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
 const PROBE_US: u64 = 4 * ELECTION_US;
@@ -65,6 +66,7 @@ const PROBE_US: u64 = 4 * ELECTION_US;
 /// After each poll.
 impl Site<'_> {
     pub(super) fn observe(&mut self, at: usize) -> CheckResult {
+        self.check_founding(at)?;
         let running = self.servers[at].running.as_mut().expect("it runs");
         let shared = running.process.shared.clone();
         // A node that joins may get entries before it has recorded its group, and a founder that
@@ -103,6 +105,43 @@ impl Site<'_> {
             Some(cause) => self.check_exclusion(at, cause),
             None => Ok(()),
         }
+    }
+
+    /// A leader that writes entry 1 founds a group. Each of its voters must have run without data
+    /// since the first of the directories without a history did.
+    fn check_founding(&mut self, at: usize) -> CheckResult {
+        let server = &mut self.servers[at];
+        server.dir.first_run_us = server.dir.first_run_us.min(self.now_us);
+        if (server.dir.history).is_none_or(|it| !self.histories[it].is_written) {
+            server.ran_without_data_us = Some(self.now_us);
+        }
+        let (process, is_new) = (
+            self.servers[at].process(),
+            self.servers[at].dir.history.is_none(),
+        );
+        let founds = is_new && process.core().is_leader() && process.core().term_start() == 1;
+        if !founds || !self.plan.config.group.found_with_all {
+            return Ok(());
+        }
+        let members = process.shared.report.members.get();
+        let dirs = self
+            .servers
+            .iter()
+            .flat_map(|it| it.copies.iter().chain([&it.dir]));
+        let new = dirs.filter(|dir| dir.history.is_none());
+        let since_us = new.map(|dir| dir.first_run_us).min();
+        self.counts.add("path: founding checked");
+        for voter in members.members().iter().filter(|it| it.voter) {
+            let mut namesakes = self
+                .servers
+                .iter()
+                .filter(|it| u64::from(it.id.0) == voter.id);
+            if !namesakes.any(|it| since_us <= it.ran_without_data_us) {
+                let facts = format!("s{at} founds a group without node {}", voter.id);
+                violation("an empty majority serves no empty state", facts)?;
+            }
+        }
+        Ok(())
     }
 
     fn check_state(&mut self, at: usize, state: State) -> CheckResult {

@@ -66,7 +66,8 @@ const STALL_US: u64 = 600_000;
 const DAY_US: i64 = 86_400_000_000;
 
 /// The paths that a long run must have reached.
-const PATHS: [&str; 29] = [
+const PATHS: [&str; 30] = [
+    "path: founding checked",
     "path: commit checked",
     "operator: an old machine boots",
     "path: settled majority checked",
@@ -134,7 +135,7 @@ impl Plan {
         (group.max_batch_bytes, group.max_append_bytes) = (4 << 10, 4 << 10);
         (group.max_inflight_messages, group.inline_bytes) = (16, 64);
         group.snapshot_window_bytes = 16 << 10;
-        Self {
+        let mut plan = Self {
             follows: rng.chance(750_000),
             is_named: rng.chance(500_000),
             has_sessions: rng.chance(300_000),
@@ -155,7 +156,9 @@ impl Plan {
                 repeat_ppm: 0,
             },
             config,
-        }
+        };
+        plan.config.group.found_with_all = rng.chance(600_000);
+        plan
     }
 }
 
@@ -240,6 +243,7 @@ impl<'a> Site<'a> {
             state: State::default(),
             start_us: u64::MAX,
             is_armed: false,
+            ran_without_data_us: None,
         };
         Self {
             servers: (0..OWN + BESIDE).map(server).collect(),
@@ -273,7 +277,11 @@ impl<'a> Site<'a> {
         let Plan {
             follows, is_named, ..
         } = self.plan;
-        trace!(self, "follow_list: {follows}, named: {is_named}");
+        let with_all = self.plan.config.group.found_with_all;
+        trace!(
+            self,
+            "follow_list: {follows}, named: {is_named}, found_with_all: {with_all}"
+        );
         let mut needs_no_command = self.found()?;
         let mut was_right = self.settle(needs_no_command, false)?;
         let rounds = self.rng.between(1, 4);

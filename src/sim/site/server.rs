@@ -44,6 +44,8 @@ pub(super) struct Directory {
     /// `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
     pub(super) incarnation: u64,
+    /// When the directory first ran.
+    pub(super) first_run_us: u64,
     /// The history of which the directory's node has applied something last.
     pub(super) history: Option<usize>,
     /// The history of which it has applied something first.
@@ -79,6 +81,7 @@ impl Directory {
             disk: Memory::new(seed),
             host: None,
             incarnation: 0,
+            first_run_us: u64::MAX,
             history: None,
             first_history: None,
             checked: None,
@@ -149,6 +152,8 @@ pub(super) struct Server {
     pub(super) start_us: u64,
     /// The power will fail during an operation of its disk.
     pub(super) is_armed: bool,
+    /// When it last ran with a directory that had no history with a client's write.
+    pub(super) ran_without_data_us: Option<u64>,
 }
 
 impl Server {

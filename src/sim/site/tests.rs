@@ -294,6 +294,7 @@ fn a_copy_forms_a_majority_only_with_a_member_that_lists_its_address() -> CheckR
 #[test]
 fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
+    site.plan.config.group.found_with_all = false;
     let outdated = site.wanted_list();
     site.servers[OWN + 2].address = std::mem::replace(&mut site.servers[2].address, "s2:2".into());
     let list = [OWN, OWN + 1, OWN + 2].map(|at| site.servers[at].line());
@@ -376,6 +377,7 @@ fn a_late_founder_gets_its_seat_although_the_second_one_has_just_stopped() -> Ch
 
 fn exchange_founders(seed: u64) -> CheckResult {
     let mut site = Site::new(&options(seed), None);
+    site.plan.config.group.found_with_all = false;
     site.wanted = vec![0, 1, 2];
     site.restart_all(&[0, 1], &site.wanted_list())?;
     site.run_for(3_000_000)?;

@@ -277,7 +277,10 @@ fn many_groups_flush_through_a_journal_that_a_clean_end_removes() {
 #[test]
 fn a_group_needs_only_a_majority_of_the_hosts_that_have_it_open() {
     let hosts = Hosts::start();
-    let (first, second) = (hosts.open(0, 3), hosts.open(1, 3));
+    let [first, second] = [0, 1].map(|at| {
+        let group = hosts.group(at, 3).found_with_all(false);
+        group.start(Machine::default()).expect("the group opens")
+    });
     assert_eq!(commit(&first, b"x"), 1);
     let third = hosts.open(2, 3);
     let reply = third.until_applied(2).and_then(answer);

@@ -44,8 +44,7 @@ fn open(hosts: &Hosts, at: usize, id: u32, machine: Gated) -> Node {
         .election_timeout(timeout)
         .heartbeat(Duration::from_millis(100))
         .proposal_timeout(timeout * 30)
-        .own_apply_thread(true)
-        .found_with_all(true);
+        .own_apply_thread(true);
     let group = group
         .trailing_entries(0)
         .max_entry_bytes(8192)

@@ -123,12 +123,9 @@ impl Pod {
         name
     }
 
-    /// How its node starts. A pod that is silent may be the one with the data, so no majority of
-    /// empty ones founds a cluster.
+    /// How its node starts.
     pub fn apply(&self, node: Builder) -> Builder {
-        node.follow_list(true)
-            .found_with_all(true)
-            .deployment(self.deployment())
+        node.follow_list(true).deployment(self.deployment())
     }
 
     fn deployment(&self) -> Deployment {
@@ -141,18 +138,11 @@ impl Pod {
 
     /// Lets the members of `node` follow the replicas of the StatefulSet, until the result is
     /// dropped. All servers have `raft_port`. `None` with `--replicas`, which only a restart
-    /// changes. Call it right after the start: it also logs what an empty node waits for.
+    /// changes.
     ///
     /// # Errors
     /// The process has no thread left.
     pub fn follow(&self, node: &Node, raft_port: u16) -> Result<Option<Scaler>, String> {
-        if self.replicas > 1 && node.status().last == 0 {
-            tracing::info!(
-                "volume is empty: this pod joins its cluster if there is one. A new cluster is founded only when all {} replicas run \
-                 and are connected; a majority is not enough",
-                self.replicas
-            );
-        }
         let start = || Scaler::start(node.clone(), self.name.clone(), self.replicas, raft_port);
         self.is_scalable.then(start).transpose()
     }

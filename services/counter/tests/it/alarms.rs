@@ -124,6 +124,15 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
 fn the_alarms_for_a_late_founder_end_when_it_runs() {
     let mut cluster = Cluster::prepare(3);
     (1..=2).for_each(|id| cluster.start_node(id));
+    until("the tool names the missing founder and the remedy", || {
+        let text = admin(&cluster, 1, "status").1;
+        text.contains("and waits for 3.") && text.contains("RINGRAFT_FOUND_WITH_ALL=false")
+    });
+    cluster.environment = vec![("RINGRAFT_FOUND_WITH_ALL", "false".into())];
+    for id in 1..=2 {
+        cluster.kill(id);
+        cluster.start_node(id);
+    }
     until("the tool names the seat", || {
         admin(&cluster, 1, "status")
             .1

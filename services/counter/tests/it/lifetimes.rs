@@ -188,11 +188,7 @@ fn a_scan_continues_on_another_server_after_a_kill() {
 fn the_new_commands_wait_for_the_last_server_of_an_upgrade() {
     let mut cluster = Cluster::prepare(3);
     cluster.set_args(3, &["--max-command-version", "0"]);
-    // A leader does not wait for a member that has never run.
-    cluster.start_node(3);
-    cluster.start_node(1);
-    cluster.until_leader();
-    cluster.start_node(2);
+    (1..=3).for_each(|id| cluster.start_node(id));
     let leader = cluster.until_leader();
     cluster.until_info(leader, "command_version_held_back_by", "3");
     cluster.incr(1, "a");

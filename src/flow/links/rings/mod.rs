@@ -369,6 +369,8 @@ pub(crate) enum PeerEvent {
     Up {
         incarnation: u64,
         has_joined: bool,
+        /// This node's history is tentative, and the peer's is not.
+        has_history: bool,
     },
     Down,
     /// The peer's host is connected, and has not shown for `silent_us` that it runs its groups.

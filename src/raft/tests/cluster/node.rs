@@ -282,7 +282,7 @@ impl Node {
             stored_commit: 0,
             data_loss: self.disk.lost.as_ref().map(|(loss, _)| *loss),
             excluded: false,
-            has_met_nobody: false,
+            is_as_restored: false,
             memberships,
         }
     }

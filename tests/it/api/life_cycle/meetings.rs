@@ -221,7 +221,7 @@ fn a_node_shows_another_history_that_dials_it_under_any_id_until_that_ends() {
 
 #[test]
 fn founders_serve_when_another_cluster_has_left_the_address_of_the_third() {
-    let mut site = Site::new(false);
+    let mut site = Site::new(false).with_majority();
     let other = start_history(&site, 7, &site.nodes.addrs[&3], "other");
     for id in [1, 2] {
         site.start(id, "1 2 3");
@@ -292,6 +292,7 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
     let site = Site::new(false);
     let start = |id| {
         let builder = small(Node::builder(NodeId(id), site.path(id), site.list("1 2 3")));
+        let builder = builder.found_with_all(false);
         builder.start(Server::default()).expect("the node starts")
     };
     let trial = [1, 2, 3].map(start);
@@ -314,7 +315,7 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
 
 #[test]
 fn a_founder_without_commands_takes_no_entry_of_another_founding() {
-    let mut site = Site::new(false);
+    let mut site = Site::new(false).with_majority();
     site.start_all("1 2 3", "1 2 3");
     until("it has its seat", || {
         let status = site.status(3);

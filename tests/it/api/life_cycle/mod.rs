@@ -19,7 +19,6 @@ use crate::{until, until_some};
 struct Site {
     nodes: Nodes,
     follows: bool,
-    founds_with_all: bool,
     tune: fn(Builder) -> Builder,
 }
 
@@ -28,11 +27,16 @@ impl Site {
         let mut site = Self {
             nodes: Nodes::new(),
             follows,
-            founds_with_all: false,
             tune: |it| it,
         };
         (4..=5).for_each(|id| site.new_address(id));
         site
+    }
+
+    /// Lets a majority found a group at the later starts.
+    fn with_majority(mut self) -> Self {
+        self.tune = |it| it.found_with_all(false);
+        self
     }
 
     /// Three founders with one command.
@@ -69,7 +73,6 @@ impl Site {
         let machine = Machine::new(&journal);
         let node = (self.tune)(small(builder))
             .follow_list(self.follows)
-            .found_with_all(self.founds_with_all)
             .start(machine)
             .expect("the node starts");
         self.nodes.running.insert(id, (node, journal));
@@ -241,41 +244,71 @@ fn empty_nodes_wait_for_a_listed_node_with_history() {
 
 #[test]
 fn two_of_three_found_a_cluster_and_the_third_follows() {
-    let mut site = Site::new(true);
+    let mut site = Site::new(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
+    // A group that has begun does not wait for its late founder, also with the default.
+    site.tune = |it| it;
+    site.start_all("1 2", "1 2 3");
+    site.until_all_have(1);
     site.start(3, "1 2 3");
     site.until_all_have(1);
     assert_eq!(site.status(3).members.index, 0, "it is a founder");
 }
 
 #[test]
-fn nodes_that_found_only_with_all_wait_for_a_silent_one() {
-    let mut site = Site::new(true);
-    site.founds_with_all = true;
-    site.start_all("1 2 3", "1 2 3");
-    commit(site.node(1), b"first");
-    site.until_all_have(1);
+fn a_majority_without_its_volumes_waits_for_the_node_with_the_data() {
+    let mut site = Site::three(true);
     site.stop_all();
-    site.start_all("4 5", "1 4 5");
-    // Two clusters of the usual kind, begun later and one after the other, show that the usual wait
-    // is over.
-    for _ in 0..2 {
-        let mut usual = Site::new(true);
-        usual.start_all("1 2", "1 2 3");
-        usual.leader();
+    let volumes = [1, 2].map(|id| site.nodes.places.dir.path().join(format!("volume-{id}")));
+    for (id, volume) in (1..).zip(&volumes) {
+        std::fs::create_dir(volume).expect("a new name");
+        site.swap(id, volume);
     }
-    assert_eq!((site.status(4).term, site.status(5).term), (0, 0));
-    // A group that exists needs only a majority.
     site.start_all("1 2", "1 2 3");
-    site.until_waits(4);
-    site.until_waits(5);
-    assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
+    for id in [1, 2] {
+        site.until_problem(id, "and waits for 3. If this node's volume is not mounted");
+        assert_eq!(site.status(id).term, 0);
+    }
+    // A group that exists needs only a majority.
+    for (id, volume) in (1..).zip(&volumes) {
+        site.stop(id);
+        site.swap(id, volume);
+    }
+    site.start_all("1 2", "1 2 3");
+    site.until_all_have(1);
+}
+
+#[test]
+fn a_new_group_waits_for_no_learner() {
+    let mut site = Site::new(false);
+    let mut list = site.list("1 2");
+    list[1] = Member::learner(NodeId(2), &list[1].addr);
+    site.start_with(1, Node::builder(NodeId(1), site.path(1), list));
+    commit(site.node(1), b"first");
+}
+
+#[test]
+fn a_restored_majority_waits_for_all_voters_also_after_a_restart() {
+    let mut site = Site::three(false);
+    let backup = stop_and_back_up(&mut site);
+    for id in 1..=3 {
+        site.wipe(id);
+        let builder = Node::builder(NodeId(id), site.path(id), site.list("1 2 3"));
+        builder.restore(&backup).expect("restored");
+    }
+    for _ in 0..2 {
+        site.start_all("1 2", "1 2 3");
+        site.until_problem(2, "and waits for 3.");
+    }
+    site.start(3, "1 2 3");
+    site.until_all_have(1);
+    assert_eq!(site.status(2).list_problem, None);
 }
 
 #[test]
 fn a_group_that_was_founded_over_a_member_of_another_stops() {
-    let mut site = Site::new(true);
+    let mut site = Site::new(true).with_majority();
     site.start(1, "1");
     commit(site.node(1), b"first");
     site.stop(1);
@@ -353,7 +386,7 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 
 #[test]
 fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
-    let mut site = Site::three(false);
+    let mut site = Site::three(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     for id in [1, 2] {
         site.wipe(id);
@@ -376,7 +409,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
 
 #[test]
 fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
-    let mut site = Site::three(false);
+    let mut site = Site::three(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     (1..=3).for_each(|id| site.wipe(id));
     let list = "1 2 3 4 5";
@@ -401,7 +434,7 @@ fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
 
 #[test]
 fn a_change_is_refused_if_the_new_voters_need_an_open_seat() {
-    let mut site = Site::new(false);
+    let mut site = Site::new(false).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
     let leader = site.leader();
@@ -420,7 +453,7 @@ fn a_change_is_refused_if_the_new_voters_need_an_open_seat() {
 
 #[test]
 fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
-    let mut site = Site::three(true);
+    let mut site = Site::three(true).with_majority();
     let backup = stop_and_back_up(&mut site);
     for id in 1..=3 {
         site.wipe(id);
@@ -590,7 +623,7 @@ fn a_second_machine_with_a_members_id_displaces_nobody() {
 
 #[test]
 fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
-    let mut site = Site::new(true);
+    let mut site = Site::new(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
     assert_eq!(site.status(site.leader()).open_seats, [NodeId(3)]);
