@@ -4,7 +4,7 @@
 //! The consensus stage publishes the membership in force here. The network stage dials these
 //! members, and the status shows them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 
 use storage::lock::RwLock;
@@ -20,6 +20,9 @@ use crate::raft::{self, Id};
 pub(crate) struct PublishedMembers {
     /// Readers do not wait for each other, so no stage waits for a thread that takes the status.
     latest: RwLock<Arc<Membership>>,
+    /// `latest` gives a member a new address, and is not known to be committed. It changes only
+    /// under the lock of `latest`.
+    is_moving: AtomicBool,
     /// Rises with each publication.
     version: AtomicU64,
 }
@@ -28,6 +31,7 @@ impl PublishedMembers {
     pub(crate) fn new(membership: Arc<Membership>) -> Self {
         Self {
             latest: RwLock::new(membership),
+            is_moving: AtomicBool::new(false),
             version: AtomicU64::new(0),
         }
     }
@@ -40,8 +44,26 @@ impl PublishedMembers {
         self.latest.read_stable()
     }
 
-    pub(crate) fn publish(&self, _: &ConsensusWriter, membership: Arc<Membership>) {
-        *self.latest.write() = membership;
+    /// The members, and whether they have a move that is not known to be committed.
+    pub(crate) fn get_with_move(&self) -> (Arc<Membership>, bool) {
+        let latest = self.read();
+        (latest.clone(), self.is_moving())
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_moving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn publish(
+        &self,
+        _: &ConsensusWriter,
+        membership: Arc<Membership>,
+        is_moving: bool,
+    ) {
+        let mut latest = self.latest.write();
+        *latest = membership;
+        self.is_moving.store(is_moving, Ordering::Relaxed);
+        drop(latest);
         self.version.fetch_add(1, Ordering::Release);
     }
 

@@ -9,6 +9,7 @@
 //! | a learner is back in the same way | the log names its new directory |
 //! | a returning voter has caught up | it votes |
 //! | no list is pending on a majority of the voters (`desired.rs`) | none |
+//! | a member runs with its directory at the new address of its line | it is moved. The others commit that, since it does not count before |
 //! | a node that the list adds or moves has not connected with that list | none, so a wrong line changes no member. A leader that is not on the list lets a listed voter lead, because that node dials only listed ones |
 //! | the same, and the listed voters bear as many failures without the absent new nodes | the list counts without their lines |
 //! | the list has new nodes | they become learners |
@@ -212,12 +213,51 @@ impl Group<'_> {
             Some(own) => own == list,
             None => theirs.own_address == address_number(&line.address),
         };
-        (self.is_up)(line.id) && self.member_status(line.id).is_some_and(agrees)
+        let has_arrived = |theirs: &MemberStatus| {
+            theirs.own_address == address_number(&line.address)
+                && self
+                    .members
+                    .member(line.id)
+                    .is_some_and(|it| self.has_moved(it))
+        };
+        let is_there = |theirs: &&MemberStatus| (self.is_up)(line.id) || has_arrived(theirs);
+        self.member_status(line.id)
+            .filter(is_there)
+            .is_some_and(agrees)
+    }
+
+    /// Whether the member's directory is connected from another address, where it does not count.
+    pub(crate) fn has_moved(&self, member: &Member) -> bool {
+        let is_elsewhere = |theirs: &MemberStatus| {
+            theirs.incarnation == member.incarnation
+                && theirs.history.number == self.number
+                && theirs.own_address != address_number(&member.address)
+        };
+        !(self.is_up)(member.id) && self.member_status(member.id).is_some_and(is_elsewhere)
+    }
+
+    /// The members, with each one that runs at a free address of the list moved there. `None` if
+    /// there is no such member.
+    fn with_moves(&self, list: &Membership) -> Option<Vec<Member>> {
+        let members = self.members.members();
+        let mut next = members.to_vec();
+        for member in &mut next {
+            if let Some(line) = list.member(member.id)
+                && members.iter().all(|it| it.address != line.address)
+                && self.is_confirmed(line, list)
+            {
+                member.address.clone_from(&line.address);
+            }
+        }
+        (next != members).then_some(next)
     }
 
     fn towards(&self, list: &Membership) -> Step {
         if is_as_listed(self.members, list) {
             return Step::None;
+        }
+        if let Some(moved) = self.with_moves(list) {
+            return Step::Change(moved, FOLLOWS_LIST);
         }
         let member = |line: &Member| self.members.member(line.id);
         let is_absent = |line: &&Member| {

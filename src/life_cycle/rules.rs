@@ -154,9 +154,9 @@ pub(crate) struct Known {
     pub(crate) is_pair: bool,
     /// The address of the seat, if a leader has seen its holder announce that very one.
     pub(crate) address: Option<u32>,
-    /// The peer's own address if the node's log has it there, and otherwise the one in the node's
-    /// list.
-    pub(crate) listed: Option<u32>,
+    /// The members in force give the peer or another member a new address, and are not known to be
+    /// committed.
+    pub(crate) is_moving: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,18 +199,21 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     }
 }
 
-/// A node that has moved counts where a list has it, so that all can move at once. In a pair it has
-/// to, for its own move. A log that lacks the peer's seat is behind, so the peer's own log decides.
+/// A node that has moved counts once its move is committed, so by a majority without it. Each
+/// quorum with its old machine then has a voter that refuses that machine. In a pair it has to count
+/// for its own move. A log that lacks the peer's seat is behind, so the peer's own log decides.
 /// Otherwise a copy would get this node's vote.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
-    let may_move = known.is_pair || known.listed == Some(place.address);
-    let is_at_seat = if known.seat == Seat::Held(peer.incarnation) {
-        known.address.is_none_or(|seat| place.is_at(seat))
+    let is_held = known.seat == Seat::Held(peer.incarnation);
+    let is_at_seat = known.address.is_none_or(|seat| place.is_at(seat));
+    if place.address == 0 {
+        true
+    } else if place.has_moved() {
+        known.is_pair || is_held && is_at_seat && !known.is_moving
     } else {
-        !place.has_moved()
-    };
-    place.address == 0 || is_at_seat || place.has_moved() && may_move
+        !is_held || is_at_seat
+    }
 }
 
 /// Whether a peer is an *empty voter*: a voter of a restored group that has started without the
@@ -577,7 +580,7 @@ mod tests {
                 is_restored: false,
                 is_pair: false,
                 address: None,
-                listed: None,
+                is_moving: false,
             };
             let at = |address, seat| Directory {
                 incarnation: 7,
@@ -590,31 +593,18 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_counts_at_its_seat_and_after_a_move_where_a_list_has_it() {
+    fn a_holder_counts_at_its_seat_and_after_a_move_that_is_committed() {
         let (old, new) = (10, 20);
-        for (case, seat, listed, is_pair, (address, own_seat), counts) in [
-            ("in place", Some(old), None, false, (old, old), true),
-            (
-                "spelled otherwise",
-                Some(old),
-                None,
-                false,
-                (new, old),
-                true,
-            ),
-            ("an earlier release", Some(old), None, false, (0, 0), true),
-            ("never announced", None, None, false, (new, 0), true),
-            ("a copy", Some(old), None, false, (new, 0), false),
-            (
-                "moved by the lists",
-                Some(old),
-                Some(new),
-                false,
-                (new, 0),
-                true,
-            ),
-            ("moved in a pair", Some(old), None, true, (new, 0), true),
-            ("left behind", Some(new), Some(old), true, (old, old), false),
+        for (case, seat, is_moving, is_pair, (address, own_seat), counts) in [
+            ("in place", Some(old), true, false, (old, old), true),
+            ("respelled", Some(old), false, false, (new, old), true),
+            ("an earlier release", Some(old), false, false, (0, 0), true),
+            ("never announced", None, false, false, (new, 0), true),
+            ("a copy", Some(old), false, false, (new, 0), false),
+            ("being moved", Some(new), true, false, (new, 0), false),
+            ("moved", Some(new), false, false, (new, 0), true),
+            ("moved in a pair", Some(old), false, true, (new, 0), true),
+            ("left behind", Some(new), true, true, (old, old), false),
         ] {
             let known = Known {
                 seat: Seat::Held(7),
@@ -623,7 +613,7 @@ mod tests {
                 is_restored: false,
                 is_pair,
                 address: seat,
-                listed,
+                is_moving,
             };
             let peer = Directory {
                 incarnation: 7,

@@ -112,6 +112,11 @@ impl Core {
         self.commit.index
     }
 
+    /// The last entry that this process or an earlier process knew to be committed.
+    pub(crate) fn highest_commit_ever(&self) -> u64 {
+        self.commit.highest_ever()
+    }
+
     pub(crate) fn committed_bytes(&self) -> u64 {
         self.commit.own_bytes
     }

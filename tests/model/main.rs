@@ -5,8 +5,7 @@
 //! (`operator.rs`). Each history adds one command, and one more after a directory is copied.
 //!
 //! Known limits of the product, which the model leaves out:
-//! - A voter returns from an earlier copy at its own address. So a clone has no data, and a
-//!   leftover of a move has no contact with a member that has missed the move.
+//! - A voter returns from an earlier copy at its own address. So a clone has no data.
 //! - The only voter of a group needs no vote, so its copy or its leftover elects itself. In a pair
 //!   a copy counts, for its own move, so each node can form a group with a copy of the other.
 //! - A group begins twice with one backup. So a backup is restored once, on one machine for each

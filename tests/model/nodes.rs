@@ -68,15 +68,18 @@ impl Leader {
     /// names it.
     fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
         let named = match entry {
-            Entry::Name(disk) | Entry::Address(disk) => 1 << disk,
-            Entry::Seats | Entry::Housekeeping | Entry::Command => 0,
+            Entry::Name(disk) => 1 << disk,
+            Entry::Seats | Entry::Housekeeping | Entry::Command | Entry::Address(_) => 0,
         };
         let holders = first_holders(world, self.at);
         let is_unnamed = |_, disk: &Disk| holders[disk.id as usize] != Some(disk.origin);
-        let unnamed = if entry == Entry::Seats {
-            world.select(is_unnamed)
-        } else {
-            0
+        let unnamed = match entry {
+            Entry::Seats => world.select(is_unnamed),
+            // The old machine counts no more.
+            Entry::Address(moved) => {
+                world.select(|at, disk| at != moved && disk.id == world.disks[moved].id)
+            }
+            _ => 0,
         };
         Self {
             counted: (self.counted | named) & !unnamed,
@@ -242,10 +245,7 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
         return;
     }
     let mut append = |entry| {
-        let reached = match entry {
-            Entry::Address(moved) if moved != at => leader.followers | 1 << moved,
-            _ => leader.followers,
-        };
+        let reached = leader.followers;
         for to in subsets(reached) {
             if may_fail || leader.commits_entry(world, entry, to) {
                 steps.push((
@@ -326,7 +326,6 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
         let is_sent_elsewhere =
             admission == Some(Admission::Elsewhere) && rules.replicates_elsewhere;
         let talks = (admission == Some(Admission::Admitted) || is_sent_elsewhere)
-            && !count_a_leftover(node, other)
             && hears(rules, world, peer, at)
             && have_connected(rules, world, at, peer);
         if talks {
@@ -357,13 +356,6 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
         counted,
         electors,
     })
-}
-
-/// The known limit: one of the two was left behind by a move, and the other has missed that move.
-/// If both were left behind, each has missed the other's move.
-fn count_a_leftover(a: &Disk, b: &Disk) -> bool {
-    let is_unnoticed = |disk: &Disk, by: &Disk| disk.twin != Twin::Leftover || by.log.locates(disk);
-    [a.twin, b.twin].contains(&Twin::Leftover) && is_unnoticed(a, b) && is_unnoticed(b, a)
 }
 
 fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {

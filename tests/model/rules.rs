@@ -47,10 +47,7 @@ impl Rules {
         }
         let (id, slot) = (other.id as usize, node.slot_of(other));
         let logged = (slot != Slot::None).then_some(node.log.addresses[id]);
-        let has_line = !node.is_alone && logged != Some(node.list[id]);
-        let listed = logged
-            .filter(|it| *it == other.address)
-            .or(has_line.then_some(node.list[id]));
+        let committed = world.committed(node.log.number);
         let known = Known {
             seat: slot.seat(),
             met: node.met[id].map_or(0, incarnation),
@@ -60,7 +57,7 @@ impl Rules {
             address: logged
                 .filter(|_| matches!(slot, Slot::Held(_)))
                 .map(checksum),
-            listed: listed.map(checksum),
+            is_moving: committed.is_some_and(|it| it.log.addresses != node.log.addresses),
         };
         let directory = Directory {
             incarnation: incarnation(other.origin),

@@ -166,6 +166,11 @@ impl Engine {
         let own = u64::from(self.shared.identity.id.0);
         let is_member = membership.members().iter().any(|member| member.id == own);
         self.events.members = membership.index;
+        if self.shared.report.members.is_moving() {
+            self.publish_members();
+            self.share_members();
+            self.network.wake(); // The moved member may count now.
+        }
         self.notify(Event::MembersCommitted);
         if public_index(&membership) > 0 {
             self.events.record(Record::MembersCommitted(membership));

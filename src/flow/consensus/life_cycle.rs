@@ -233,8 +233,7 @@ impl Engine {
         let outcome = if self.life_cycle.replace_list(&list) {
             self.shared.life_cycle.set_new_list(&self.writer, list);
             // The network stage takes the list with the members.
-            let members = self.membership();
-            self.shared.report.members.publish(&self.writer, members);
+            self.share_members();
             self.network.wake();
             Ok(0)
         } else {

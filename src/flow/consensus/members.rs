@@ -120,9 +120,26 @@ impl Engine {
         if joint {
             self.publisher.expedite_peers(); // The last copy may predate a new voter's first reply.
         }
-        self.shared.report.members.publish(&self.writer, current);
+        self.share_members();
         self.follow_versions();
         self.network.wake(); // The network stage tells the connections whom to dial.
+    }
+
+    /// Passes the members in force to the other stages.
+    pub(super) fn share_members(&self) {
+        let published = &self.shared.report.members;
+        published.publish(&self.writer, self.membership(), self.is_moving());
+    }
+
+    /// Whether a member has another address than in the last members that are known to be
+    /// committed.
+    pub(super) fn is_moving(&self) -> bool {
+        let at = self.members.count_upto(self.core.highest_commit_ever());
+        let committed = &self.members.list[at.saturating_sub(1)];
+        self.membership().members().iter().any(|member| {
+            let before = committed.member(member.id);
+            before.is_some_and(|it| it.address != member.address)
+        })
     }
 
     /// Takes the request to change the members.

@@ -309,6 +309,13 @@ impl Admission {
         self.shared.report.refusals.clear_former(has_left);
     }
 
+    /// Returns the members in force, and tells `peers` whether they have an uncommitted move.
+    fn members_for_peers(&mut self) -> Arc<Membership> {
+        let (members, is_moving) = self.shared.report.members.get_with_move();
+        self.peers.is_moving = is_moving;
+        members
+    }
+
     /// Decides whether a peer that has connected is heard.
     fn admit(&mut self, tools: &mut Tools<'_>, peer: u64, directory: Directory) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
@@ -321,7 +328,7 @@ impl Admission {
                 "peer has lost its directory and rejoins with a new one: the old one is refused from now on"
             );
         }
-        let members = self.shared.report.members.get();
+        let members = self.members_for_peers();
         let admission = self.peers.connected(peer, directory, &members);
         let contact = self.statuses.meet(peer, ContactState::Up);
         contact.listens |= directory.has_joined || admission == Some(rules::Admission::Elsewhere);
@@ -335,6 +342,8 @@ impl Admission {
             self.report_kept_number(tools, peer);
             self.report_up(tools, peer);
         } else if admission == Some(rules::Admission::Elsewhere) {
+            // A leader then sends it no entries, so it learns of its move only after the commit.
+            tools.report(peer, PeerEvent::Down);
             let reason = advice::other_address(peer);
             self.report_refusal(peer, false, reason, Lifetime::Member, Some(0));
         } else if admission.is_none() {
@@ -464,8 +473,9 @@ impl Admission {
     }
 
     /// Whether the members in force contradict the admission of a connected peer.
-    pub(crate) fn is_contradicted(&self) -> bool {
-        self.peers.contradict(&self.shared.report.members.get())
+    pub(crate) fn is_contradicted(&mut self) -> bool {
+        let members = self.members_for_peers();
+        self.peers.contradict(&members)
     }
 
     /// Follows a change of the members in force, or of this node's list.
@@ -473,7 +483,8 @@ impl Admission {
         self.statuses.follow_members(tools.writer);
         self.clear_former_refusals();
         self.peers.set_listed(self.statuses.dialed.listed());
-        for peer in self.peers.arrivals(&self.shared.report.members.get()) {
+        let members = self.members_for_peers();
+        for peer in self.peers.arrivals(&members) {
             self.admit(tools, peer, self.peers.directory(peer));
         }
     }

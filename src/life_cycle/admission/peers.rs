@@ -6,7 +6,7 @@
 //!            ┌─ admitted, and met before ───────▶ up
 //!  connected ┼─ admitted ─▶ being recorded ─────▶ up, when its incarnation is durable
 //!            ├─ heard: it may lead by entries that this node lacks, and its promises are dropped
-//!            ├─ elsewhere: heard, until its seat moves to its address
+//!            ├─ elsewhere: heard, until the move of its seat to its address is committed
 //!            └─ refused
 //! ```
 //!
@@ -69,6 +69,8 @@ pub(super) struct Peers {
     /// The lines of this node's list that the members do not have: the id, and the checksum of the
     /// address.
     listed: Box<[(u64, u32)]>,
+    /// [`Known::is_moving`], for the members that the caller passes.
+    pub(super) is_moving: bool,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
@@ -96,6 +98,7 @@ impl Peers {
         Self {
             peers: known.into_iter().map(peer).collect(),
             listed: Box::default(),
+            is_moving: false,
             exclusion: None,
             own,
             history,
@@ -126,8 +129,6 @@ impl Peers {
         let voter = voters.clone().find(|one| one.id == peer.id);
         let seat = seat_of(members, peer.id);
         let address = |member: &Member| address_number(&member.address);
-        let is_own = |logged: &u32| *logged == peer.directory.place.address;
-        let logged = members.member(peer.id).map(address).filter(is_own);
         let votes = members.member(self.own.into()).is_some_and(|it| it.voter);
         let known = Known {
             seat,
@@ -136,7 +137,7 @@ impl Peers {
             is_restored: seat == Seat::Founder && is_restored(members),
             is_pair: votes && voter.is_some() && voters.count() == 2,
             address: voter.filter(|it| it.has_confirmed_address()).map(address),
-            listed: logged.or(self.listed(peer.id)),
+            is_moving: self.is_moving,
         };
         rules::admit(&known, &peer.directory)
     }

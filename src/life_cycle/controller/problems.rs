@@ -68,7 +68,7 @@ impl LifeCycle {
     }
 
     /// The remaining voters cannot be a majority: the other voters are not on the changed list, are
-    /// back without their directories, or have open seats.
+    /// back without their directories or at other addresses, or have open seats.
     fn lost_majority(
         &self,
         requester: &Requester,
@@ -78,7 +78,10 @@ impl LifeCycle {
         let list = self.pending_list();
         let is_dropped = |id| list.is_some_and(|it| it.member(id).is_none()) && !(group.is_up)(id);
         let is_gone = |one: &Member| {
-            is_dropped(one.id) || group.has_other_directory(one) || self.has_open_seat(one.id)
+            is_dropped(one.id)
+                || group.has_other_directory(one)
+                || group.has_moved(one)
+                || self.has_open_seat(one.id)
         };
         let (voters, gone) = lost_quorum(group.members.members(), is_gone)?;
         let is_member = group.members.member(self.own.id).is_some();

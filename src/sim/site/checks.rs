@@ -31,9 +31,9 @@
 //!
 //! | avoided case | why |
 //! |---|---|
-//! | "copy at a listed address": a member lists the copy's address for the original's id. The copy gets another address | that member counts its vote, and acknowledged writes can be lost |
+//! | "copy at a listed address": the members follow lists, of which a majority has the copy's address for the original's id. The copy gets another address | the seat moves to the copy, which the operator then takes away |
 //! | a copy in a group of one or two voters; the old machine of an only voter | it elects itself, or votes |
-//! | an old machine that boots before all members know of the move | they count its vote |
+//! | an old machine that boots before the new address is confirmed | no peer can tell it from the moved node |
 //! | a copy that announces another address than its own, or whose seat has no confirmed address | no peer can tell it from the original |
 //! | an empty clone of an only voter | it would found a group of its own |
 //!
@@ -407,7 +407,12 @@ impl Site<'_> {
             let is_new = |line: &Member| old.iter().all(|one| one.id != line.id);
             let is_part = new.iter().all(|one| list.contains(one))
                 && list.iter().all(|line| new.contains(line) || is_new(line));
-            let leads_there = is_part || new.len() > old.len() && new.iter().all(adds);
+            let is_moved = |(before, after): (&Member, &Member)| {
+                before == after
+                    || (before.id, before.votes) == (after.id, after.votes) && is_listed(after)
+            };
+            let moves = new.len() == old.len() && old.iter().zip(new).all(is_moved);
+            let leads_there = is_part || moves || new.len() > old.len() && new.iter().all(adds);
             let has =
                 |all: &[(Vec<Member>, u64)]| all.iter().filter(is_recent).any(|it| it.0 == *list);
             let supports = |dir: &Directory| {

@@ -70,11 +70,13 @@ impl Site<'_> {
     /// but one member meanwhile. The site [is steady](Self::is_steady).
     pub(super) fn run_copy(&mut self, original: usize, partner: usize) -> CheckResult {
         let at = self.copy_beside(original);
-        // A peer whose list has this line takes the copy for the member, which has moved.
+        // The members follow the lists of a majority, which moves the seat to the copy.
         let line = self.servers[at].line();
-        let peers = self.wanted.iter().filter(|peer| **peer != original);
-        let mut lines = peers.flat_map(|peer| &self.servers[*peer].list);
-        if lines.any(|it| (it.id, &it.addr) == (line.id, &line.addr)) {
+        let listers = self
+            .wanted
+            .iter()
+            .filter(|peer| self.servers[**peer].list.contains(&line));
+        if self.plan.follows && 2 * listers.count() > self.wanted.len() {
             self.counts.add("exempt: copy at a listed address");
             self.servers[at].address = format!("s{at}:60001");
         }

@@ -9,7 +9,6 @@
 //! | two processes use one id | stops the cluster beside |
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
 //! | a node is refused as one of another cluster or group than the one to keep, or for its outdated directory | the same |
-//! | there is no leader, although a majority runs with its directories, some at new addresses | restarts these with a list of their addresses, and runs `ringraft admin move` |
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter permanently down, or after a rollback | resets the members on the node with the most recent log |
 //! | that node refuses, because it has heard of its removal | empties its directory |
 //! | after a rollback, there is a leader and nobody serves, and other remedies do not apply or have failed | empties the leader's directory |
@@ -29,11 +28,9 @@ use storage::Membership;
 
 use crate::admin::member_change::MemberChange;
 use crate::error::ResetError;
-use crate::life_cycle::reconcile::lost_quorum;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
-use crate::sim::site::histories::as_list;
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
 use crate::status::{Role, Status};
@@ -47,14 +44,12 @@ pub(super) type Applied = Result<bool, Violation>;
 impl Site<'_> {
     pub(super) fn put_right(&mut self) -> CheckResult {
         let (mut wrong, mut obeyed, mut attempt) = (String::new(), Vec::new(), 0);
-        let mut moved = Vec::new();
         while attempt < MAX_ATTEMPTS {
             let was_advised = self.obey_first_advice(&mut obeyed)?;
             let has_applied = was_advised
                 || self.correct_lists()?
                 || self.stop_namesakes()?
                 || self.empty_foreign()?
-                || self.move_members(&mut moved)?
                 || self.reset_members()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
@@ -345,34 +340,6 @@ impl Site<'_> {
         let server = &self.servers[at];
         let seat = members.member(server.id.0.into());
         self.holds_seat(at, members) && seat.is_some_and(|it| it.address != server.address)
-    }
-
-    /// `tried`: the servers that were restarted when this remedy applied last.
-    fn move_members(&mut self, tried: &mut Vec<usize>) -> Applied {
-        let Some((history, kept_at)) = self.kept().filter(|_| self.leader().is_none()) else {
-            return Ok(false);
-        };
-        let members = self.servers[kept_at].dir.members.clone();
-        let holders = Vec::from_iter((0..OWN).filter(|at| self.holds_seat(*at, &members)));
-        let moved = Vec::from_iter((0..OWN).filter(|at| self.has_moved(*at, &members)));
-        let is_gone = |one: &storage::Member| !holders.contains(&(one.id as usize - 1));
-        let is_lost = lost_quorum(members.members(), is_gone).is_some();
-        if is_lost || holders == *tried || !self.remedy("remedy: members moved", &moved) {
-            return Ok(false);
-        }
-        let mut list = as_list(&members);
-        for line in &mut list {
-            if let Some(server) = self.servers[..OWN].iter().find(|it| it.id == line.id) {
-                line.addr.clone_from(&server.address);
-            }
-        }
-        self.restart_all(&holders, &list)?;
-        *tried = holders;
-        for at in moved {
-            let (node, addr) = (self.servers[at].id, self.servers[at].address.clone());
-            self.administer(Some(history), &MemberChange::Move { node, addr })?;
-        }
-        Ok(true)
     }
 
     pub(super) fn reset_members(&mut self) -> Applied {

@@ -2,6 +2,7 @@
 
 use storage::simulated::memory::Fault;
 
+use crate::admin::member_change::MemberChange;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
@@ -241,54 +242,55 @@ fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> Che
     serve(&mut site)
 }
 
-const LISTED_COPY: &str = "exempt: copy at a listed address";
-
-/// Three steady members. Server `lister` has the machine beside server 0 in its list, as node 1.
-fn site_that_lists_a_copy(lister: usize) -> Result<Site<'static>, Violation> {
+/// Three steady members. Server 1 has the machine beside server 0 in its list, as node 1.
+fn site_that_lists_a_copy() -> Result<Site<'static>, Violation> {
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
     site.restart_all(&[0, 1, 2], &site.wanted_list())?;
     site.run_for(2_000_000)?;
-    let mut list = site.list_with(OWN);
-    if !site.wanted.contains(&lister) {
-        list.push(site.servers[lister].line());
-    }
-    site.restart_all(&[lister], &list)?;
+    site.restart_all(&[1], &site.list_with(OWN))?;
     site.run_for(1_000_000)?;
-    assert!(site.is_steady() && site.servers[lister].running.is_some());
+    assert!(site.is_steady());
     Ok(site)
 }
 
 #[test]
-fn a_copy_is_exempt_only_if_a_member_lists_its_address() -> CheckResult {
-    for (lister, is_stopped, exemptions) in [(1, false, 1), (3, false, 0), (3, true, 0)] {
-        let mut site = site_that_lists_a_copy(lister)?;
-        if is_stopped {
-            site.stop(lister)?;
-        }
-        site.run_copy(0, 2)?;
-        let copy = (OWN, site.servers[0].dir.incarnation);
-        assert!(site.directories.contains(&copy), "the copy has not run");
-        assert_eq!(site.counts.of(LISTED_COPY), exemptions, "s{lister}");
-        site.settle(false, true)?;
-    }
+fn a_copy_forms_no_majority_with_a_member_that_lists_its_address() -> CheckResult {
+    let mut site = site_that_lists_a_copy()?;
+    site.stop(0)?;
+    site.stop(2)?;
+    let copy = site.copy_beside(0);
+    site.restart_all(&[copy], &site.list_with(copy))?;
+    let since_us = site.now_us;
+    site.run_for(3_000_000)?;
+    assert_eq!(site.clients.served(1, since_us), None);
     Ok(())
 }
 
-/// The reason for that exemption.
+/// The leader alone has the move, so the third member would still elect the old machine.
 #[test]
-fn a_copy_forms_a_majority_only_with_a_member_that_lists_its_address() -> CheckResult {
-    for (partner, serves) in [(1, true), (2, false)] {
-        let mut site = site_that_lists_a_copy(1)?;
-        site.stop(0)?;
-        site.stop(3 - partner)?;
-        let copy = site.copy_beside(0);
-        site.restart_all(&[copy], &site.list_with(copy))?;
-        let since_us = site.now_us;
-        site.run_for(3_000_000)?;
-        let served = site.clients.served(partner, since_us);
-        assert_eq!(served.is_some(), serves, "s{partner}");
-    }
-    Ok(())
+fn a_moved_node_does_not_commit_its_own_move() -> CheckResult {
+    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.run_for(2_000_000)?;
+    let leads = |at: &usize| site.status(*at).is_some_and(|it| it.role == Role::Leader);
+    let leader = (0..3).find(leads).expect("one leads");
+    let (mover, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    site.stop(mover)?;
+    site.servers[mover].address = "moved:1".into();
+    site.restart_all(&[mover], &site.wanted_list())?;
+    site.run_for(1_000_000)?;
+    site.network.state().partition(1 << third);
+    let (node, addr) = (site.servers[mover].id, "moved:1".into());
+    site.administer(None, &MemberChange::Move { node, addr })?;
+    let status = site.status(leader).expect("it runs");
+    assert_eq!(
+        status.members.list,
+        site.wanted_list(),
+        "the move is in its log"
+    );
+    assert!(status.applied < status.members.index);
+    site.network.state().partition(0);
+    site.settle(false, true).map(drop)
 }
 
 #[test]

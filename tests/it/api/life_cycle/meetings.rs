@@ -73,20 +73,40 @@ fn old_machines_that_boot_after_a_move_displace_nobody_and_have_no_vote() {
 }
 
 #[test]
-fn a_copy_at_another_address_gives_no_majority_until_a_list_has_it() {
+fn a_copy_at_a_listed_address_gives_no_majority_until_it_is_moved() {
     let mut site = Site::three(false);
-    site.stop(2);
+    let (old_list, old_dir) = (site.list("1 2 3"), site.stop_and_copy(3));
     site.new_address(3);
-    site.start(3, "1 2 3");
-    for id in [1, 3] {
+    site.stop(2);
+    // The old machine helps to commit a write that neither node 2 nor the copy has.
+    let old = site.start_outsider(3, &old_dir, &old_list);
+    commit_at_least_once(site.node(1), b"second");
+    let count = read(site.node(1), Consistency::Linearizable);
+    site.stop(1);
+    old.shutdown().expect("it stops");
+    site.start_all("2 3", "1 2 3");
+    for id in [2, 3] {
         until_refusal(site.node(id), "node 3 is not at the address of its seat");
         assert_has_no_majority(site.node(id));
     }
     site.start(1, "1 2 3");
-    commit_at_least_once(site.node(3), b"second");
+    let (node, addr) = (NodeId(3), site.nodes.addrs[&3].clone());
+    site.change(&MemberChange::Move { node, addr });
+    site.until_all_have(count);
     until("the refusals have ended", || {
-        [1, 3].iter().all(|id| site.status(*id).refusals.is_empty())
+        (1..=3).all(|id| site.status(id).refusals.is_empty())
     });
+}
+
+#[test]
+fn an_edited_list_moves_a_node_although_a_new_one_is_absent() {
+    let mut site = Site::three(true);
+    site.stop(3);
+    site.new_address(3);
+    site.start_all("1 2 3", "1 2 3 4");
+    site.until_members("1 2 3");
+    site.stop(1);
+    site.until_all_have(1);
 }
 
 #[test]
@@ -125,15 +145,18 @@ fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
 }
 
 #[test]
-fn all_nodes_move_at_once_by_their_lists() {
-    for follows in [false, true] {
-        let mut site = Site::three(follows);
-        site.stop_all();
-        (1..=3).for_each(|id| site.new_address(id));
-        site.start_all("1 2 3", "1 2 3");
-        commit(site.node(1), b"second");
-        site.until_all_have(2);
-    }
+fn nodes_that_have_all_moved_at_once_need_a_reset() {
+    let mut site = Site::three(true);
+    site.stop_all();
+    (1..=3).for_each(|id| site.new_address(id));
+    site.start_all("1 2 3", "1 2 3");
+    site.until_problem(1, "--unsafe-reset-members");
+    (2..=3).for_each(|id| site.wipe(id));
+    let reset = site.node(1).unsafe_reset_members().and_then(answer);
+    reset.expect("it has no leader");
+    site.start_all("2 3", "1 2 3");
+    site.until_members("1 2 3");
+    site.until_all_have(1);
 }
 
 #[test]
