@@ -39,7 +39,8 @@ impl Options {
         Self::default()
     }
 
-    /// The shared key or TLS, as the nodes have it for their clients. Default: no protection.
+    /// The shared key or TLS, as the nodes have it for their clients. Default: none, with
+    /// which a node serves only clients on the machines of the members.
     pub fn guard(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }

@@ -106,7 +106,7 @@ spec:
     # For Prometheus, which has to see the pods that are not ready too.
     - {name: metrics, port: 9101, targetPort: metrics}
 ---
-# The raft port gives backups and changes the members without a login, so only these pods may reach it.
+# The raft port admits only these pods, so no other needs to reach it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

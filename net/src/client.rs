@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::conn::Conn;
 use crate::frame::{Frame, HEADER_BYTES, Label, header};
-use crate::guard::{Guard, KeyExchange, Loaded, Next};
+use crate::guard::{Guard, KeyExchange, Loaded, Next, Password};
 use crate::hello::{
     CLIENT_HELLO, Hello, MESSAGE, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal,
 };
@@ -30,6 +30,8 @@ pub struct Client {
     pub(crate) socket: TcpStream,
     tls: Option<Box<Session>>,
     buffer: ReceiveBuffer,
+    /// See [`Client::password`].
+    password: Option<Password>,
 }
 
 /// A node's identity, as it tells it to a client.
@@ -93,7 +95,7 @@ impl Client {
         let deadline = Instant::now() + limit;
         let socket = TcpStream::connect_timeout(&addr, limit)?;
         set_client_options(&socket)?;
-        let guard = guard.for_dialing();
+        let (password, guard) = (guard.password(), guard.for_dialing());
         let tls = match &guard {
             Loaded::Tls(tls) => Some(Box::new(tls.dial())),
             _ => None,
@@ -104,15 +106,19 @@ impl Client {
             socket,
             tls,
             buffer,
+            password: None,
         };
-        let greeting = client.introduce(&guard, Deadline::fixed(deadline))?;
+        let greeting = client.introduce(&guard, password, Deadline::fixed(deadline))?;
         Ok((client, greeting))
     }
 
     /// Takes over a connection whose client has sent its hello.
     pub(crate) fn accepted(conn: Conn, max_bytes: usize) -> io::Result<Self> {
         let Conn {
-            stream, mut buffer, ..
+            stream,
+            mut buffer,
+            password,
+            ..
         } = conn;
         let (socket, tls) = stream.into_parts();
         let socket = TcpStream::from(socket);
@@ -123,12 +129,22 @@ impl Client {
             socket,
             tls,
             buffer,
+            password,
         })
     }
 
     /// Exchanges hellos with the node, and proofs if there is a shared key.
-    fn introduce(&mut self, guard: &Loaded, deadline: Deadline) -> io::Result<Greeting> {
-        let hello = hello(guard).encode();
+    fn introduce(
+        &mut self,
+        guard: &Loaded,
+        password: Password,
+        deadline: Deadline,
+    ) -> io::Result<Greeting> {
+        let mut hello = hello(guard);
+        if let Loaded::None = guard {
+            hello.guard_nonce = password.0;
+        }
+        let hello = hello.encode();
         self.write(CLIENT_HELLO, &hello, &[], deadline)?;
         let mut exchange = match guard {
             Loaded::Keys(keys) => Some(KeyExchange::dialing(keys.clone(), &hello)),
@@ -170,6 +186,13 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// The password of a client that has shown no shared key or certificate to a node that is not
+    /// open. The owner has to judge it, or ask the [`Allowlist`](crate::Allowlist) about the client.
+    /// `None` for a client that is admitted already.
+    pub fn password(&self) -> Option<Password> {
+        self.password
     }
 
     /// The socket, so that another thread can end the connection.

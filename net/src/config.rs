@@ -25,6 +25,9 @@ pub struct Config {
 
     /// How connections are protected. Must be the same on every node. Default: not at all.
     pub guard: Guard,
+    /// Connections without a guard are admitted from any machine. Default: only from those on the
+    /// [`Allowlist`](crate::Allowlist), and from nodes that prove to be members.
+    pub is_open: bool,
 
     /// Maximum frame size, header included, in both directions. Must be the same on every node.
     /// Default: 4 MiB + 64 KiB. Minimum: 1 KiB. Maximum: 1 GiB.
@@ -87,6 +90,7 @@ impl Config {
             nonce,
             address: String::new(),
             guard: Guard::default(),
+            is_open: false,
             max_frame_bytes: (4 << 20) + (64 << 10),
             small_queue_bytes: 256 << 10,
             bulk_queue_bytes: 16 << 20,

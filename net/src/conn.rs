@@ -3,6 +3,7 @@
 //! ```text
 //!  dialing ──connected──▶ hello sent ──hello──▶ up    the dialing side
 //!  unidentified ───────────────────────hello──▶ up    the accepting side
+//!     ├── a stranger's hello ──▶ applying ──────────▶ up, or refused
 //!     ├── a client's hello ──▶ client ──▶ handed over
 //!     └── refused ──▶ draining ──▶ closed             either side
 //! ```
@@ -19,8 +20,8 @@ use mio::net::TcpStream;
 use crate::body::{FrameBody, RawSlice};
 use crate::event::Reason;
 use crate::frame::{HEADER_BYTES, Label, header};
-use crate::guard::{Guard, KeyExchange, Loaded};
-use crate::hello::{MAX_HANDSHAKE_BYTES, REFUSE, Refusal};
+use crate::guard::{Guard, KeyExchange, Loaded, Password};
+use crate::hello::{Hello, MAX_HANDSHAKE_BYTES, REFUSE, Refusal};
 use crate::receive_buffer::ReceiveBuffer;
 use crate::send_queue::{MAX_SLICES, SendQueue};
 use crate::stream::Stream;
@@ -36,6 +37,8 @@ pub(crate) enum State {
     HelloSent { peer: u64 },
     /// Accepted; the hello is pending.
     Unidentified,
+    /// The hellos are exchanged, and the other side is not admitted yet (`access.rs`).
+    Applying,
     /// Both hellos were accepted.
     Up { peer: u64 },
     /// The other side is a client: the connection leaves the poll.
@@ -45,6 +48,16 @@ pub(crate) enum State {
     Draining,
 }
 
+/// The hello of an applicant, and the frames that are delivered if it is admitted.
+#[derive(Debug)]
+pub(crate) struct Application {
+    pub(crate) hello: Hello,
+    pub(crate) frames: Vec<(Label, Vec<u8>)>,
+    /// So many of the frames have not convinced the owner.
+    pub(crate) judged: usize,
+    pub(crate) bytes: usize,
+}
+
 #[derive(Debug)]
 pub(crate) struct Conn {
     pub(crate) stream: Stream,
@@ -52,6 +65,12 @@ pub(crate) struct Conn {
     pub(crate) guard: Loaded,
     /// The handshake with a shared key.
     pub(crate) exchange: Option<Box<KeyExchange>>,
+    /// Set in the state `Applying`.
+    pub(crate) application: Option<Box<Application>>,
+    /// See [`Client::password`](crate::Client::password).
+    pub(crate) password: Option<Password>,
+    /// The other side may do without the guard.
+    accepts_plain: bool,
     pub(crate) remote: SocketAddr,
     /// Increases with each connection; orders connections that were accepted at the same time.
     pub(crate) serial: u64,
@@ -85,6 +104,9 @@ impl Conn {
             stream: Stream::plain(stream),
             guard: Loaded::None,
             exchange: None,
+            application: None,
+            password: None,
+            accepts_plain: false,
             remote,
             serial: 0,
             state,
@@ -109,14 +131,22 @@ impl Conn {
         if let Loaded::Keys(keys) = &guard {
             self.exchange = Some(Box::new(KeyExchange::accepting(keys.clone())));
         }
-        self.guard = guard;
+        (self.guard, self.accepts_plain) = (guard, accepts_plain);
+    }
+
+    /// Drops the shared key for the sender of this first hello, if it has none and needs none.
+    pub(crate) fn follow_guard_of(&mut self, hello: &Hello) {
+        let may_choose = std::mem::take(&mut self.accepts_plain) && self.exchange.is_some();
+        if may_choose && hello.guard == 0 {
+            (self.guard, self.exchange) = (Loaded::None, None);
+        }
     }
 
     /// The peer at the other end, if known.
     pub(crate) fn peer(&self) -> Option<u64> {
         match self.state {
             State::Dialing { peer } | State::HelloSent { peer } | State::Up { peer } => Some(peer),
-            State::Unidentified | State::Client | State::Draining => None,
+            State::Unidentified | State::Applying | State::Client | State::Draining => None,
         }
     }
 

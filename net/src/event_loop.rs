@@ -267,6 +267,17 @@ impl<B: FrameBody> Net<B> {
         let mut delivered = 0;
         while let Some(notice) = self.notices.pop_front() {
             on(match notice {
+                Notice::Frame {
+                    peer,
+                    label,
+                    ref head,
+                } => Event::Frame {
+                    peer,
+                    kind: label.kind,
+                    group: label.group,
+                    head,
+                    body: &[],
+                },
                 Notice::Up { peer, nonce } => Event::Up { peer, nonce },
                 Notice::Down { peer, reason } => Event::Down { peer, reason },
                 Notice::Refused {
@@ -377,7 +388,7 @@ impl<B: FrameBody> Net<B> {
     fn evict_unidentified(&mut self, most: usize) {
         let unidentified = (0..self.conns.len())
             .filter_map(|index| self.conns.at(index))
-            .filter(|(_, conn)| matches!(conn.state, State::Unidentified | State::Draining));
+            .filter(|(_, conn)| conn.peer().is_none());
         let (count, oldest) = unidentified.fold((0, None), |(count, oldest), (key, conn)| {
             let is_older = oldest.is_none_or(|(_, serial)| conn.serial < serial);
             (

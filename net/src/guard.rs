@@ -34,11 +34,28 @@ use crate::tls;
 const MIN_KEY_BYTES: usize = 32;
 /// Most keys at a time: the current one, and the next or the previous one.
 const MAX_KEYS: usize = 2;
+/// The line of a key file that stands for connections without a key.
+const NO_KEY: &[u8] = b"none";
 
 /// Protects the connections of a node. Clones share their secrets, so one that the owner keeps can
 /// replace them while the node runs ([`reload`](Guard::reload)).
+///
+/// The default has no secret. A port with it admits only its own machine and those of the members.
 #[derive(Clone, Debug, Default)]
-pub struct Guard(Option<Arc<Secrets>>);
+pub struct Guard {
+    secrets: Option<Arc<Secrets>>,
+    password: Option<Arc<Password>>,
+}
+
+/// What a client without a key or a certificate shows in its hello. The node's owner interprets it.
+#[derive(Clone, Copy, Default)]
+pub struct Password(pub [u8; PROOF_BYTES]);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password")
+    }
+}
 
 /// The connections that have TLS. To turn it on while a cluster runs, restart all nodes in turn
 /// with each mode, from the last to the first.
@@ -47,8 +64,8 @@ pub struct Guard(Option<Arc<Secrets>>);
 pub enum TlsMode {
     /// All connections.
     Required,
-    /// The connections that this side dials. This side accepts connections without TLS too, so it
-    /// keeps nobody out.
+    /// The connections that this side dials. This side accepts connections without TLS too, as if
+    /// it had no guard.
     Preferred,
     /// Only the connections that the other side begins with TLS.
     Allowed,
@@ -78,6 +95,8 @@ struct Secrets {
 /// The files with the secrets.
 #[derive(Debug)]
 enum Source {
+    /// There are none: see [`Guard::open`].
+    Open,
     Keys(PathBuf),
     #[cfg_attr(not(feature = "tls"), expect(dead_code))]
     Tls(tls::TlsFiles),
@@ -110,12 +129,29 @@ pub(crate) enum Loaded {
 }
 
 impl Guard {
+    /// No protection: anybody who reaches the port gets in. Use it only where the network keeps
+    /// strangers out.
+    pub fn open() -> Self {
+        Self::load(Source::Open, None).expect("there is no file to read")
+    }
+
+    /// Whether this is [`Guard::open`].
+    pub fn is_open(&self) -> bool {
+        (self.secrets.as_ref()).is_some_and(|secrets| matches!(secrets.source, Source::Open))
+    }
+
+    /// Whether this is a shared key or TLS.
+    pub fn has_secret(&self) -> bool {
+        self.secrets.is_some() && !self.is_open()
+    }
+
     /// A shared key, read from a file: a line of at least 32 characters, such as
     /// `openssl rand -hex 32` prints. It must be the same on every node and client.
     ///
     /// To replace the key without an interruption, add the new one as a second line on every node,
     /// then exchange the two lines on every node, then remove the old one. Call
-    /// [`reload`](Guard::reload) after each step.
+    /// [`reload`](Guard::reload) after each step. The first key is introduced in the same way: the
+    /// line `none` stands for connections without a key.
     ///
     /// # Errors
     /// The file cannot be read, or does not contain one or two such lines.
@@ -161,26 +197,32 @@ impl Guard {
     fn load(source: Source, mixed: Option<bool>) -> Result<Self, GuardError> {
         let loaded = RwLock::new(source.load()?);
         let nodes = Mutex::default();
-        Ok(Self(Some(Arc::new(Secrets {
+        let secrets = Some(Arc::new(Secrets {
             source,
             mixed,
             loaded,
             nodes,
             host_check: OnceLock::new(),
-        }))))
+        }));
+        let password = None;
+        Ok(Self { secrets, password })
+    }
+
+    pub(crate) fn password(&self) -> Password {
+        self.password.as_deref().copied().unwrap_or_default()
     }
 
     /// Makes a node refuse a connection with TLS whose certificate does not name the host of the
     /// other side. Only the first call counts.
     #[doc(hidden)]
     pub fn verify_hosts(&self, check: HostCheck) {
-        if let Some(secrets) = &self.0 {
+        if let Some(secrets) = &self.secrets {
             secrets.host_check.get_or_init(|| check);
         }
     }
 
     pub(crate) fn host_check(&self) -> Option<&HostCheck> {
-        self.0.as_ref()?.host_check.get()
+        self.secrets.as_ref()?.host_check.get()
     }
 
     /// Checks that peers would accept the certificate from this node, and lets each
@@ -191,7 +233,7 @@ impl Guard {
     /// The certificate has expired or is not valid yet, its key usage is not that of both a server
     /// and a client, or it lacks the name of the node.
     pub fn check_for_node(&self, node: u64) -> Result<(), GuardError> {
-        let Some(secrets) = &self.0 else {
+        let Some(secrets) = &self.secrets else {
             return Ok(());
         };
         let mut nodes = secrets.nodes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -207,7 +249,7 @@ impl Guard {
     /// As at the beginning, and as in [`check_for_node`](Guard::check_for_node). The secrets stay
     /// as they were.
     pub fn reload(&self) -> Result<(), GuardError> {
-        let Some(secrets) = &self.0 else {
+        let Some(secrets) = &self.secrets else {
             return Ok(());
         };
         let nodes = secrets.nodes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -221,8 +263,8 @@ impl Guard {
     /// The files that [`reload`](Guard::reload) reads.
     #[cfg(feature = "tls")]
     pub fn files(&self) -> Vec<PathBuf> {
-        match self.0.as_ref().map(|secrets| &secrets.source) {
-            None => Vec::new(),
+        match self.secrets.as_ref().map(|secrets| &secrets.source) {
+            None | Some(Source::Open) => Vec::new(),
             Some(Source::Keys(file)) => vec![file.clone()],
             Some(Source::Tls(files)) => [&files.certificate, &files.key, &files.authorities]
                 .map(PathBuf::clone)
@@ -242,19 +284,27 @@ impl Guard {
 
     /// Returns the protection for a connection that this side dials now.
     pub(crate) fn for_dialing(&self) -> Loaded {
-        match self.0.as_ref().and_then(|secrets| secrets.mixed) {
+        match self.mixed() {
             Some(false) => Loaded::None,
             Some(true) | None => self.loaded(),
         }
     }
 
-    /// Whether the other side chooses between TLS and no protection.
+    /// Whether the other side may do without the guard.
     pub(crate) fn accepts_plain(&self) -> bool {
-        (self.0.as_ref()).is_some_and(|secrets| secrets.mixed.is_some())
+        self.mixed().is_some()
+    }
+
+    /// Set if connections are accepted with the guard and without: whether this side dials with it.
+    fn mixed(&self) -> Option<bool> {
+        match self.loaded() {
+            Loaded::Keys(keys) => keys.mixed,
+            _ => self.secrets.as_ref()?.mixed,
+        }
     }
 
     pub(crate) fn loaded(&self) -> Loaded {
-        let Some(secrets) = &self.0 else {
+        let Some(secrets) = &self.secrets else {
             return Loaded::None;
         };
         let loaded = secrets.loaded.read();
@@ -262,9 +312,18 @@ impl Guard {
     }
 }
 
+/// The guard with a password, which a [`Client`](crate::Client) shows if it has nothing better.
+pub fn with_password(guard: &Guard, password: Password) -> Guard {
+    Guard {
+        secrets: guard.secrets.clone(),
+        password: Some(Arc::new(password)),
+    }
+}
+
 impl Source {
     fn load(&self) -> Result<Loaded, GuardError> {
         Ok(match self {
+            Self::Open => Loaded::None,
             Self::Keys(file) => Loaded::Keys(Arc::new(Keys::read(file)?)),
             Self::Tls(files) => Loaded::Tls(Arc::new(tls::Tls::load(files)?)),
             #[cfg(feature = "tls")]
@@ -295,12 +354,16 @@ impl Loaded {
     }
 }
 
-/// The shared keys, the current one first.
-pub(crate) struct Keys(Vec<Vec<u8>>);
+pub(crate) struct Keys {
+    /// The current one first.
+    keys: Vec<Vec<u8>>,
+    /// Set if the file has the line [`NO_KEY`]: whether a key precedes it.
+    mixed: Option<bool>,
+}
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys", self.0.len())
+        write!(f, "{} keys", self.keys.len())
     }
 }
 
@@ -308,7 +371,7 @@ impl Keys {
     fn read(file: &Path) -> Result<Self, GuardError> {
         let text = secrets::read(file)?;
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let keys: Vec<Vec<u8>> = lines
+        let mut keys: Vec<Vec<u8>> = lines
             .filter(|line| !line.is_empty())
             .map(Vec::from)
             .collect();
@@ -319,8 +382,15 @@ impl Keys {
             );
             return Err(GuardError::new(file, problem));
         }
-        match keys.iter().position(|key| key.len() < MIN_KEY_BYTES) {
-            None => Ok(Self(keys)),
+        let no_key = keys.iter().position(|key| key == NO_KEY);
+        let no_key = no_key.filter(|_| keys.len() == MAX_KEYS);
+        let is_short = |at: &usize| keys[*at].len() < MIN_KEY_BYTES && Some(*at) != no_key;
+        match (0..keys.len()).find(is_short) {
+            None => {
+                keys.retain(|key| key != NO_KEY);
+                let mixed = no_key.map(|at| at > 0);
+                Ok(Self { keys, mixed })
+            }
             Some(at) => {
                 let (line, bytes) = (at + 1, keys[at].len());
                 let problem = format!(
@@ -452,11 +522,11 @@ impl KeyExchange {
 
     /// The key with which this proof was made.
     fn verify(&self, of: Side, proof: &[u8]) -> Option<usize> {
-        (0..self.keys.0.len()).find(|key| self.mac(of, *key).verify_slice(proof).is_ok())
+        (0..self.keys.keys.len()).find(|key| self.mac(of, *key).verify_slice(proof).is_ok())
     }
 
     fn mac(&self, of: Side, key: usize) -> Hmac<Sha256> {
-        let key = &self.keys.0[key];
+        let key = &self.keys.keys[key];
         let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
         let (role, accepting): (&[u8], &[u8]) = match of {
             Side::Dialing => (b"ringraft dialing", &[]),
@@ -477,6 +547,11 @@ pub(crate) fn random() -> [u8; PROOF_BYTES] {
     bytes
 }
 
+/// Draws a number that nobody can predict. It is never 0.
+pub fn draw_key() -> u64 {
+    u64::from_le_bytes(*random().first_chunk().expect("a proof is longer")).max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -485,9 +560,8 @@ mod tests {
     use crate::hello::HELLO;
 
     fn keys(keys: &[&str]) -> Arc<Keys> {
-        Arc::new(Keys(
-            keys.iter().map(|key| key.as_bytes().to_vec()).collect(),
-        ))
+        let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
+        Arc::new(Keys { keys, mixed: None })
     }
 
     fn frame(label: Label, head: &[u8]) -> Frame<'_> {
@@ -564,6 +638,8 @@ mod tests {
         for (text, says) in [
             (String::new(), "0 keys"),
             ("short\n".into(), "key 1 has 5 characters"),
+            ("none\n".into(), "key 1 has 4 characters"),
+            ("none\nnone\n".into(), "key 2 has 4 characters"),
             (format!("{long}\n{other}\n{long}x\n"), "3 keys"),
         ] {
             let error = load(&text).expect_err("refused").to_string();
@@ -573,7 +649,7 @@ mod tests {
         fs::write(&path, format!("\u{feff}{other}\r\n\n{long}")).expect("written");
         guard.reload().expect("two keys");
         match guard.loaded() {
-            Loaded::Keys(keys) => assert_eq!(keys.0, [other.as_bytes(), long.as_bytes()]),
+            Loaded::Keys(keys) => assert_eq!(keys.keys, [other.as_bytes(), long.as_bytes()]),
             other => panic!("{other:?}"),
         }
         fs::remove_file(&path).expect("removed");

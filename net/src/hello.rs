@@ -7,9 +7,9 @@
 //! refuse  0 code u8 | 1 the refusing side's value u64 | 9 the refused side's value u64 | 17
 //! ```
 //!
-//! The dialing side speaks first. The accepting side answers only a hello that it accepts, so it
-//! reveals nothing to unidentified clients. Bytes after these layouts are ignored: later versions
-//! may append fields.
+//! The dialing side speaks first. The accepting side answers only a hello that passes its checks,
+//! and shows its note only to a node that it admits (`access.rs`). Bytes after these layouts are
+//! ignored: later versions may append fields.
 //!
 //! A hello identifies a process and its place in a cluster. Only its note says something about what
 //! the process stores.
@@ -89,7 +89,8 @@ pub(crate) struct Hello {
     pub(crate) nonce: u64,
     /// How it protects the connection: 0 not at all, 1 with a shared key, 2 with TLS.
     pub(crate) guard: u16,
-    /// A random number for the proof of a shared key; zero without one.
+    /// A random number for the proof of a shared key. Without a guard, a node that dials has its
+    /// credentials here (`access.rs`), and a client its password; otherwise it is zero.
     pub(crate) guard_nonce: [u8; PROOF_BYTES],
     /// Where others reach it, as `host:port`; empty if it does not say.
     pub(crate) address: String,
@@ -221,6 +222,13 @@ pub enum Refusal {
         /// The node that the refused side claims to be; 0 for a client.
         theirs: u64,
     },
+    /// The refused side has no guard, is on no member's machine, and has not proved to be a member.
+    Stranger {
+        /// The refusing node.
+        ours: u64,
+        /// The node that the refused side claims to be.
+        theirs: u64,
+    },
     /// A reason introduced by a later version.
     Other {
         /// The code of the reason.
@@ -240,6 +248,7 @@ impl Refusal {
             Self::Duplicate { ours, theirs } => (7, ours, theirs),
             Self::Guard { ours, theirs } => (8, ours, theirs),
             Self::Name { ours, theirs } => (9, ours, theirs),
+            Self::Stranger { ours, theirs } => (11, ours, theirs),
             Self::Other { code } => (code, 0, 0),
         };
         let mut bytes = [0; REFUSE_BYTES];
@@ -265,6 +274,7 @@ impl Refusal {
             7 => Self::Duplicate { ours, theirs },
             8 => Self::Guard { ours, theirs },
             9 => Self::Name { ours, theirs },
+            11 => Self::Stranger { ours, theirs },
             code => Self::Other { code },
         })
     }
@@ -327,6 +337,13 @@ impl fmt::Display for Refusal {
                 f,
                 "the certificate does not name node-{theirs}.CLUSTER, as that of node {theirs} must \
                  (with host name verification: the host of that node)"
+            ),
+            Self::Stranger { ours, theirs } => write!(
+                f,
+                "node {ours} does not know the machine from which node {theirs} connects as that of \
+                 a member. If node {theirs} is to be one, add it or list it on node {ours}, at an \
+                 address that reaches it. If there is no such address, give all nodes a shared key \
+                 or TLS, or admit anybody with RINGRAFT_OPEN_PORTS=raft"
             ),
             Self::Other { code } => write!(f, "reason {code}, which this version does not know"),
         }
@@ -595,7 +612,7 @@ mod tests {
                 body: &[],
             };
             let refusal = Refusal::decode(&frame).expect("long enough");
-            let known = (1..=9).contains(&code);
+            let known = (1..=9).contains(&code) || code == 11;
             assert_eq!(matches!(refusal, Refusal::Other { .. }), !known, "{code}");
             if known {
                 assert_eq!(refusal.encode(), head, "{refusal}");

@@ -9,7 +9,7 @@ use crate::conn::{Conn, State};
 use crate::conns::Key;
 use crate::event::{LOG_TARGET, Reason, TlsProblem};
 use crate::frame::{Frame, header};
-use crate::guard::{KeyExchange, Loaded, Next, random};
+use crate::guard::{KeyExchange, Loaded, Next, Password, random};
 use crate::hello::{
     CLIENT_HELLO, Expect, HELLO, Hello, OLDEST_PROTOCOL_VERSION, PROOF, PROTOCOL_VERSION, REFUSE,
     Refusal, check, check_protocol,
@@ -42,7 +42,11 @@ impl<B: FrameBody> Net<B> {
         let guard = self.config.guard.for_dialing();
         conn.state = State::HelloSent { peer };
         conn.stream.dialed(&guard);
-        let hello = self.hello_to(peer, &guard).encode();
+        let mut hello = self.hello_to(peer, &guard);
+        if let Loaded::None = guard {
+            hello.guard_nonce = self.credentials_for(peer).encode();
+        }
+        let hello = hello.encode();
         if let Loaded::Keys(keys) = &guard {
             conn.exchange = Some(Box::new(KeyExchange::dialing(keys.clone(), &hello)));
         }
@@ -90,11 +94,15 @@ impl<B: FrameBody> Net<B> {
         {
             return Err(Reason::RefusedByPeer(refusal));
         }
+        if let Some(application) = &mut conn.application {
+            return self.add_to_application(application, frame, bytes);
+        }
+        let hello = Hello::decode(frame, HELLO).or_else(|| Hello::decode(frame, CLIENT_HELLO));
+        hello.iter().for_each(|hello| conn.follow_guard_of(hello));
         let Some(exchange) = &mut conn.exchange else {
             return self.take_hello(key, conn, frame, bytes);
         };
         // Without this in common, the other side does not understand the exchange.
-        let hello = Hello::decode(frame, HELLO).or_else(|| Hello::decode(frame, CLIENT_HELLO));
         if let Some(hello) = hello
             && let Err(refusal) = check_protocol(&hello, conn.guard.kind())
         {
@@ -126,13 +134,25 @@ impl<B: FrameBody> Net<B> {
         let hello = Hello::decode(frame, label).ok_or(Reason::Unexpected {
             kind: frame.label.kind,
         })?;
+        // The owner decides about a client, with the allowlist.
+        let is_allowed = is_client || self.is_allowed(conn, &hello);
+        let may_enter = is_allowed || self.allowlist.is_unclaimed();
+        self.note_token(conn, &hello);
         let checked = if is_client {
             check_protocol(&hello, conn.guard.kind())
-        } else {
+        } else if may_enter {
             check(&hello, &self.expect(conn, &hello))
+        } else {
+            // A stranger learns nothing of the connected process, and raises no alarm about it.
+            let expect = Expect {
+                replaced_by: None,
+                ..self.expect(conn, &hello)
+            };
+            check(&hello, &expect)
         };
         if let Err(refusal) = checked {
             if let Refusal::Cluster { ours, theirs } = refusal
+                && may_enter
                 && self.exchange_notes(conn, &hello)
             {
                 if conn.peer().is_some() {
@@ -140,7 +160,7 @@ impl<B: FrameBody> Net<B> {
                     let (ours, theirs) = (theirs, ours);
                     return Err(Reason::RefusedByPeer(Refusal::Cluster { ours, theirs }));
                 }
-            } else {
+            } else if may_enter {
                 self.note_misdial(conn, &hello, refusal);
             }
             self.refuse(key, conn, hello.node, refusal);
@@ -156,13 +176,17 @@ impl<B: FrameBody> Net<B> {
         }
         if is_client {
             conn.state = State::Client;
+            let is_admitted = hello.guard != 0 || self.config.is_open;
+            conn.password = (!is_admitted).then_some(Password(hello.guard_nonce));
+        } else if may_enter {
+            self.establish(key, conn, &hello, bytes, !is_allowed);
         } else {
-            self.establish(key, conn, &hello, bytes);
+            self.begin_application(conn, hello, bytes)?;
         }
         Ok(())
     }
 
-    fn expect(&self, conn: &Conn, hello: &Hello) -> Expect {
+    pub(crate) fn expect(&self, conn: &Conn, hello: &Hello) -> Expect {
         let (dialed, peer) = (conn.peer(), self.peer(hello.node));
         Expect {
             cluster: self.config.cluster_id,

@@ -31,9 +31,8 @@
 //!   user must send them again. While a connection lasts, the frames of a lane arrive in order and
 //!   exactly once.
 //!
-//! By default there is no authentication: anyone who can reach the port and knows the cluster's ids
-//! can pose as a node. Keep the port inside a trusted network, or protect the connections with a
-//! [`Guard`].
+//! Without a [`Guard`], a node admits its own machine, those of its peers ([`Allowlist`]), and the
+//! nodes for which its owner vouches ([`Net::vet`]). Whoever can read or forge traffic gets in too.
 //!
 //! ```
 //! use std::net::TcpListener;
@@ -74,6 +73,8 @@ compile_error!(
     "ringraft runs on Linux and macOS, and not on Windows: use WSL or a container there. Clients can use `ringraft-session` on any system."
 );
 
+mod access;
+mod allowlist;
 mod body;
 pub mod channel;
 mod client;
@@ -118,15 +119,16 @@ mod tls_server;
 mod unacknowledged;
 mod waker;
 
+pub use crate::access::Claim;
+pub use crate::allowlist::{Allowlist, is_local};
 pub use crate::body::{BodyBytes, FrameBody, RawSlice};
 pub use crate::client::{Client, Greeting};
 pub use crate::config::Config;
 pub use crate::event::{Event, Foreign, Reason, SendError, Stats, TlsProblem};
 pub use crate::frame::{FIRST_RESERVED_KIND, FrameError, HEADER_BYTES, MAX_HEAD_BYTES};
-pub use crate::guard::Guard;
-pub use crate::guard::HostCheck;
 #[cfg(feature = "tls")]
 pub use crate::guard::TlsMode;
+pub use crate::guard::{Guard, HostCheck, Password, with_password};
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
 pub use crate::keepalive::{KEEPALIVE_TIMEOUT, set_client_options};
 pub use crate::listener::Listener;

@@ -55,7 +55,8 @@ impl<B: FrameBody> Net<B> {
         if peer.up && !peer.is_sought() {
             return;
         }
-        peer.address.start_lookup(&self.config.resolver, waker, now);
+        peer.address
+            .start_lookup(&self.config.resolver, Some(waker), now);
         let Some(addr) = peer.address.next() else {
             if !peer.address.is_lookup_pending() {
                 self.schedule_redial(id, Reason::Unresolved);
@@ -178,7 +179,14 @@ impl<B: FrameBody> Net<B> {
     ///    the larger id sent before it. If the larger id has lost the connection, it waits for
     ///    `dial_delay`, which is longer, before it dials; its new connection replaces the old one,
     ///    here.
-    pub(crate) fn establish(&mut self, key: Key, conn: &mut Conn, hello: &Hello, bytes: usize) {
+    pub(crate) fn establish(
+        &mut self,
+        key: Key,
+        conn: &mut Conn,
+        hello: &Hello,
+        bytes: usize,
+        is_unvetted: bool,
+    ) {
         let id = hello.node;
         if self.peer(id).is_none() {
             self.add_unlisted(hello);
@@ -187,8 +195,12 @@ impl<B: FrameBody> Net<B> {
         if peer.search.take_if(|search| *search == key).is_some() {
             peer.finds = MAX_FINDS.min(peer.finds + 1);
         }
-        if conn.state != State::Unidentified {
+        if conn.peer().is_some() {
             peer.answered = Some(hello.nonce);
+            // An unlisted peer was dialed at an address of its own choice.
+            peer.is_unvetted &= !peer.listed;
+        } else {
+            peer.is_unvetted = is_unvetted;
         }
         if let Some(older) = peer.conn.filter(|older| *older != key) {
             self.close(older, Reason::Replaced);
@@ -306,6 +318,10 @@ impl<B: FrameBody> Net<B> {
             (_, Some(peer)) => self.connection_lost(key, peer, &conn, reason),
             // The refusal was counted and logged before.
             (State::Draining, None) => {}
+            // An applicant leaves when this node's own dial has reached it.
+            (State::Applying, None) => {
+                tracing::debug!(target: LOG_TARGET, node = self.config.node_id, remote = %conn.remote, %reason, "applicant left");
+            }
             (_, None) => {
                 self.rejected.fetch_add(1, Ordering::Relaxed);
                 self.warn_unidentified(&conn, reason);
@@ -429,6 +445,7 @@ impl<B: FrameBody> Net<B> {
             };
             match conn.state {
                 State::Up { peer } => self.tick_up(key, peer),
+                State::Applying => self.review(index),
                 State::Dialing { .. }
                 | State::HelloSent { .. }
                 | State::Unidentified

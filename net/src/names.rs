@@ -109,7 +109,7 @@ impl PeerAddress {
     }
 
     /// Starts a lookup, unless one is in progress or the last one was too recent.
-    pub(crate) fn start_lookup(&mut self, resolver: &Resolver, waker: Waker, now: Instant) {
+    pub(crate) fn start_lookup(&mut self, resolver: &Resolver, waker: Option<Waker>, now: Instant) {
         if self.is_literal || self.is_lookup_pending() || self.next_lookup_at(now).is_some() {
             return;
         }
@@ -121,7 +121,7 @@ impl PeerAddress {
                 .unwrap_or_else(|_| Err(io::Error::other("the resolver panicked")));
             // The peer may have been removed meanwhile.
             let _ = sender.send(result);
-            waker.wake();
+            waker.inspect(|waker| waker.wake());
         };
         let name = "ringraft-name".to_owned();
         match thread::Builder::new().name(name).spawn(lookup) {
@@ -170,6 +170,16 @@ impl PeerAddress {
         self.addrs.contains(&addr)
     }
 
+    /// Whether the name has led to this IP address, which is in its canonical form.
+    pub(crate) fn has_ip(&self, ip: IpAddr) -> bool {
+        self.addrs.iter().any(|it| it.ip().to_canonical() == ip)
+    }
+
+    /// Whether the name needs no lookup, or one has begun since `then` and has ended.
+    pub(crate) fn is_resolved_since(&self, then: Instant) -> bool {
+        self.is_literal || !self.is_lookup_pending() && self.lookup_started >= Some(then)
+    }
+
     /// The address to dial next, in rotation. `None` if no address is known.
     pub(crate) fn next(&mut self) -> Option<SocketAddr> {
         let addr = *self
@@ -202,9 +212,9 @@ impl DeclaredNames {
             self.0.push((PeerAddress::new(name), now));
         }
         let (address, _) = self.0.iter_mut().find(|it| it.0.name == name)?;
-        address.start_lookup(resolver, waker, now);
+        address.start_lookup(resolver, Some(waker), now);
         let has_result = !address.addrs.is_empty() || address.last_error.is_some();
-        has_result.then(|| address.addrs.iter().any(|it| it.ip().to_canonical() == ip))
+        has_result.then(|| address.has_ip(ip))
     }
 }
 

@@ -15,12 +15,14 @@ use std::time::{Duration, Instant};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
 
+use crate::allowlist::Allowlist;
 use crate::body::FrameBody;
 use crate::client::Client;
 use crate::config::Config;
 use crate::conns::{Conns, FOREIGN, LISTENER, WAKER};
 use crate::event::{Foreign, Reason, SendError, Stats};
 use crate::frame::{FIRST_RESERVED_KIND, Label, MAX_HEAD_BYTES, frame_bytes};
+use crate::guard::draw_key;
 use crate::hello::Refusal;
 use crate::listener::Listener;
 use crate::names::DeclaredNames;
@@ -47,6 +49,12 @@ pub(crate) enum Notice {
         peer: u64,
         by_peer: bool,
         refusal: Refusal,
+    },
+    /// A frame that came while its sender was an applicant.
+    Frame {
+        peer: u64,
+        label: Label,
+        head: Vec<u8>,
     },
 }
 
@@ -87,6 +95,9 @@ pub struct Net<B> {
     /// The ids of nodes that have dialed this one in place of another, and their refusals.
     pub(crate) misdials: VecDeque<(u64, Refusal)>,
     pub(crate) declared_names: DeclaredNames,
+    pub(crate) allowlist: Allowlist,
+    /// Applicants have sent frames since the last [`Net::vet`].
+    pub(crate) has_claims: bool,
     /// The latest time known; never decreases.
     pub(crate) now: Instant,
     /// No timer is due before this.
@@ -151,6 +162,8 @@ impl<B: FrameBody> Net<B> {
             foreign: VecDeque::new(),
             misdials: VecDeque::new(),
             declared_names: DeclaredNames::default(),
+            allowlist: Allowlist::new(config.resolver.clone()),
+            has_claims: false,
             now: Instant::now(),
             wake_at: None,
             first_served: 0,
@@ -187,11 +200,13 @@ impl<B: FrameBody> Net<B> {
     /// this node's are dialed at the next poll, the others after they had time to dial this node.
     /// If the address of a peer changed, an established connection stays, and an attempt to connect
     /// starts over. This node's own id is skipped; if an id is listed twice, the first entry
-    /// counts.
+    /// counts. All addresses in the list, the node's own too, are on the [`Net::allowlist`].
     ///
     /// A connected peer that is no longer listed stays connected, like any node of the cluster that
     /// is not listed: the other side may still need the connection, and would dial again at once.
     pub fn set_named_peers(&mut self, list: &[(u64, String)]) {
+        self.allowlist
+            .set_peers(list.iter().map(|(_, name)| name.as_str()));
         let mut gone = Vec::new();
         for peer in &mut self.peers {
             if peer.listed && !list.iter().any(|(id, _)| *id == peer.id) {
@@ -216,7 +231,7 @@ impl<B: FrameBody> Net<B> {
                         continue;
                     }
                     peer.address = PeerAddress::new(name);
-                    (peer.answered, peer.finds) = (None, 0);
+                    (peer.answered, peer.finds, peer.token) = (None, 0, draw_key());
                     if peer.up {
                         self.end_search(id);
                     } else {

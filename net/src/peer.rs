@@ -6,6 +6,7 @@ use crate::body::FrameBody;
 use crate::config::Config;
 use crate::conns::Key;
 use crate::event::{Reason, Stats};
+use crate::guard::draw_key;
 use crate::hello::Hello;
 use crate::names::PeerAddress;
 use crate::send_queue::SendQueue;
@@ -36,6 +37,14 @@ pub(crate) struct Peer<B> {
     declared: String,
     /// The connected process keeps out all with another address (`Net::protect`).
     pub(crate) is_protected: bool,
+    /// The secret that is sent to its listed address, for a dialback (`access.rs`).
+    pub(crate) token: u64,
+    /// The latest token that has come in its name.
+    pub(crate) echo: u64,
+    /// See `Net::set_password`.
+    pub(crate) password: u64,
+    /// It was admitted only because this node was unclaimed.
+    pub(crate) is_unvetted: bool,
     /// The peer's connection, in any state.
     pub(crate) conn: Option<Key>,
     /// A second connection, to the listed address, until its handshake ends ([`Peer::is_sought`]).
@@ -70,6 +79,10 @@ impl<B: FrameBody> Peer<B> {
             is_contested: false,
             declared: String::new(),
             is_protected: false,
+            token: draw_key(),
+            echo: 0,
+            password: 0,
+            is_unvetted: false,
             conn: None,
             search: None,
             answered: None,

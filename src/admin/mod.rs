@@ -2,7 +2,9 @@
 //!
 //! A [`Client`] connects to the address at which the peers of a host reach it
 //! ([`Builder::addr`](crate::Builder::addr)), sends a [`Request`], and receives an [`Answer`].
-//! [`Builder::admin`](crate::Builder::admin) turns this off.
+//! [`Builder::admin`](crate::Builder::admin) turns this off. A host without a
+//! [guard](crate::Builder::guard) answers only on the machines of the members, or to a client with
+//! [`Node::guard`](crate::Node::guard).
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -27,6 +29,7 @@
 //! `docs/wire_format.md`. A field that one side does not know is ignored, and one that is missing
 //! has its default.
 
+mod access;
 mod backup;
 mod change;
 mod client;

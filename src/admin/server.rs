@@ -2,15 +2,18 @@
 //! of its groups like any other user.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use net::Allowlist;
 use ringraft_session::Position;
 use storage::lock::Mutex;
 use storage::log_limiter::LogLimiter;
 
+use crate::admin::access;
 use crate::admin::message::{Answer, Command, PART_OF_FILE, Request};
 use crate::admin::report::{GroupReport, HoldReport, HostReport};
 use crate::feed::holds::HoldError;
@@ -92,7 +95,18 @@ pub(crate) struct Server {
     nodes: Arc<Nodes>,
     open: Arc<OpenClients>,
     exports: Arc<Mutex<()>>,
-    refusals: Mutex<LogLimiter<REFUSAL_LOG_SECONDS, Instant, ()>>,
+    refusals: Arc<Refusals>,
+}
+
+#[derive(Debug, Default)]
+struct Refusals(Mutex<LogLimiter<REFUSAL_LOG_SECONDS, Instant, ()>>);
+
+impl Refusals {
+    fn log(&self, node: NodeId, error: &dyn fmt::Display) {
+        if let Some(suppressed) = self.0.lock().allow(Instant::now(), ()) {
+            tracing::warn!(node = node.0, %error, suppressed, "administration client refused");
+        }
+    }
 }
 
 /// The sockets of the clients, by which they are disconnected.
@@ -113,6 +127,8 @@ struct Session {
     /// Held while a backup is sent: one at a time, because it keeps disk and network busy.
     exports: Arc<Mutex<()>>,
     socket: Arc<TcpStream>,
+    allowlist: Allowlist,
+    refusals: Arc<Refusals>,
 }
 
 impl Server {
@@ -122,21 +138,18 @@ impl Server {
             nodes,
             open: Arc::default(),
             exports: Arc::default(),
-            refusals: Mutex::default(),
+            refusals: Arc::default(),
         }
     }
 
     /// Serves a client on a thread of its own. Never blocks.
-    pub(crate) fn accept(&self, client: net::Client) {
-        let Err(error) = self.start(client) else {
-            return;
-        };
-        if let Some(suppressed) = self.refusals.lock().allow(Instant::now(), ()) {
-            tracing::warn!(node = self.node.0, %error, suppressed, "administration client refused");
+    pub(crate) fn accept(&self, client: net::Client, allowlist: Allowlist) {
+        if let Err(error) = self.start(client, allowlist) {
+            self.refusals.log(self.node, &error);
         }
     }
 
-    fn start(&self, client: net::Client) -> io::Result<()> {
+    fn start(&self, client: net::Client, allowlist: Allowlist) -> io::Result<()> {
         let socket = Arc::new(client.socket().try_clone()?);
         let mut open = self.open.lock();
         if open.len() == MAX_CLIENTS {
@@ -149,6 +162,8 @@ impl Server {
             open: self.open.clone(),
             exports: self.exports.clone(),
             socket: socket.clone(),
+            allowlist,
+            refusals: self.refusals.clone(),
         };
         let thread = std::thread::Builder::new().name(format!("rr{}-admin", self.node));
         thread.spawn(move || session.run(client))?;
@@ -182,6 +197,13 @@ impl Session {
     fn serve(&self, mut client: net::Client) -> io::Result<()> {
         let mut limit = FIRST_REQUEST_TIMEOUT;
         while let Some(message) = client.receive(Instant::now() + limit)? {
+            let open = |group| self.nodes.get(group);
+            // For each request, since a connection may outlast the time in which anybody gets in.
+            if let Some(why) = access::refusal(self.node, &client, &self.allowlist, open)? {
+                self.refusals.log(self.node, &why);
+                let answer = serde_json::to_vec(&Answer::refused(why))?;
+                return client.send_unless_stalled(&answer, ANSWER_WRITE_TIMEOUT);
+            }
             limit = IDLE_TIMEOUT;
             let answer = match serde_json::from_slice::<Request>(&message) {
                 Ok(request) => match request.command {

@@ -61,8 +61,11 @@ impl<T: HasHost> Builder<T> {
 
     /// How the connections to the other nodes, and those of administration clients, are protected:
     /// by a shared key ([`Guard::shared_key`]), or by TLS (`Guard::tls`, with the feature `tls`).
-    /// Must be the same on every node. Default: not at all; keep the port inside a trusted network
-    /// then.
+    /// Must be the same on every node.
+    ///
+    /// Default: no secret. The port then admits only the machines of the members, and nodes that
+    /// prove to be members; `docs/tls.md` has the rules. [`Guard::open`] admits anybody, and so
+    /// does the environment variable `RINGRAFT_OPEN_PORTS=raft`.
     #[doc(alias("tls", "authentication"))]
     pub fn guard(mut self, value: Guard) -> Self {
         self.config.host.guard = value;

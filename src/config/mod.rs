@@ -6,6 +6,7 @@ pub(crate) mod check;
 mod environment;
 pub(crate) mod group;
 pub(crate) mod host;
+pub(crate) mod open_ports;
 
 use std::path::PathBuf;
 

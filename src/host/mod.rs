@@ -285,7 +285,7 @@ impl Host {
         threads: HostThreads,
         nodes: Arc<Nodes>,
     ) -> Result<Self, StartError> {
-        let roster = StoredRoster::read(&*threads.directory()?);
+        let roster = StoredRoster::read(&*threads.directory()?, threads.allowlist());
         let roster = roster.inspect_err(|_| threads.end())?;
         let inner = Inner {
             config,
@@ -472,7 +472,9 @@ pub(crate) fn serve_clients(config: &HostConfig, nodes: &Arc<Nodes>) -> Option<O
     let server = config
         .admin
         .then(|| Server::new(config.id, nodes.clone()))?;
-    Some(Box::new(move |client| server.accept(client)))
+    Some(Box::new(move |client, allowlist| {
+        server.accept(client, allowlist)
+    }))
 }
 
 /// The checked configuration of a host, which has no member list to derive a cluster id from.

@@ -60,6 +60,8 @@ impl Host {
             only_group: None,
             number: inner.threads.number(),
             driving: inner.threads.driving().cloned(),
+            allowlist: inner.threads.allowlist().clone(),
+            peers_have_secret: inner.config.guard.has_secret(),
         };
         let open_queue = |waker: net::Waker| self.completion_queue(move || waker.wake());
         let (server, entrance) = Server::start(host, addr, options, open_queue)?;

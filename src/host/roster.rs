@@ -1,5 +1,6 @@
 //! This host's copy of the roster (`admin/roster.rs`), and the zone that its program has given it.
 
+use net::Allowlist;
 use storage::lock::Mutex;
 use storage::{HostDirectory, StorageError};
 
@@ -14,11 +15,16 @@ pub(super) struct StoredRoster {
     roster: Mutex<Roster>,
     /// Held during a change, so that a report waits for no flush.
     writing: Mutex<()>,
+    /// Has the roster's hosts, also those that share no group with this one.
+    allowlist: Allowlist,
 }
 
 impl StoredRoster {
     /// A damaged file counts as empty, since the other hosts have its content.
-    pub(super) fn read(directory: &HostDirectory) -> Result<Self, StartError> {
+    pub(super) fn read(
+        directory: &HostDirectory,
+        allowlist: &Allowlist,
+    ) -> Result<Self, StartError> {
         let parsed = match directory.roster() {
             Ok(None) => Ok(Roster::default()),
             Ok(Some(bytes)) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
@@ -30,7 +36,9 @@ impl StoredRoster {
             tracing::warn!(node, %error, "roster damaged");
             Roster::default()
         });
+        allowlist.set_others(roster.hosts().map(|(_, addr)| addr));
         Ok(Self {
+            allowlist: allowlist.clone(),
             roster: Mutex::new(roster),
             writing: Mutex::default(),
         })
@@ -51,6 +59,8 @@ impl StoredRoster {
         change(&mut changed);
         if changed != *self.roster.lock() {
             directory.set_roster(&changed.to_bytes())?;
+            self.allowlist
+                .set_others(changed.hosts().map(|(_, addr)| addr));
             *self.roster.lock() = changed;
         }
         Ok(())

@@ -7,12 +7,13 @@ use storage::{Disk, Env, FlushBackend, HostDirectory};
 use crate::config::Config;
 use crate::config::group::LONGEST_ENTRY;
 use crate::config::host::{Flush, HostConfig, Threads};
+use crate::config::open_ports::Port;
 use crate::error::StartError;
 use crate::flow::links::context::{Context, MemberStart};
 use crate::flow::links::shared::Stop;
 use crate::flow::network::body::Body;
 use crate::flow::network::outbox::LANE_BYTES;
-use crate::runtime::connections::OnClient;
+use crate::runtime::connections::{OnClient, RaftPort};
 use crate::runtime::driver::{DrivenThread, Driver};
 use crate::runtime::group::log::{open_log, with_stored_members};
 use crate::runtime::group::migration::migrate;
@@ -204,11 +205,16 @@ fn open_host(
         net.watch(fd)
             .map_err(io_error("watching io_uring completions"))?;
     }
+    let stored_groups = storage::groups_in(&config.data_dir);
+    let stored_groups = stored_groups.map_err(io_error("listing the data directory"))?;
     Ok(HostParts {
         directory,
         env,
-        net,
-        on_client: surroundings.on_client,
+        port: RaftPort {
+            net,
+            on_client: surroundings.on_client,
+            stored_groups,
+        },
     })
 }
 
@@ -236,6 +242,14 @@ fn open_net(
     surroundings: &Surroundings,
 ) -> Result<Net<Body>, StartError> {
     let mut settings = net_settings(config, cluster_id, random()?);
+    let is_open = Port::Raft.is_open(&config.guard);
+    settings.is_open = is_open.map_err(|problem| StartError::Config {
+        option: "guard",
+        problem,
+    })?;
+    if settings.is_open && !config.guard.has_secret() {
+        tracing::info!(node = config.id.0, "the raft port admits anybody");
+    }
     settings.max_unlisted = surroundings.non_peers / 2;
     settings.max_unidentified = surroundings.non_peers - settings.max_unlisted;
     if surroundings.on_client.is_some() {
@@ -293,6 +307,7 @@ pub(crate) fn open_group(
         budgets: host.budgets(),
         clock,
         rejected: host.rejected(),
+        allowlist: host.allowlist().clone(),
     };
     let sizes = RingSizes::on_host(&config.group, number.unwrap_or(ONLY));
     let group = Group::new(context, sizes, machine, state);

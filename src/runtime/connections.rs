@@ -2,11 +2,12 @@
 //! everything that wakes the thread. `flow/network/multiplexer.rs` passes what arrives to the
 //! groups.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use net::{Lane, Net, SendError};
+use net::{Allowlist, Lane, Net, SendError};
 use ringbuf::Waker;
 use storage::{Env, Membership};
 
@@ -17,8 +18,11 @@ use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::life_cycle::admission::interface::{StatusLink, StatusSender};
+use crate::life_cycle::members::seat_of;
+use crate::life_cycle::rules::Seat;
 use crate::runtime::peer_addresses::PeerAddresses;
 use crate::runtime::scheduler::{Agent, Common, Groups};
+use crate::wire::member_status;
 use crate::wire::presence::Announcement;
 
 /// An agent with its group's part of the network stage.
@@ -53,7 +57,15 @@ impl Common<Consensus> for ConsensusPulse {
 }
 
 /// Takes over a connection that is not a peer's. Must not block.
-pub(crate) type OnClient = Box<dyn Fn(net::Client) + Send>;
+pub(crate) type OnClient = Box<dyn Fn(net::Client, Allowlist) + Send>;
+
+/// The parts from which the connections are built.
+pub(super) struct RaftPort {
+    pub(super) net: Net<Body>,
+    pub(super) on_client: Option<OnClient>,
+    /// The groups in the host's directory at its start.
+    pub(super) stored_groups: Vec<u32>,
+}
 
 pub(crate) struct Connections {
     net: Net<Body>,
@@ -65,15 +77,19 @@ pub(crate) struct Connections {
     /// The thread of the consensus stages, if it is another one.
     consensus: Option<(ConsensusPulse, Waker)>,
     peers: PeerAddresses,
+    /// The stored groups that have not been opened, and so may have data. `None` once the host is
+    /// *claimed*: one of its groups has had members or a history.
+    unopened: Option<BTreeSet<u32>>,
 }
 
 impl Connections {
-    pub(super) fn new(
-        node: u32,
-        net: Net<Body>,
-        on_client: Option<OnClient>,
-        flushes: Option<Env>,
-    ) -> Self {
+    pub(super) fn new(node: u32, port: RaftPort, flushes: Option<Env>) -> Self {
+        let RaftPort {
+            net,
+            on_client,
+            stored_groups,
+        } = port;
+        net.allowlist().set_unclaimed(stored_groups.is_empty());
         Self {
             multiplexer: Multiplexer::new(node, net.max_frame_bytes()),
             net,
@@ -81,6 +97,7 @@ impl Connections {
             flushes,
             consensus: None,
             peers: PeerAddresses::default(),
+            unopened: Some(stored_groups.into_iter().collect()),
         }
     }
 
@@ -95,10 +112,28 @@ impl Connections {
         self.net.set_named_peers(&self.peers.list());
     }
 
+    /// From now on strangers stay out. Of those that the host has admitted before, only the ones
+    /// stay that have announced this history of the group first, as its leader has.
+    fn claim(&mut self, group: u32, history: u64) {
+        if self.unopened.take().is_some() {
+            self.net.allowlist().set_unclaimed(false);
+            let multiplexer = &self.multiplexer;
+            self.net
+                .drop_unvetted(|peer| multiplexer.has_announced(peer, group, history));
+        }
+    }
+
+    /// Call it before a peer is told the number of a group's history.
+    fn claim_if_joined(&mut self, group: u32, history: u64) {
+        if history != 0 {
+            self.claim(group, history);
+        }
+    }
+
     fn hand_over_clients(&mut self) {
         while let Some(client) = self.net.next_client() {
             if let Some(on_client) = &self.on_client {
-                on_client(client);
+                on_client(client, self.net.allowlist());
             }
         }
     }
@@ -166,16 +201,24 @@ impl Link for Connections {
     }
 
     fn set_members(&mut self, group: u32, members: Arc<Membership>) {
-        self.peers.set(group, members);
+        self.peers.set(group, members.clone());
         self.dial_members();
+        // A member that has missed the addition of this node admits it by this.
+        for member in members.members() {
+            if let Seat::Held(incarnation) = seat_of(&members, member.id) {
+                self.net.set_password(member.id, incarnation);
+            }
+        }
     }
 
     fn amend(&mut self, announcement: Announcement) {
+        self.claim_if_joined(announcement.group, announcement.history.number);
         self.multiplexer.amend(announcement);
         self.announce();
     }
 
     fn reannounce(&mut self, announcement: Announcement) {
+        self.claim_if_joined(announcement.group, announcement.history.number);
         self.multiplexer.reopen(announcement);
         self.announce();
     }
@@ -183,6 +226,7 @@ impl Link for Connections {
 
 impl StatusLink for Connections {
     fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
+        self.claim_if_joined(group, member_status::history_in(head));
         self.multiplexer.queue_member_status(to, group, head);
         self.announce();
     }
@@ -207,6 +251,12 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     fn opened(&mut self, agent: &mut A) {
         let network = agent.network();
         let (announcement, members) = (network.announcement(), network.members());
+        if announcement.history.number != 0 || !members.members().is_empty() {
+            self.claim(announcement.group, 0);
+        } else if let Some(unopened) = &mut self.unopened {
+            unopened.remove(&announcement.group);
+            self.net.allowlist().set_unclaimed(unopened.is_empty());
+        }
         self.multiplexer.open(network);
         self.set_members(announcement.group, members);
         network.tell_member_status(self);
@@ -286,6 +336,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
         // Of groups that were opened, and of refusals.
         let taken = multiplexer.deliver_events(groups);
         let received = net.serve_ready(Instant::now(), &mut |event| multiplexer.on(event, groups));
+        net.vet(|claim| Multiplexer::vouches_for(claim, groups));
         while let Some(foreign) = net.next_foreign() {
             let from = StatusSender {
                 id: foreign.peer,

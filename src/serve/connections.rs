@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use net::channel::{Channel, Outbox};
 
@@ -24,6 +25,7 @@ pub(super) struct Connection {
 pub(super) struct Link {
     pub(super) channel: Channel,
     pub(super) addr: SocketAddr,
+    pub(super) accepted_at: Instant,
     pub(super) streams: OpenStreams,
     /// When the connection is closed, unless a client makes progress before.
     pub(super) deadline_us: u64,
@@ -58,6 +60,12 @@ impl Connections {
             self.due.push_back(number);
         }
         connection
+    }
+
+    pub(super) fn touch_handshakes(&mut self) {
+        for at in 0..self.handshakes.len() {
+            self.touch(self.handshakes[at]);
+        }
     }
 
     /// The outbox for the frames of a stream, unless it is closed. Its connection is due then.

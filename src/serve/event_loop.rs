@@ -16,6 +16,7 @@ use ringraft_session::wire::{self, Outcome};
 use storage::log_limiter::LogLimiter;
 
 use crate::request::completion_queue::CompletionQueue;
+use crate::serve::access::Access;
 use crate::serve::answers::{Purpose, Tag};
 use crate::serve::connections::{Connection, Connections, Link, OpenStreams};
 use crate::serve::control::Control;
@@ -39,7 +40,8 @@ const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 const MAX_UNANSWERED_US: u64 = 100_000;
 /// The interval at which timeouts are checked and idle buffers released.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which a node that is about to be fit is checked.
+/// The interval at which a node that is about to be fit is checked, and a client that waits for the
+/// lookup of names.
 const SETTLING_TICK: Duration = Duration::from_millis(10);
 /// The most new connections, and the most answers, in one turn.
 const TURN_ACCEPTS: usize = 8;
@@ -59,6 +61,9 @@ pub(super) struct EventLoop {
     only_group: Option<u32>,
     options: ServeOptions,
     terms: Terms,
+    access: Access,
+    /// A client waits until the names of the members are looked up.
+    has_undecided: bool,
     poller: Poller,
     backoff: Backoff,
     registry: Registry,
@@ -83,6 +88,7 @@ impl EventLoop {
         only_group: Option<u32>,
         mut listener: Listener,
         options: &ServeOptions,
+        access: Access,
         open_queue: impl FnOnce(net::Waker) -> Option<CompletionQueue>,
     ) -> io::Result<(Self, Arc<Control>)> {
         let (poller, registry) = Poller::new()?;
@@ -101,6 +107,8 @@ impl EventLoop {
                 node: node.0.into(),
                 max_body_bytes: options.max_request_bytes + wire::REQUEST_OVERHEAD,
             },
+            access,
+            has_undecided: false,
             listener,
             has_begun: false,
             is_complete: false,
@@ -144,6 +152,9 @@ impl EventLoop {
             if now_us >= next_settling_us {
                 next_settling_us = now_us + micros(SETTLING_TICK);
                 self.router.groups.renew_settling(now_us);
+                if mem::take(&mut self.has_undecided) {
+                    self.connections.touch_handshakes();
+                }
             }
             self.tell_changes();
             self.accept();
@@ -262,6 +273,7 @@ impl EventLoop {
                     connections.all[number].link = Some(Box::new(Link {
                         channel,
                         addr,
+                        accepted_at: Instant::now(),
                         deadline_us,
                         unanswered_since_us: None,
                         streams: OpenStreams::new(),
@@ -416,6 +428,10 @@ impl EventLoop {
                     "the client is too old (client protocol {version}): upgrade it to release 0.1.5 or newer"
                 )));
             }
+            if !self.access.admits(channel, link.accepted_at)? {
+                self.has_undecided = true;
+                return Ok(());
+            }
             let max = self.options.max_connections;
             if self.control.clients.load(Ordering::Relaxed) >= max {
                 return Err(ChannelError::Refused(format!(
@@ -521,7 +537,7 @@ impl EventLoop {
         let (connections, poller) = (&mut self.connections, &mut self.poller);
         let is_idle = connections.due.is_empty() && !(self.may_accept && self.has_begun);
         let needs_ticks = connections.free.len() < connections.all.len() || self.is_exhausted;
-        let tick = if self.router.groups.has_settling() {
+        let tick = if self.router.groups.has_settling() || self.has_undecided {
             SETTLING_TICK
         } else {
             TICK_INTERVAL

@@ -10,6 +10,7 @@
 //! state that a client could lose: sessions are in the group, and their keys and the positions at
 //! the client.
 
+mod access;
 mod answers;
 mod connections;
 pub(crate) mod control;
@@ -35,6 +36,7 @@ use crate::request::completion_queue::CompletionQueue;
 use crate::request::driving::Driving;
 use crate::request::own_thread::HostNumber;
 use crate::types::NodeId;
+use access::Access;
 use control::{Control, Entrance};
 use event_loop::EventLoop;
 pub use options::ServeOptions;
@@ -62,9 +64,10 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// `InvalidInput` for an option out of its range, or a certificate that clients would refuse.
-    /// Otherwise the address cannot be bound, the node has no free completion queue, or the system
-    /// has no further thread or descriptor.
+    /// `InvalidInput` for an option out of its range, a certificate that clients would refuse, or a
+    /// port without a [guard](ServeOptions::guard) on a node with one. Otherwise the address cannot
+    /// be bound, the node has no free completion queue, or the system has no further thread or
+    /// descriptor.
     pub fn serve(&self, addr: impl ToSocketAddrs, options: &ServeOptions) -> io::Result<Server> {
         let shared = self.shared();
         let host = Served {
@@ -72,6 +75,8 @@ impl Node {
             only_group: Some(shared.identity.group),
             number: shared.requests.table.host(),
             driving: shared.requests.table.shared_driving(),
+            allowlist: shared.host.allowlist.clone(),
+            peers_have_secret: shared.host.guard.has_secret(),
         };
         let open_queue = |waker: net::Waker| self.completion_queue(move || waker.wake());
         let (server, entrance) = Server::start(host, addr, options, open_queue)?;
@@ -87,6 +92,8 @@ pub(crate) struct Served {
     pub(crate) only_group: Option<u32>,
     pub(crate) number: HostNumber,
     pub(crate) driving: Option<Arc<Driving>>,
+    pub(crate) allowlist: net::Allowlist,
+    pub(crate) peers_have_secret: bool,
 }
 
 /// A port for clients, from [`Node::serve`] or [`Host::serve`](crate::Host::serve). That of a node
@@ -120,6 +127,7 @@ impl Server {
         options.check()?;
         let checked = options.guard.check_for_node(host.node.0.into());
         checked.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let access = Access::new(&options.guard, &host.allowlist, host.peers_have_secret)?;
         let addrs: Vec<_> = addr.to_socket_addrs()?.collect();
         let listener = net::Listener::bind(&addrs[..]).map_err(|error| {
             io::Error::new(
@@ -129,7 +137,8 @@ impl Server {
         })?;
         let addr = listener.local_addr()?;
         let (node, group) = (host.node, host.only_group);
-        let (event_loop, control) = EventLoop::new(node, group, listener, options, open_queue)?;
+        let (event_loop, control) =
+            EventLoop::new(node, group, listener, options, access, open_queue)?;
         let thread = thread::Builder::new()
             .name(format!("rr{node}-clients"))
             .spawn(|| event_loop.run())?;

@@ -48,7 +48,11 @@ impl ServeOptions {
     }
 
     /// Protects the port with a shared key or TLS. Use another key than that of the peers, with
-    /// which a client could pose as a node. Default: no protection, **also if the peers have one**.
+    /// which a client could pose as a node.
+    ///
+    /// Default: only clients on the machines of the members are served, and a node whose peers have
+    /// a key or TLS does not open the port. [`Guard::open`] admits anybody, and so does the
+    /// environment variable `RINGRAFT_OPEN_PORTS=serve`.
     pub fn guard(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }

@@ -84,6 +84,11 @@ pub(crate) struct MemberStatus {
     pub(crate) since_us: u64,
 }
 
+/// The number of the history in an encoded member status.
+pub(crate) fn history_in(head: &[u8]) -> u64 {
+    head.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+}
+
 impl MemberStatus {
     /// The nodes with this id that the sender dials: a member, and a listed one at another address.
     pub(crate) fn dialed_with_id(&self, id: u64) -> impl Iterator<Item = &DialedNode> {

@@ -112,7 +112,8 @@ pub(crate) enum GroupRefusal {
 impl fmt::Display for GroupRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Incarnation { ours, theirs } => write!(f, "incarnation {theirs:#x} does not match the recorded {ours:#x}: the node has another directory"),
+            // Without the numbers: they admit a node, and a probe shows this text to anybody.
+            Self::Incarnation { .. } => write!(f, "the node has another directory than the recorded one"),
             Self::Kind { ours, theirs } if generation_in(*ours) != generation_in(*theirs) => write!(
                 f,
                 "the members are of different generations of this group, {} and {}: delete the replica of the older one \

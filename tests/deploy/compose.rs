@@ -13,6 +13,7 @@ use crate::clients::{Kind, PASSWORD};
 use crate::container::{Site, Spec};
 use crate::image;
 use crate::manifest::{items, text};
+use crate::pods::expect_closed_raft_port;
 
 pub fn play(mut site: Site<'_>, kind: Kind) {
     let yaml = serde_yaml_ng::from_str(&crate::read("compose.yaml"));
@@ -63,6 +64,7 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         kind.until_all_have(&mut site, port, &Vec::from_iter(0..=round));
         if round == 1 {
             let peer = format!("127.0.0.1:{}", raft_port(kind));
+            expect_closed_raft_port(&site.running[services[0].0], raft_port(kind));
             let mut command =
                 site.running[services[0].0].exec(&["ringraft", "backup", "--peers", &peer, "-"]);
             site.until("a backup is made", |_| {

@@ -31,7 +31,7 @@ pub struct Spec {
 
 pub struct Container {
     spec: Spec,
-    host: usize,
+    pub host: usize,
     root: PathBuf,
     process: Child,
 }

@@ -10,7 +10,7 @@ use ringraft::admin::{Answer, Client, Command, GroupReport, Request};
 use ringraft::options::Guard;
 use rustix::process::Signal;
 use serde_json::Value;
-use test_support::network::HUB;
+use test_support::network::{HUB, visit};
 
 use crate::api_server::ApiServer;
 use crate::clients::{self, Kind};
@@ -206,11 +206,21 @@ pub fn passes(manifest: &Manifest, pod: &Container, probe: &str) -> bool {
 /// The id of a pod's node, and its state.
 pub fn report(pod: &Container, raft_port: u16) -> Option<(u32, GroupReport)> {
     let (addr, limit) = (format!("{}:{raft_port}", pod.ip()), Duration::from_secs(5));
-    let mut client = Client::connect(&addr, &Guard::default(), limit).ok()?;
+    let connect = || Client::connect(&addr, &Guard::default(), limit);
+    let mut client = visit(pod.host, connect).ok()?;
     let mut request = Request::new(Command::Status { detail: false }).of_group(0);
     request.limit_ms = limit.as_millis() as u64;
     match client.ask(&request).ok()? {
         Answer::Status(host) => Some((client.node().0, host.groups.into_iter().next()?)),
         _ => None,
     }
+}
+
+/// The test's own machine is no member's, so it gets nothing at the raft port.
+pub fn expect_closed_raft_port(pod: &Container, raft_port: u16) {
+    let (addr, limit) = (format!("{}:{raft_port}", pod.ip()), Duration::from_secs(20));
+    let mut client = Client::connect(&addr, &Guard::default(), limit).expect("it listens");
+    let answer = client.ask(&Request::new(Command::Status { detail: false }));
+    let answer = format!("{answer:?}");
+    assert!(answer.contains("not the machine of a member"), "{answer}");
 }

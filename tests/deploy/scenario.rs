@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::clients::Kind;
 use crate::container::Site;
 use crate::manifest::NAMESPACE;
-use crate::pods::{Pods, passes, report};
+use crate::pods::{Pods, expect_closed_raft_port, passes, report};
 
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 /// A majority of empty servers that are no pods has founded a cluster by then.
@@ -180,6 +180,7 @@ fn back_up(pods: &mut Pods<'_>) -> PathBuf {
         fs::write(&file, made.stdout).expect("written");
         made.status.success()
     });
+    expect_closed_raft_port(pods.pod(0), pods.manifest.raft_port());
     file
 }
 

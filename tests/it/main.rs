@@ -5,6 +5,8 @@
 //! [`DEADLINE`].
 
 #[cfg(target_os = "linux")]
+mod access;
+#[cfg(target_os = "linux")]
 mod affinity;
 mod api;
 mod benchmarks;

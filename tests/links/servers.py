@@ -61,7 +61,8 @@ class Process:
         self.command = [str(PROGRAMS[program]), *arguments]
         self.log = Path(f"{program}-{machine.id}.log")
         self.delay_file = Path(f"delay-{machine.id}")
-        self.environment = dict(os.environ)
+        # The operator's machine is no member's.
+        self.environment = dict(os.environ, RINGRAFT_OPEN_PORTS="raft")
         if slow_disk:
             library = Path("slow_flush.so").resolve()
             if not library.exists():

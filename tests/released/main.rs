@@ -2,12 +2,14 @@
 //! each commit has the data that it has stored, and the tests read that data back.
 //!
 //! The script `run` starts the ignored tests: they run the client of the last release, upgrade
-//! running clusters from it (`upgrade`), or write its folder.
+//! running clusters from it (`upgrade`, `nat`), or write its folder.
 
 mod cluster;
 mod counter;
 mod library;
 mod nacos;
+#[cfg(target_os = "linux")]
+mod nat;
 mod release;
 mod roster;
 mod sqlite;

@@ -83,7 +83,7 @@ pub(super) struct Handshake {
     /// The newest version that both sides speak; 0 before the hello of the other side.
     pub(super) version: u16,
     is_client: bool,
-    /// The client chooses between TLS and no protection.
+    /// The client may do without the guard.
     accepts_plain: bool,
     exchange: Option<KeyExchange>,
 }
@@ -133,8 +133,11 @@ impl Handshake {
                 refusal => Reason::Refused(refusal).into(),
             });
         }
-        if self.accepts_plain && stream.reads_all() {
-            self.ours.guard = 0;
+        if std::mem::take(&mut self.accepts_plain)
+            && stream.reads_all()
+            && Hello::decode(frame, CHANNEL_HELLO).is_some_and(|theirs| theirs.guard == 0)
+        {
+            (self.ours.guard, self.exchange) = (0, None);
         }
         let is_of_exchange = frame.label == PROOF || frame.label == CHALLENGE && self.is_client;
         if !is_of_exchange || self.exchange.is_none() {
@@ -171,6 +174,10 @@ impl Handshake {
             }
         }
         Ok(true)
+    }
+
+    pub(super) fn is_guarded(&self) -> bool {
+        self.ours.guard != 0
     }
 
     fn check(&self, hello: &Hello, stream: &Stream) -> Result<(), Refusal> {

@@ -13,6 +13,7 @@ mod outbox;
 mod poller;
 
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 
 use handshake::Handshake;
 pub use handshake::{ChannelError, Terms};
@@ -21,6 +22,7 @@ pub use poller::{Poller, Ready, Registry, Socket};
 
 use crate::event::{Reason, TlsProblem};
 use crate::frame::HEADER_BYTES;
+pub use crate::guard::draw_key;
 use crate::hello::MAX_HANDSHAKE_BYTES;
 use crate::receive_buffer::ReceiveBuffer;
 use crate::stream::{Stream, TLS_HANDSHAKE};
@@ -29,12 +31,6 @@ use crate::stream::{Stream, TLS_HANDSHAKE};
 const IDLE_BYTES: usize = HEADER_BYTES + MAX_HANDSHAKE_BYTES;
 /// The receive buffer of a busy one, unless a frame is longer.
 const BUSY_BYTES: usize = 128 << 10;
-
-/// Draws a number that nobody can predict. It is never 0.
-pub fn draw_key() -> u64 {
-    let bytes = crate::guard::random();
-    u64::from_le_bytes(*bytes.first_chunk().expect("a proof is longer")).max(1)
-}
 
 /// One side of a connection between a client and a node's port for clients.
 #[derive(Debug)]
@@ -46,6 +42,7 @@ pub struct Channel {
     max_frame_bytes: usize,
     /// The frames to send. The owner adds some only while the channel [is open](Channel::is_open).
     pub outbox: Outbox,
+    is_guarded: bool,
     is_readable: bool,
     is_writable: bool,
     /// The end of the stream has arrived, so a short read does not mean that nothing is left.
@@ -81,6 +78,7 @@ impl Channel {
             buffer: ReceiveBuffer::new(IDLE_BYTES, IDLE_BYTES),
             max_frame_bytes: HEADER_BYTES + terms.max_body_bytes,
             outbox: Outbox::default(),
+            is_guarded: false,
             is_readable: false,
             is_writable: false,
             is_ending: false,
@@ -91,6 +89,17 @@ impl Channel {
     /// Whether the handshake has succeeded.
     pub fn is_open(&self) -> bool {
         self.handshake.is_none()
+    }
+
+    /// Whether the other side has shown a shared key or a certificate.
+    pub fn is_guarded(&self) -> bool {
+        self.is_guarded
+    }
+
+    /// The IP addresses of the other side and of this one.
+    pub fn ends(&self) -> io::Result<(IpAddr, IpAddr)> {
+        let socket = &self.stream.socket;
+        Ok((socket.peer_addr()?.ip(), socket.local_addr()?.ip()))
     }
 
     /// Whether the socket may have bytes for which no further event will come.
@@ -134,8 +143,9 @@ impl Channel {
                 None => return Err(ChannelError::malformed(frame.label.kind)),
             };
             self.buffer.consume(bytes);
-            if opens {
-                self.outbox.version = self.handshake.take().map_or(0, |it| it.version);
+            if let Some(handshake) = self.handshake.take_if(|_| opens) {
+                (self.outbox.version, self.is_guarded) =
+                    (handshake.version, handshake.is_guarded());
                 self.buffer.resize(IDLE_BYTES, self.max_frame_bytes);
             }
         }

@@ -209,6 +209,7 @@ fn the_dialing_side_checks_the_hello_too() {
     let (kind, head) = raw.until_next(&mut world);
     let expected = Hello {
         address: world.node(1).addr.to_string(),
+        guard_nonce: world.node(1).net.credentials_for(2).encode(),
         ..hello(1, 2)
     };
     assert_eq!((kind, &head[..]), (HELLO.kind, &expected.encode()[..]));

@@ -11,6 +11,8 @@ mod harness;
 mod limits;
 mod liveness;
 mod names;
+#[cfg(target_os = "linux")]
+mod strangers;
 mod unidentified;
 mod unlisted;
 mod volatile;

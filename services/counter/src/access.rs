@@ -150,10 +150,10 @@ impl Access {
         } else {
             "are denied (protected mode)"
         };
-        let peers = match (guard.files().is_empty(), guard.certificates().is_empty()) {
-            (true, _) => "unprotected",
-            (false, true) => "shared key",
-            (false, false) => "TLS",
+        let peers = match (guard.has_secret(), guard.certificates().is_empty()) {
+            (false, _) => "no key",
+            (true, true) => "shared key",
+            (true, false) => "TLS",
         };
         format!(
             "login {login}; TLS for clients {tls}; servers and administrators: {peers}; clients on other machines {remote}"

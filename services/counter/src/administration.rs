@@ -10,7 +10,6 @@ use std::time::Duration;
 use common::event_loop::Waker;
 use common::quota::{self, Limit, Usage};
 use ringraft::admin::{self, AdminError, GroupReport, Hosts, MemberChange, MemberReport};
-use ringraft::options::Guard;
 use ringraft::session::{self, Request};
 use ringraft::status::Status;
 use ringraft::{Consistency, Node};
@@ -34,8 +33,6 @@ const GROUP: u32 = 0;
 /// The commands that clients have started.
 pub struct Administration {
     node: Node,
-    /// How the servers protect their connections.
-    guard: Guard,
     running: usize,
     /// Threads of the commands -> server: the tag of a request, and its reply.
     replies: Receiver<(u64, Reply)>,
@@ -45,11 +42,10 @@ pub struct Administration {
 
 impl Administration {
     /// `waker` wakes the server when there is a reply.
-    pub fn new(node: Node, guard: Guard, waker: Waker) -> Self {
+    pub fn new(node: Node, waker: Waker) -> Self {
         let (reply_to, replies) = channel();
         Self {
             node,
-            guard,
             running: 0,
             replies,
             reply_to,
@@ -64,11 +60,11 @@ impl Administration {
                 "TRYAGAIN {MAX_RUNNING} RAFT commands are in progress"
             ));
         }
-        let (node, guard) = (self.node.clone(), self.guard.clone());
+        let node = self.node.clone();
         let (replies, waker) = (self.reply_to.clone(), self.waker.clone());
         let run = move || {
             // Fails only after the server has ended.
-            let _ = replies.send((tag, run_command(&node, &guard, &command)));
+            let _ = replies.send((tag, run_command(&node, &command)));
             waker.wake();
         };
         let thread = std::thread::Builder::new().name("raft command".into());
@@ -86,7 +82,7 @@ impl Administration {
     }
 }
 
-fn run_command(node: &Node, guard: &Guard, command: &Command) -> Reply {
+fn run_command(node: &Node, command: &Command) -> Reply {
     match *command {
         Command::Events(count) => return own_node::events(node, count),
         Command::Reset {
@@ -111,7 +107,7 @@ fn run_command(node: &Node, guard: &Guard, command: &Command) -> Reply {
     let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|one| one.id == status.id);
     let addrs = own.into_iter().chain(others);
     let addrs: Vec<String> = addrs.map(|member| member.addr.clone()).collect();
-    let mut hosts = Hosts::new(&addrs, guard.clone(), COMMAND_TIMEOUT);
+    let mut hosts = Hosts::new(&addrs, node.guard(), COMMAND_TIMEOUT);
     let done = match command {
         Command::Change(change) => hosts.change_members(GROUP, change, None),
         Command::TakeBack => {

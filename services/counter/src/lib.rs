@@ -616,7 +616,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     // Most elections complete within two or three election timeouts.
     let retry_timeout = args.election_timeout * 5;
     let (mut server, mut event_loop) =
-        Server::bind(started, client_addr, retry_timeout, limits, access, guard)
+        Server::bind(started, client_addr, retry_timeout, limits, access)
             .map_err(|error| format!("listening for clients on {client_addr}: {error}"))?;
     tracing::info!(node = args.id, "clients accepted on {client_addr}");
     if let (Some(contact), []) = (args.join.first(), &node.members().list[..]) {

@@ -34,6 +34,7 @@ pub(crate) struct Context<'a, D: Dir> {
     pub(crate) clock: Clock,
     /// The number of connections that the host has rejected.
     pub(crate) rejected: Arc<AtomicU64>,
+    pub(crate) allowlist: net::Allowlist,
 }
 
 impl<D: Dir> Context<'_, D> {

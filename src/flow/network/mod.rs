@@ -153,6 +153,17 @@ impl Network {
         self.admission.dialed_nodes()
     }
 
+    /// Whether a node has shown two secrets that only members know: the random half of this group's
+    /// history, and a recorded directory. That is the node's own, or this one as its `password`.
+    pub(crate) fn knows(&self, peer: u64, theirs: &Announcement, password: u64) -> bool {
+        let (ours, history) = (self.admission.identity().history, theirs.history);
+        ours.number >> 32 == history.number >> 32
+            && (password == self.announcement.incarnation
+                || self
+                    .admission
+                    .has_recorded_directory(peer, theirs.incarnation))
+    }
+
     /// A peer that the group refuses since the last event, and why.
     pub(crate) fn take_refused(&mut self) -> Option<(u64, GroupRefusal)> {
         self.admission.take_refused()

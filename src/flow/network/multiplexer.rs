@@ -20,7 +20,7 @@ use crate::life_cycle::admission::interface::{GroupEvent, StatusSender};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT, HostHeartbeat};
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::piece::PIECE;
-use crate::wire::presence::{Announcement, is_presence};
+use crate::wire::presence::{self, Announcement, PresenceFrame, is_presence};
 
 /// The groups of a host, as the connections see them.
 pub(crate) trait OpenGroups {
@@ -146,6 +146,23 @@ impl Multiplexer {
             let statuses = self.statuses.entry(peer).or_default();
             statuses.insert(group, head.to_vec());
         }
+    }
+
+    /// Whether a connected peer has announced this history of a group.
+    pub(crate) fn has_announced(&self, peer: u64, group: u32, history: u64) -> bool {
+        history != 0 && self.presence.history_of(peer, group) == history
+    }
+
+    /// Whether a frame from an unknown machine shows that its sender is a member of an open group.
+    pub(crate) fn vouches_for(claim: net::Claim<'_>, groups: &mut impl OpenGroups) -> bool {
+        let Ok(PresenceFrame::Announce(rows)) = presence::decode(claim.kind, claim.head) else {
+            return false;
+        };
+        rows.iter().any(|row| {
+            let theirs = row.announcement;
+            let knows = |network: &mut Network| network.knows(claim.peer, &theirs, claim.password);
+            groups.with(theirs.group, knows) == Some(true)
+        })
     }
 
     /// A node was refused because it dialed this node in place of another.

@@ -334,6 +334,13 @@ impl Presence {
         group.is_some_and(|group| group.is_up)
     }
 
+    /// The number of the history that the peer has announced for the group, or 0.
+    pub(crate) fn history_of(&self, peer: u64, group: u32) -> u64 {
+        let known = self.peers.get(&peer).and_then(|it| it.groups.get(&group));
+        let theirs = known.and_then(Group::theirs);
+        theirs.map_or(0, |it| it.announcement.history.number)
+    }
+
     /// Whether member statuses of the group may pass to and from the peer. The peer's history is
     /// meaningful here only if its member may be of this group's generation.
     pub(crate) fn exchanges_statuses(&self, peer: u64, group: u32) -> bool {

@@ -28,8 +28,8 @@ use crate::life_cycle::admission::peers::Peers;
 use crate::life_cycle::admission::statuses::{ContactState, StatusExchange};
 use crate::life_cycle::admission::verdicts::Outranked;
 use crate::life_cycle::advice;
-use crate::life_cycle::members::Own;
-use crate::life_cycle::rules::{self, Directory, History};
+use crate::life_cycle::members::{Own, seat_of};
+use crate::life_cycle::rules::{self, Directory, History, Seat};
 use crate::status::RefusalStatus;
 use crate::types::NodeId;
 use crate::wire::level::Level;
@@ -470,6 +470,12 @@ impl Admission {
     /// The nodes to dial: the members, and those on the start list.
     pub(crate) fn dialed_nodes(&self) -> Arc<Membership> {
         self.statuses.dialed.nodes()
+    }
+
+    /// Whether the peer's seat names this directory, or the peer has connected with it before.
+    pub(crate) fn has_recorded_directory(&self, peer: u64, incarnation: u64) -> bool {
+        let seat = seat_of(&self.shared.report.members.read(), peer);
+        incarnation != 0 && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
     }
 
     /// Whether the members in force contradict the admission of a connected peer.

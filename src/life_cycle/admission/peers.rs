@@ -123,6 +123,11 @@ impl Peers {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
+    /// The directory by which this node knows the peer, or 0.
+    pub(super) fn met(&self, id: u64) -> u64 {
+        self.find(id).map_or(0, |peer| peer.incarnation)
+    }
+
     fn decide(&self, peer: &Peer, members: &Membership) -> Admission {
         let voters = members.members().iter();
         let voters = voters.filter(|one| one.voter || one.outgoing);

@@ -185,6 +185,7 @@ impl Process {
             budgets: start.budgets,
             clock: Clock::Simulated(start.clock.clone()),
             rejected: Arc::default(),
+            allowlist: net::Allowlist::default(),
         };
         let Group {
             handles,

@@ -65,6 +65,22 @@ pub fn visit<T: Send>(host: usize, work: impl FnOnce() -> T + Send) -> T {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// Runs a command line of `ip` on a host.
+pub fn ip(host: usize, words: &str) -> Fallible<()> {
+    let mut command = on(host);
+    command.arg("ip").args(words.split(' '));
+    run_with(command, "").map(drop)
+}
+
+/// Gives a host a second address, from which its connections come.
+pub fn dial_from(host: usize, source: &str) -> Fallible<()> {
+    ip(host, &format!("addr add {source}/32 dev eth0"))?;
+    ip(
+        host,
+        &format!("route replace 10.99.0.0/24 dev eth0 src {source}"),
+    )
+}
+
 /// Only Linux has network namespaces, so no host exists here.
 #[cfg(not(target_os = "linux"))]
 pub fn visit<T: Send>(host: usize, _: impl FnOnce() -> T + Send) -> T {
@@ -114,9 +130,7 @@ impl Network {
                 &format!("addr add {addr}/24 dev eth0"),
                 "link set eth0 up",
             ] {
-                let mut command = on(host);
-                command.arg("ip").args(words.split(' '));
-                run_with(command, "")?;
+                self::ip(host, words)?;
             }
         }
         Ok(Self {

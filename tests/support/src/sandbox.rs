@@ -99,7 +99,8 @@ pub fn repeat_test_inside() -> bool {
     }
     let mut inside = unshare();
     inside.arg(std::env::current_exe().expect("the path of this program"));
-    inside.args(["--exact", std::thread::current().name().expect("a test")]);
+    inside.args(["--include-ignored", "--exact"]);
+    inside.arg(std::thread::current().name().expect("a test"));
     let output = inside.env(SERVER_VAR, "").output().expect("it starts");
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text);

@@ -23,7 +23,6 @@ use common::outbox::Outbox;
 use common::process;
 use common::quota::Usage;
 use ringraft::error::{ProposeError, ShutdownError};
-use ringraft::options::Guard;
 use ringraft::queue::CompletionQueue;
 use ringraft::session::SessionMetrics;
 use ringraft::watch::Watch;
@@ -238,7 +237,6 @@ impl Server {
         retry_timeout: Duration,
         limits: Limits,
         access: Access,
-        guard: Guard,
     ) -> io::Result<(Self, EventLoop)> {
         let Started {
             node,
@@ -255,7 +253,7 @@ impl Server {
             event_loop.watch(driver.as_fd())?;
         }
         let waker = event_loop.waker();
-        let administration = Administration::new(node.clone(), guard, waker.clone());
+        let administration = Administration::new(node.clone(), waker.clone());
         let completions = node
             .completion_queue(move || waker.wake())
             .ok_or_else(|| io::Error::other("the node has no completion queue left"))?;

@@ -64,11 +64,7 @@ impl App {
                 ..Survey::default()
             };
             for member in status.members.list.iter().filter(|it| it.id != status.id) {
-                let (id, addr, guard) = (
-                    member.id,
-                    self.addresses(member).raft,
-                    self.options.guard.clone(),
-                );
+                let (id, addr, guard) = (member.id, self.addresses(member).raft, self.node.guard());
                 let answers = spawn_blocking(move || ask(&addr, &guard).ok());
                 survey.questions.spawn(async move {
                     let (_, report) = timeout(PEER_TIMEOUT, answers).await.ok()?.ok()??;

@@ -92,7 +92,7 @@ pub(super) async fn read(State(app): State<Arc<App>>) -> Result<Response, Refusa
             asked.spawn(async { server });
             continue;
         }
-        let guard = app.options.guard.clone();
+        let guard = app.node.guard();
         asked.spawn(async move {
             let answer = spawn_blocking(move || ask(&addresses.raft, &guard));
             match timeout(PEER_TIMEOUT, answer).await {

@@ -35,7 +35,7 @@ pub(crate) async fn take_seat(app: Arc<App>) {
         if status.leader.is_some() || status.list_problem.is_none() {
             continue;
         }
-        let asked = spawn_blocking(move || ask(&app.options, &status, &old, new)).await;
+        let asked = spawn_blocking(move || ask(&app, &status, &old, new)).await;
         if let Ok(Err(why)) = asked
             && logged.replace(why.clone()).as_ref() != Some(&why)
         {
@@ -55,8 +55,8 @@ fn addresses(options: &Options, status: &Status) -> Option<(String, String)> {
 }
 
 /// Blocks.
-fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(), String> {
-    let (node, guard) = (status.id, &options.guard);
+fn ask(app: &App, status: &Status, old: &str, new: String) -> Result<(), String> {
+    let (node, options, guard) = (status.id, &app.options, &app.node.guard());
     if has_original(status, old, &new, guard)? {
         return Err(format!(
             "a server with this id still runs at {old}. If this server is a copy of that one, stop the copy"

@@ -13,6 +13,9 @@ use crate::util::rate_limit::Budgets;
 pub(crate) struct HostCells {
     /// Connections to the host that were rejected.
     pub(crate) rejected: Arc<AtomicU64>,
+    pub(crate) allowlist: net::Allowlist,
+    /// The guard of the raft port.
+    pub(crate) guard: net::Guard,
     pub(crate) budgets: Arc<Budgets>,
     /// Set when the group joins the connections of its host.
     pub(crate) lags: OnceLock<Arc<PublishedLags>>,
@@ -23,6 +26,8 @@ impl HostCells {
     pub(super) fn new<D: Dir>(context: &Context<'_, D>) -> Self {
         Self {
             rejected: context.rejected.clone(),
+            allowlist: context.allowlist.clone(),
+            guard: context.config.host.guard.clone(),
             budgets: context.budgets.clone(),
             lags: OnceLock::new(),
             flush_backend: context.log.flush_backend(),
