@@ -206,7 +206,6 @@ impl StateMachine for Counters {
         self.keyspace = Keyspace::read(&mut from, self.version >= LIFETIMES)?;
         self.publish_counts();
         self.publish_mean_deadline();
-        // A snapshot has no time, which calls for a measurement.
         Ok(())
     }
 }
