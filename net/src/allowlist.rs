@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::names::{MIN_LOOKUP_INTERVAL, PeerAddress, Resolver};
+use crate::names::{Lookup, MIN_LOOKUP_INTERVAL, PeerAddress, Resolver};
 
 /// A name that led to the address of a connection so recently is not looked up again.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
@@ -149,7 +149,10 @@ impl Machines {
         // A name that led there is confirmed first, so that a member causes no other lookup.
         let mut is_confirming = false;
         for Machine { address, .. } in self.all.values_mut() {
-            address.take_result();
+            // The name of a stopped container leads nowhere, and another one gets its address.
+            if let Lookup::Failed = address.take_result() {
+                address.forget();
+            }
             if address.has_ip(ip) {
                 if is_current(address, CONFIRMATION_LIFETIME) {
                     return Some(true);
@@ -236,6 +239,18 @@ mod tests {
         let later = start + 2 * CONFIRMATION_LIFETIME;
         assert!(!at(&list, 1, later), "another pod has the former address");
         assert!(at(&list, 2, later));
+    }
+
+    #[test]
+    fn a_name_that_no_longer_resolves_admits_nobody() {
+        let addresses = Arc::new(Mutex::new(vec![SocketAddr::new(from(1).0, 1)]));
+        let present = addresses.clone();
+        let list = Allowlist::new(Resolver::new(move |_| Ok(present.lock().unwrap().clone())));
+        list.set_peers(["pod:1"].into_iter());
+        let start = Instant::now();
+        assert!(at(&list, 1, start));
+        addresses.lock().unwrap().clear();
+        assert!(!at(&list, 1, start + 2 * CONFIRMATION_LIFETIME));
     }
 
     #[test]

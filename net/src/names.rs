@@ -166,6 +166,11 @@ impl PeerAddress {
         }
     }
 
+    /// Drops the addresses of earlier lookups.
+    pub(crate) fn forget(&mut self) {
+        self.addrs.clear();
+    }
+
     pub(crate) fn knows(&self, addr: SocketAddr) -> bool {
         self.addrs.contains(&addr)
     }
