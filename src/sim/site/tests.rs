@@ -42,7 +42,7 @@ fn a_few_seeds_pass() {
 /// A node whose core has compacted the entry of the members acknowledges a commit.
 #[test]
 fn the_checks_after_a_rollback_follow_every_node() {
-    let counts = passes(27_120_006).counts;
+    let counts = passes(8_600_018).counts;
     assert!(counts.of("path: checks resumed after a rollback") > 0);
     assert!(counts.of("operator: a node moves") > 0);
 }
@@ -63,14 +63,14 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
 /// The first leader stops at a meeting, and the other founders go on and settle the group.
 #[test]
 fn a_node_that_stopped_before_its_group_was_settled_is_no_part_of_a_majority() {
-    let counts = passes(8_600_150).counts;
+    let counts = passes(8_600_015).counts;
     assert!(counts.of("path: excluded, founded over a member") > 0);
 }
 
 /// Two processes of two other histories have the same id, and take turns on one connection.
 #[test]
 fn a_meeting_is_shown_between_two_connections() {
-    let counts = passes(8_600_184).counts;
+    let counts = passes(8_600_051).counts;
     assert!(counts.of("path: two histories met") > 0);
     assert!(counts.of("path: second process with an id refused") > 100);
 }

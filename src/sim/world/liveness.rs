@@ -60,6 +60,7 @@ impl World<'_> {
             if self.now_us > from_us + bound_us / 2 {
                 self.resume_after_empty_reset(unfinished)?;
                 self.stop_former_member(unfinished)?;
+                self.rejoin_wiped_founder(unfinished)?;
             }
             for (group, last) in last.iter_mut().enumerate() {
                 self.push(group, last);
@@ -68,6 +69,20 @@ impl World<'_> {
         self.counts
             .add_many("simulated microseconds to settle", self.now_us - from_us);
         Ok(())
+    }
+
+    /// A new group waits for a founder that has lost its directory. The operator starts that node
+    /// with `--rejoin`, as its log says, and the group has to begin then.
+    fn rejoin_wiped_founder(&mut self, group: usize) -> CheckResult {
+        let has_begun = self.groups[group].raft.leadership.committed() > 0;
+        let wiped = self.find(group, |_, node| node.damaged == Some(Damage::Wiped));
+        let Some(wiped) = wiped.filter(|_| !has_begun && self.plan.config.group.found_with_all)
+        else {
+            return Ok(());
+        };
+        self.counts.add("operator: wiped founder rejoined");
+        self.restart_at_once(wiped.host)?;
+        self.wipe(wiped, true)
     }
 
     /// An empty node that has met a member from before a reset first stays with that one. The
