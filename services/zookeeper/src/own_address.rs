@@ -164,7 +164,8 @@ impl Survey<'_> {
                 log_at = Instant::now() + LOG_INTERVAL;
                 tracing::warn!(
                     "own address not known yet: the line server.{} has a wildcard, and no other server names this one. Start one whose \
-                     list has its address, or write the address into the line and set quorumListenOnAllIPs=true",
+                     list has its address, or write the address into the line and set quorumListenOnAllIPs=true. The others answer only \
+                     connections from a listed address, unless all have a key",
                     self.config.id
                 );
             }

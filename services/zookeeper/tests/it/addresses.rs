@@ -125,7 +125,8 @@ fn servers_that_name_themselves_by_a_wildcard_take_the_address_that_the_others_d
     });
     // One asks a server that waits, and the last one asks servers that run.
     site.start(1, "0.0.0.0", 3, "");
-    site.servers.until("both run", || site.members(0).and(site.members(1)));
+    site.servers
+        .until("both run", || site.members(0).and(site.members(1)));
     site.start(2, "[::]", 3, "");
     site.until_ensemble(&[0, 1, 2]);
 
