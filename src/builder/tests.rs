@@ -35,7 +35,7 @@ fn the_page_of_options_has_every_option_with_its_default() {
     for (name, default) in rows {
         let (_, found) = fields.split_once(&format!(" {name}: ")).expect(name);
         let value = debug_form(default);
-        let forms = ["{},", "{} }", "Some({})", "Guard({})", "\"{}\""];
+        let forms = ["{},", "{} }", "Some({})", "Guard { secrets: {},", "\"{}\""];
         let is_right = forms
             .iter()
             .any(|form| found.starts_with(&form.replace("{}", &value)));

@@ -15,8 +15,6 @@ use crate::manifest::NAMESPACE;
 use crate::pods::{Pods, expect_closed_raft_port, passes, report};
 
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
-/// A majority of empty servers that are no pods has founded a cluster by then.
-const USUAL_FOUNDING: Duration = Duration::from_secs(6);
 
 struct Play<'a> {
     pods: Pods<'a>,

@@ -132,8 +132,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget capacity clients fairness memory outbox peer pod queue secrets service_links start text timing",
-            "properties quota watchdog",
+            "budget capacity clients fairness outbox peer pod queue secrets service_links start text timing",
+            "memory properties quota watchdog",
             "health",
             "event_loop java log monitor process signs",
         ],

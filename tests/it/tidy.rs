@@ -101,6 +101,7 @@ fn the_code_of_the_stages_has_only_locks_that_can_be_observed() {
     // With the number of calls that can wait. Rings lock when they grow or shrink, and connections
     // when they begin.
     let exceptions = [
+        ("net/src/allowlist.rs", 7),
         ("net/src/guard.rs", 4),
         ("net/src/tls_server.rs", 2),
         ("ringbuf/src/gauge.rs", 2),

@@ -46,6 +46,9 @@ pub(crate) trait Server: Sized + Send {
 
     /// Everything that a client can see of these changes.
     fn read_everything(&mut self) -> Outcome<Value>;
+
+    /// Changes such a state as a restore does, which ends its sessions.
+    fn end_sessions(_state: &mut Value) {}
 }
 
 /// The ports of the nodes 1 to `count`.

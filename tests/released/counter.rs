@@ -114,6 +114,14 @@ impl Server for Counter {
         self.ask("INCR sum").map(drop)
     }
 
+    fn end_sessions(state: &mut Value) {
+        for (name, reply) in state.as_object_mut().expect("an object") {
+            if name.starts_with("retry ") {
+                *reply = json!("expired");
+            }
+        }
+    }
+
     fn read_everything(&mut self) -> Outcome<Value> {
         let mut state = Map::new();
         let mut keys = vec!["sum".to_owned()];
@@ -121,8 +129,11 @@ impl Server for Counter {
             keys.extend((0..MANY).map(|at| format!("key-{round}-{at}")));
             if let Some(id) = self.number(&format!("GET session-{round}"))? {
                 // A retry gets the first reply, and changes nothing.
-                let reply = self.number(&format!("SESSION {id} 1 INCRBY sum 1000"))?;
-                state.insert(format!("retry {round}"), json!(reply));
+                let reply = match self.number(&format!("SESSION {id} 1 INCRBY sum 1000")) {
+                    Err(error) if error.to_string().contains("EXPIRED") => json!("expired"),
+                    reply => json!(reply?),
+                };
+                state.insert(format!("retry {round}"), reply);
             }
         }
         for key in keys {

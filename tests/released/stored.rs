@@ -122,7 +122,11 @@ fn restore<S: Server>(nodes: Nodes, backup: &Path, expected: &Path) {
             .args([backup, &dir.path().join(&id).join(S::OWN_DATA)])
             .args(["--id", &id, "--members", &members]));
     }
-    read_back::<S>(nodes, dir.path(), expected);
+    let mut state = serde_json::from_slice(&fs::read(expected).expect("read")).expect("JSON");
+    S::end_sessions(&mut state);
+    let expected = dir.path().join("restored.json");
+    fs::write(&expected, state.to_string()).expect("written");
+    read_back::<S>(nodes, dir.path(), &expected);
 }
 
 fn record_server<S: Server>() {

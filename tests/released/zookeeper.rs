@@ -208,6 +208,16 @@ impl Server for ZooKeeper {
         self.ask(SET, set(&below("session"), &session)).map(drop)
     }
 
+    /// The ephemeral nodes are gone, which changes the counters of their parents.
+    fn end_sessions(state: &mut Value) {
+        for parent in ["/round-1", "/round-2"] {
+            if state[parent].is_object() {
+                state[format!("{parent}/session")] = Value::Null;
+                state[parent] = json!({"data": state[parent]["data"]});
+            }
+        }
+    }
+
     fn read_everything(&mut self) -> Outcome<Value> {
         let mut state = Map::new();
         self.ask(SYNC, Packet::default().text("/"))?;

@@ -185,6 +185,10 @@ fn zones_outlast_their_command_and_a_backup_outlasts_a_zone() {
         let zones = fleet.members(group).0.into_iter().map(|id| id % 3);
         assert_eq!(BTreeSet::from_iter(zones).len(), 3);
     }
+    until("the restarted host has caught up", || {
+        let status = fleet.command("admin status --summary").output();
+        status.expect("it runs").status.success()
+    });
     let text = fleet.says("admin status --summary --json", 0, "\"zone\": \"b\"");
     assert!(!text.contains("the loss of"), "{text}");
     fleet.says(

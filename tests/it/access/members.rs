@@ -75,14 +75,15 @@ fn hidden(builder: Builder<Node>) -> Builder<Node> {
 }
 
 fn write(node: &Node) {
-    until(format_args!("node {} takes a write", node.id()), || {
-        node.propose(&[0]).and_then(|it| it.wait()).is_ok()
-    });
+    until(
+        format_args!("node {} takes a write", node.status().id),
+        || node.propose(&[0]).and_then(|it| it.wait()).is_ok(),
+    );
 }
 
 fn change(by: &Node, change: &MemberChange) {
-    visit(by.id().0 as usize, || {
-        let mut hosts = Hosts::new(&[addr(by.id().0)], by.guard(), DEADLINE);
+    visit(by.status().id.0 as usize, || {
+        let mut hosts = Hosts::new(&[addr(by.status().id.0)], by.guard(), DEADLINE);
         hosts.change_members(0, change, None).expect("changed");
     });
 }
@@ -124,7 +125,7 @@ fn a_member_follows_a_leader_whose_addition_it_has_missed() {
     let Some(site) = Site::create() else { return };
     let [first, second, third] = site.found();
     third.shutdown().expect("it ends");
-    let fourth = site.start(4, |it| it.priority(9));
+    let fourth = site.start(4, |it| it);
     change(&first, &MemberChange::Add(voter(4)));
     until("node 4 leads", || {
         for node in [&first, &second] {

@@ -134,15 +134,13 @@ fn a_session_that_is_not_in_the_backup_is_not_that_of_another_client() {
     planned.restore(&file).expect("restored");
     let new = start(planned);
     let mut others: Vec<Session> = (0..8).map(|_| open(&new)).collect();
-    for session in &mut lost {
+    for session in lost.iter_mut().chain([&mut kept]) {
         *session.nodes() = vec![new.clone()];
         let refused = session.propose(b"x");
         let expired = Err(SessionError::Expired { in_doubt: false });
         assert_eq!(refused, expired);
     }
-    *kept.nodes() = vec![new.clone()];
-    assert_eq!(kept.propose(b"b").expect("applied"), b"ab");
-    assert_eq!(others[3].propose(b"c").expect("applied"), b"abc");
+    assert_eq!(others[3].propose(b"c").expect("applied"), b"ac");
 }
 
 #[test]

@@ -530,7 +530,10 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
     let steady = hosts.open_all(1);
     let mut members = hosts.members.clone();
     members[2] = Member::voter(NodeId(3), "no-such-host.invalid:7100");
-    let open = |at: usize| group_on(&hosts.hosts[at], 9, &members).start(Machine::default());
+    let open = |at: usize| {
+        let group = group_on(&hosts.hosts[at], 9, &members).found_with_all(false);
+        group.start(Machine::default())
+    };
     let two = [0, 1].map(|at| open(at).expect("the name may resolve later"));
     assert_eq!(commit(&two[0], b"x"), 1);
 
@@ -549,7 +552,10 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
 fn a_group_that_was_founded_twice_does_not_mix() {
     let hosts = Hosts::start();
     let steady = hosts.open_all(2);
-    let three: Vec<Node> = (0..2).map(|at| hosts.open(at, 1)).collect();
+    let three = [0, 1].map(|at| {
+        let group = hosts.group(at, 1).found_with_all(false);
+        group.start(Machine::default()).expect("the group opens")
+    });
     assert_eq!(commit(&three[0], b"x"), 1);
     let other = [hosts.members[0].clone(), hosts.members[2].clone()];
     let stray = group_on(&hosts.hosts[2], 1, &other).start(Machine::default());

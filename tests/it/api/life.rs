@@ -169,7 +169,8 @@ fn a_peer_with_an_unknown_host_name_counts_as_down() {
         .map(|(id, addr)| {
             let builder =
                 Node::builder(NodeId(id), dir.path().join(id.to_string()), members.clone())
-                    .listen(addr.replace("127.0.0.1", "0.0.0.0"));
+                    .listen(addr.replace("127.0.0.1", "0.0.0.0"))
+                    .found_with_all(false);
             small(builder).start(machine()).expect("the node starts")
         })
         .collect();

@@ -186,6 +186,7 @@ impl Rolling {
         let builder = self
             .places
             .founder(at)
+            .found_with_all(false)
             .segment_bytes(256 << 10)
             .snapshot_every_bytes(400 << 10)
             .trailing_entries(0);

@@ -407,6 +407,7 @@ fn shutdown_abandons_a_restore() {
         let path = dir.path().join(format!("node-{id}"));
         let builder = small(Node::builder(NodeId(id), path, members.clone()))
             .threads(threads)
+            .found_with_all(false)
             .proposal_timeout(NEVER)
             .snapshot_every_bytes(400 << 10)
             .trailing_entries(0);

@@ -57,7 +57,7 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
             matches!(same, Err(StartError::GroupDeleted { .. })),
             "{same:?}"
         );
-        open(hosts.group(at, 2).generation(1)).expect("it opens")
+        open(hosts.group(at, 2).generation(1).found_with_all(false)).expect("it opens")
     });
     assert_eq!(commit(&new[0], b"x"), 1);
     assert_eq!([&old[2], &new[0]].map(|it| it.status().generation), [0, 1]);

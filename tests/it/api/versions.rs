@@ -273,7 +273,10 @@ fn a_rolling_upgrade_under_load_can_go_back_until_all_switch_at_one_index() {
 fn a_new_group_has_the_lowest_version_of_its_founders_before_the_first_command() {
     // The third founder has an open seat.
     let places = Places::new();
-    let nodes = [places.start(0, release(2)), places.start(1, release(3))];
+    let nodes = [(0, 2), (1, 3)].map(|(at, version)| {
+        let builder = places.founder(at).found_with_all(false);
+        builder.start(release(version)).expect("it starts")
+    });
     let first = commit(&nodes[0], &[2]);
     assert_eq!(first.bytes, [2]);
     let switch = state(&nodes[0])[2];
@@ -317,6 +320,7 @@ fn a_member_that_is_away_holds_the_version_back_whatever_it_had_announced() {
     let start = |places: &Places, id| {
         let builder = places.builder(id).rest_after(Duration::from_millis(200));
         builder
+            .found_with_all(false)
             .start(release(u16::from(id != 2)))
             .expect("it starts")
     };

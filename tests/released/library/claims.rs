@@ -44,6 +44,10 @@ impl ClaimedSession {
         assert_eq!(self.send_command(&mut connection), self.reply);
     }
 
+    pub(super) fn check_ended(&self, node: &Node) {
+        Connection::to(node).claim(self.session, self.key, Outcome::Expired);
+    }
+
     fn send_command(&self, connection: &mut Connection) -> Vec<u8> {
         let frame = port::command(self.session, 1, &self.note());
         connection.ask(&frame, Outcome::Done).1

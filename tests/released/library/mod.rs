@@ -317,14 +317,30 @@ impl Case {
 
     /// Starts the nodes, reads everything back, and adds a note to each group.
     fn read_back(&mut self, dir: &Path) {
+        self.read_back_with(dir, false);
+    }
+
+    /// Like [`Case::read_back`], after a restore has ended the sessions.
+    fn read_restored(&mut self, dir: &Path) {
+        self.read_back_with(dir, true);
+    }
+
+    fn read_back_with(&mut self, dir: &Path, have_sessions_ended: bool) {
         let running = self.start(dir);
         for (at, nodes) in running.groups.iter().enumerate() {
             let group = &self.groups[at];
             for (request, reply) in &group.retries {
-                assert_eq!(&propose(&nodes[0], request), reply, "the reply to a retry");
+                let found = propose(&nodes[0], request);
+                match have_sessions_ended {
+                    true => assert_eq!(Answer::decode(&found), Answer::Expired),
+                    false => assert_eq!(&found, reply, "the reply to a retry"),
+                }
             }
             for session in &group.claimed {
-                session.check(&nodes[0]);
+                match have_sessions_ended {
+                    true => session.check_ended(&nodes[0]),
+                    false => session.check(&nodes[0]),
+                }
             }
             for node in nodes {
                 let (_, notes) = self.notes(node);
@@ -511,7 +527,7 @@ fn the_tool_restores_a_stored_backup_of_all_groups() {
             .args(["restore", "--all", "--id", "1", "--cluster", &case.cluster])
             .arg(format!("--members=1={}", case.member(1).addr))
             .args([dir.join(BACKUP_OF_ALL), restored.path().join("1")]));
-        case.read_back(restored.path());
+        case.read_restored(restored.path());
     });
 }
 
@@ -764,6 +780,6 @@ fn check(dir: &Path) {
         };
         let node = new.node(restored.path(), 1, new.groups[0].id);
         node.restore(dir.join(file)).expect("restored");
-        new.read_back(restored.path());
+        new.read_restored(restored.path());
     }
 }

@@ -93,7 +93,7 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
         servers.cluster.start_node(3);
     };
     swap(&mut servers);
-    servers.until_alarm("refusals", 1, "incarnation");
+    servers.until_alarm("refusals", 1, "another directory");
     servers.until_alarm("excluded", 1, "excluded: ");
     until("top counts the nodes that refuse too", || {
         let screen = top(&servers.cluster, 1);
@@ -114,7 +114,7 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
 
     std::fs::remove_dir_all(&aside).expect("removed");
     swap(&mut servers);
-    servers.until_alarm("refusals", 1, "incarnation");
+    servers.until_alarm("refusals", 1, "another directory");
     servers.cluster.kill(3);
     done(&servers.cluster, 1, "remove 3");
     servers.until_sound();

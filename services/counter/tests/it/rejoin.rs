@@ -73,11 +73,11 @@ fn without_the_operators_consent_it_is_refused_and_logs_the_remedy() {
         cluster.kill(lost);
         cluster.remove_data(lost);
         cluster.start_node(lost);
-        cluster.until_logs(lost, "peer refuses this node: incarnation");
+        cluster.until_logs(lost, "peer refuses this node: the node has another");
         let log = cluster.log(lost);
         let line = log
             .lines()
-            .find(|line| line.contains("peer refuses this node: incarnation"));
+            .find(|line| line.contains("peer refuses this node: the node has another"));
         let line = line.expect("logged above");
         assert!(line.contains("--rejoin"), "{line}");
         let others: Vec<usize> = cluster.ids().filter(|id| *id != lost).collect();
@@ -138,7 +138,7 @@ fn the_old_directory_is_refused_after_a_rejoin() {
     );
     cluster.start_node(2); // The flag has no effect on a directory that is not empty.
     cluster.until_logs(2, "rejoin_with_empty_dir has no effect");
-    cluster.until_logs(2, "peer refuses this node: incarnation");
+    cluster.until_logs(2, "peer refuses this node: the node has another");
     assert_eq!(cluster.incr(1, "a"), 3);
 
     cluster.kill(2);

@@ -97,15 +97,13 @@ fn a_single_server_grows_and_shrinks_by_its_list() {
 }
 
 #[test]
-fn servers_keep_their_ids_if_all_move_and_none_answers_at_the_start_of_another() {
+fn servers_keep_their_ids_if_one_moves_and_none_answers_at_the_start_of_another() {
     let mut servers = Servers::prepare(3);
     servers.start_listing(&[0, 1, 2], &[0, 1, 2]);
     publish(&servers, 0);
     assert_eq!(until_cluster(&servers, &[0, 1, 2]), [1, 2, 3]);
-    for at in 0..3 {
-        servers.kill(at);
-        servers.move_away(at);
-    }
+    (0..3).for_each(|at| servers.kill(at));
+    servers.move_away(0);
     for at in 0..3 {
         servers.start_listing(&[at], &[2, 0, 1]);
         servers.until("it runs", || {

@@ -822,7 +822,7 @@ fn a_move_that_has_succeeded_is_in_the_log() {
     let logged = site.list("1 2 3");
     site.new_address(3);
     site.start_all("3 1 2", "1 2 3");
-    site.until_all_have(1);
+    assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
     assert_eq!(site.status(1).members.list, logged);
     let (node, addr) = (NodeId(3), site.nodes.addrs[&3].clone());
     site.change(&MemberChange::Move { node, addr });
@@ -890,16 +890,13 @@ fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
     let copy = site.copy(2, "1 2 3");
     site.stop(3);
     (0..5).for_each(|_| drop(commit(site.node(1), b"lost")));
-    // Only node 1 has them now, and it is cut off: it has the others at addresses where nobody
-    // answers, and they have it so, too.
+    // Only node 1 has them now, and it is down while the others go on.
+    site.stop(1);
     site.wipe(2);
     copy_dir(&copy, &site.path(2));
-    let real = site.nodes.addrs.clone();
-    (1..=3).for_each(|id| site.new_address(id));
     site.start_all("2 3", "1 2 3");
     (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
-    site.nodes.addrs.insert(1, real[&1].clone());
-    site.start_all("2 3", "1 2 3");
+    site.start(1, "1 2 3");
     let cause = site.until_excluded(1);
     assert!(
         matches!(cause, ExclusionCause::Diverged { .. }),
