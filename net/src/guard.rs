@@ -290,8 +290,8 @@ impl Guard {
         }
     }
 
-    /// Whether the other side may do without the guard.
-    pub(crate) fn accepts_plain(&self) -> bool {
+    /// Whether the other side may do without the key or TLS, as while these are introduced.
+    pub fn accepts_plain(&self) -> bool {
         self.mixed().is_some()
     }
 

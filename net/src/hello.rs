@@ -324,7 +324,7 @@ impl fmt::Display for Refusal {
             Self::Guard { ours, theirs } => write!(
                 f,
                 "the connections are protected differently, by {} and {}: configure the same on \
-                 every node",
+                 every node, and for the tool (--key-file, or the options for TLS)",
                 guard_name(*theirs),
                 guard_name(*ours)
             ),

@@ -9,6 +9,9 @@ use net::{Allowlist, Guard, Password};
 use crate::node::Node;
 use crate::types::NodeId;
 
+/// Tells this refusal from that of a request.
+const NO_MEMBER: &str = "is not the machine of a member";
+
 /// The pause before the allowlist is asked again, while it looks up names.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(2);
 
@@ -47,6 +50,11 @@ fn is_of_member(password: Password, open: impl Fn(u32) -> Option<Node>) -> bool 
         })
 }
 
+/// Whether a node has refused the client itself with these words.
+pub(super) fn is_refusal_of_client(why: &str) -> bool {
+    why.contains(NO_MEMBER)
+}
+
 /// Why the next request of this client is refused; `None` if it is not. May block for a second.
 pub(super) fn refusal(
     node: NodeId,
@@ -66,9 +74,9 @@ pub(super) fn refusal(
             Some(true) => return Ok(None),
             Some(false) => {
                 return Ok(Some(format!(
-                    "{remote} is not the machine of a member, and node {node} asks for no key. Run \
-                     the tool on a member's machine, give the nodes and the tool a shared key or \
-                     TLS, or start the nodes with RINGRAFT_OPEN_PORTS=raft, which admits anybody"
+                    "{remote} {NO_MEMBER}, and node {node} asks for no key. Run \
+                     the tool on a member's machine, give the nodes a shared key or TLS and the tool \
+                     only that, or start the nodes with RINGRAFT_OPEN_PORTS=raft, which admits anybody"
                 )));
             }
         }

@@ -90,6 +90,9 @@ fn ask_about(mut client: Client, group: u32) -> io::Result<(Client, HostReport)>
     request.limit_ms = ANSWER_TIMEOUT.as_millis() as u64;
     let report = match client.ask(&request)? {
         Answer::Status(report) => report,
+        Answer::Refused { why } if crate::admin::access::is_refusal_of_client(&why) => {
+            return Err(io::Error::other(format!("refused: {why}")));
+        }
         // The host does not have the group open.
         Answer::Refused { .. } => HostReport {
             node: client.node().0,

@@ -568,6 +568,7 @@ fn ask_one(addr: &str, guard: &Guard, detail: bool) -> io::Result<(Client, HostR
     let mut client = Client::connect(addr, guard, ANSWER_TIMEOUT)?;
     match client.ask(&request)? {
         Answer::Status(report) => Ok((client, report)),
+        Answer::Refused { why } => Err(io::Error::other(format!("refused: {why}"))),
         other => Err(io::Error::other(format!("unexpected answer: {other:?}"))),
     }
 }

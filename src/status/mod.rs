@@ -620,8 +620,9 @@ impl Status {
                 "not a member: node {id} was removed from the group. Stop it if it runs no other group, or add it again"
             )),
             None => Some(format!(
-                "not a member: node {id} waits to be added to the group. If its volume is not mounted, mount it. Where the members \
-                 follow the list, restart the others with a list that has this node; or use `ringraft admin add`"
+                "not a member: node {id} waits to be added to the group. If its volume is not mounted, mount it. A restored group adds \
+                 its members once all of them run. Where the members follow the list, restart the others with a list that has this \
+                 node; or use `ringraft admin add`"
             )),
         }
     }

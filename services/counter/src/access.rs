@@ -155,8 +155,16 @@ impl Access {
             (true, true) => "shared key",
             (true, false) => "TLS",
         };
+        let open_ports = std::env::var("RINGRAFT_OPEN_PORTS").unwrap_or_default();
+        let is_open = open_ports.split(',').any(|port| port.trim() == "raft");
+        let strangers = match (guard.has_secret(), guard.accepts_plain(), is_open) {
+            (true, false, _) | (false, _, false) => "",
+            (false, _, true) => ", open to anybody",
+            (true, true, false) => ", which the machines of members do not need",
+            (true, true, true) => ", which nobody needs",
+        };
         format!(
-            "login {login}; TLS for clients {tls}; servers and administrators: {peers}; clients on other machines {remote}"
+            "login {login}; TLS for clients {tls}; servers and administrators: {peers}{strangers}; clients on other machines {remote}"
         )
     }
 

@@ -150,12 +150,19 @@ impl Admission {
         peer: u64,
         by_peer: bool,
         refusal: GroupRefusal,
-        is_routine: bool,
+        mut is_routine: bool,
     ) {
         self.statuses.meet(peer, ContactState::Refused);
         let mut reason = refusal.to_string();
         if let GroupRefusal::Incarnation { ours, theirs } = refusal {
             reason = self.directory_advice(peer, by_peer, &refusal);
+            // Two empty members of a restored group meet before their leader has added them.
+            let life_cycle = &self.shared.life_cycle;
+
+            is_routine |= !life_cycle.flags().has_history
+                && life_cycle
+                    .member_status(peer)
+                    .is_some_and(|it| !it.has_history);
             if by_peer && theirs == self.own.incarnation {
                 self.judge_refusal(tools, peer, ours);
             }
