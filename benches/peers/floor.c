@@ -10,7 +10,8 @@
 //
 // It takes the options of every driver (README.md, "Adding a system"), and a directory for each
 // node. With --blocking, a write is pwrite and fdatasync, and otherwise one direct write on
-// io_uring. It needs Linux 5.19 and glibc 2.35.
+// io_uring. With --poll, the threads yield instead of sleeping.
+// It needs Linux 5.19 and glibc 2.35.
 
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -20,6 +21,7 @@
 #include <linux/io_uring.h>
 #include <netinet/tcp.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -53,7 +55,7 @@ enum {
 
 static struct {
     double inflight, payload, rate, seconds, warm, spacing_us;
-    bool is_blocking;
+    bool is_blocking, polls;
 } options = {.inflight = 1, .payload = 16, .seconds = 5};
 
 // Commands have indexes from 1, as in Raft.
@@ -249,6 +251,10 @@ static void step(struct node *node, int64_t index, int64_t wait_ns) {
     if (node->durable > durable) {
         return;
     }
+    if (options.polls) {
+        sched_yield();
+        wait_ns = 0;
+    }
     struct epoll_event events[3];
     struct timespec wait = {.tv_sec = wait_ns / SECOND_NS, .tv_nsec = wait_ns % SECOND_NS};
     int count = epoll_pwait2(node->poll, events, 3, wait_ns == FOREVER ? NULL : &wait, NULL);
@@ -332,7 +338,7 @@ static int quantile_us(double quantile, int64_t count) {
 
 static void exit_with_usage(void) {
     fputs("usage: floor [--inflight N] [--payload BYTES] [--rate N] [--seconds S] [--warm S]\n"
-          "             [--spacing-us N] [--blocking] DIR DIR DIR\n",
+          "             [--spacing-us N] [--blocking] [--poll] DIR DIR DIR\n",
           stderr);
     exit(2);
 }
@@ -342,7 +348,8 @@ static void parse_options(int argc, char **argv) {
         {"inflight", required_argument, NULL, 0}, {"payload", required_argument, NULL, 0},
         {"rate", required_argument, NULL, 0},     {"seconds", required_argument, NULL, 0},
         {"warm", required_argument, NULL, 0},     {"spacing-us", required_argument, NULL, 0},
-        {"blocking", no_argument, NULL, 'b'},     {0},
+        {"blocking", no_argument, NULL, 'b'},     {"poll", no_argument, NULL, 'p'},
+        {0},
     };
     double *numbers[] = {&options.inflight, &options.payload, &options.rate,
                          &options.seconds,  &options.warm,    &options.spacing_us};
@@ -351,6 +358,8 @@ static void parse_options(int argc, char **argv) {
             exit_with_usage();
         } else if (found == 'b') {
             options.is_blocking = true;
+        } else if (found == 'p') {
+            options.polls = true;
         } else {
             char *end;
             *numbers[at] = strtod(optarg, &end);

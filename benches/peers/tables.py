@@ -2,13 +2,13 @@
 """Measures one commit on this machine, and writes the tables of README.md, docs/performance.md and benches/peers/details.md, and the plot.
 
     benches/peers/tables.py HEAD --install     builds the programs of that commit, and the drivers of the other systems
-    benches/peers/tables.py HEAD               measures the parts that have no result yet
+    benches/peers/tables.py HEAD               measures the parts that have no result of that commit yet
     benches/peers/tables.py HEAD cloud rates   measures these parts, also if they have one
     benches/peers/tables.py HEAD --quick       checks that the parts work, and writes only copies of the pages
     benches/peers/tables.py HEAD --redraw      writes the pages from the kept results
 
 The commit must be checked out; only documents and this harness may differ from it. The raw results are kept in benches/peers/results, and
-the programs below target/tables. The first result of another commit or machine deletes the others, so a page never mixes two set-ups.
+the programs below target/tables. A table whose version or machine is not that of the newest result says so.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ def main() -> None:
         sys.exit(f"tables: there is no {binaries}: run benches/peers/tables.py {args.commit} --install")
     machine.require_disk(tempfile.gettempdir())
     setup, results, failed = setup_of(args.commit), pages.Results(root), []
-    due = [name for name in PARTS if args.quick or results.setup() != setup or not results.of(name)]
+    due = [name for name in PARTS if args.quick or results.setups().get(name) != setup]
     for name in args.parts or due:
         begin, command = time.monotonic(), command_of(name, args.quick)
         try:

@@ -17,6 +17,7 @@ PEERS = [
     replicated.Dragonboat(),
     replicated.Hashicorp(),
     limits.Floor(),
+    limits.PollingFloor(),
     limits.Bandwidth(),
     ringraft.CounterServer(),
     ringraft.CounterServer(older=True),

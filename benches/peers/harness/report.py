@@ -82,7 +82,8 @@ def rows(cases, peers, measured):
 def add_distances(case_rows):
     """Adds the p50 of each system as a multiple of the floor's, if the case has one."""
     held = [row for row in case_rows if row.get("held", True)]
-    if floor := next((row for row in held if row["system"] == "floor"), None):
+    floors = [row for row in held if row["system"] == "floor"]
+    if floor := min(floors, key=lambda row: row["p50_us"]["median"], default=None):
         for row in held:
             if row is not floor:
                 row["p50_over_floor"] = row["p50_us"]["median"] / floor["p50_us"]["median"]

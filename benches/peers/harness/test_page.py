@@ -132,12 +132,18 @@ class Pages(unittest.TestCase):
             with self.subTest(file.name):
                 self.assertEqual(file.read_text(encoding="utf-8"), text, "run benches/peers/tables.py HEAD --redraw")
 
-    def test_a_result_of_another_set_up_replaces_all_others(self) -> None:
-        with tempfile.TemporaryDirectory() as root:
-            kept = pages.Results(Path(root))
-            for commit, part in [("a", "first"), ("b", "second"), ("b", "third")]:
-                kept.keep({"commit": commit}, part, "command", "output")
-            self.assertEqual([kept.of(part) for part in ("first", "second", "third")], [None, *[("command", "output")] * 2])
+    def test_a_table_of_an_earlier_version_says_so(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            root = Path(folder)
+            for page in pages.PAGES:
+                (root / page).parent.mkdir(parents=True, exist_ok=True)
+                (root / page).write_text("".join(f"<!-- table {name} -->\n\n-\n\n<!-- end -->" for name in ("setup", "log", "cloud")))
+            output = json.dumps(results(AT_RATE, {OURS: figures(600)}))
+            for version, part in [("1", "cloud"), ("1", "log"), ("2", "cloud")]:
+                pages.Results(root).keep({"version": version, "machine": "a machine"}, part, "command", output)
+            blocks = dict(pages.BLOCK.findall(pages.draw(root)[root / "README.md"]))
+            self.assertIn("of ringraft 2, on a machine, unless", blocks["setup"])
+            self.assertEqual(["Measured with ringraft 1." in blocks[name] for name in ("log", "cloud")], [True, False])
 
     def test_each_row_of_the_readme_is_measured(self) -> None:
         for line in HEADLINES:

@@ -17,7 +17,11 @@ class Part(NamedTuple):
 
 RUN = "benches/peers/run"
 ROUNDS = "--rounds 3 --seconds 5"
-AERON = f"{ROUNDS} --warm-up 3"
+SETTLED = f"{ROUNDS} --warm-up 3"
+# Aeron gets the best of its settings, so ringraft's best documented one is shown beside its default.
+AERON = "--only aeron --ringraft driven"
+# The differences in latency are small, so these parts have more and shorter rounds.
+CLOSE = "--rounds 7 --seconds 2 --warm-up 1"
 BRIEF = f"{ROUNDS} --warm-up 2"
 DETAIL = "--rounds 3 --seconds 3 --warm-up 2"
 QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
@@ -29,33 +33,33 @@ ZOOKEEPER = render.servers("ringraft-zookeeper", "ZooKeeper")
 PARTS = {
     # The low rates come first, because a disk may be slow after much data.
     "cloud": Part(
-        f"{RUN} --only aeron --model-disks 500 {AERON} --cases rate-10000",
+        f"{RUN} {AERON} --model-disks 500 {SETTLED} --cases rate-10000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
     "timers": Part(
-        f"{RUN} --only aeron --own-disks {AERON} --cases rate-10000",
+        f"{RUN} {AERON} --own-disks {SETTLED} --cases rate-10000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
     "fast-disk": Part(
-        f"{RUN} --only aeron --fast-disk {BRIEF} --cases rate-10000,rate-100000",
+        f"{RUN} {AERON} --fast-disk {BRIEF} --cases rate-10000,rate-100000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
     "groups-rates": Part(
-        f"{RUN} --only dragonboat {AERON} --cases groups-64-rate-5000,groups-64-rate-100000",
+        f"{RUN} --only dragonboat {SETTLED} --cases groups-64-rate-5000,groups-64-rate-100000",
         render.systems,
         f"{QUICK_WARM_UP} --cases groups-64-rate-3000",
     ),
-    "rates": Part(f"{RUN} --only aeron {AERON} --cases {RATES}", render.systems, f"{QUICK_WARM_UP} --cases rate-300,rate-3000"),
+    "rates": Part(f"{RUN} {AERON} {CLOSE} --cases {RATES}", render.systems, f"{QUICK_WARM_UP} --cases rate-300,rate-3000"),
     "writes": Part(
-        f"{RUN} --only aeron {AERON} --cases replicated-16-1,replicated-16-16384,client-16-16384",
+        f"{RUN} {AERON} {CLOSE} --cases replicated-16-1,replicated-16-16384,client-16-16384",
         render.systems,
         QUICK_WARM_UP,
     ),
     "sizes": Part(
-        f"{RUN} --only aeron {AERON} --cases replicated-256-8192,replicated-4096-512",
+        f"{RUN} {AERON} {SETTLED} --cases replicated-256-8192,replicated-4096-512",
         render.systems,
         f"{QUICK_WARM_UP} --cases replicated-4096-512",
     ),
@@ -84,7 +88,7 @@ PARTS = {
     "nacos": Part(f"benches/peers/nacos --only grpc-publish,grpc-register {ROUNDS}", render.servers("ringraft-nacos", "rnacos")),
     # The remaining parts are in details.md.
     "settings": Part(
-        f"{RUN} --only floor --ringraft submit-thread,no-pause,shared,per-stage,driven {DETAIL} --cases rate-10000",
+        f"{RUN} --only floor --ringraft park,submit-thread,no-pause,shared,per-stage,driven {DETAIL} --cases rate-10000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),

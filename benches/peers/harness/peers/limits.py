@@ -33,6 +33,7 @@ class Floor(base.Peer):
     conditions = "NOT a system: three durable writes and four short messages for each batch, in C; {writes}"
     warm_up = 1
     program = os.path.join(tools.CACHE, "floor")
+    flags: tuple[str, ...] = ()
 
     def supports(self, case: base.Case) -> bool:
         """The cases that are about the latency of one group."""
@@ -45,7 +46,7 @@ class Floor(base.Peer):
         tools.build_c("floor.c", self.program, "-pthread")
 
     def measure(self, case: base.Case, seconds: int, processes: Processes) -> dict[str, Any]:
-        argv = [self.program, *base.shape(case, seconds), "--warm", case.warm_up]
+        argv = [self.program, *self.flags, *base.shape(case, seconds), "--warm", case.warm_up]
         directories = [processes.directory] * NODE_COUNT
         writes = "direct writes through io_uring"
         if self.tmpfs:
@@ -61,6 +62,13 @@ class Floor(base.Peer):
         environment = self.tmpfs.environment if self.tmpfs else {}
         output = processes.run([*argv, *directories], case.warm_up + seconds + SPARE_SECONDS, environment)
         return {**base.last_json(output), "writes": writes}
+
+
+class PollingFloor(Floor):
+    """The floor without wake-ups, which is the limit for a system that polls."""
+
+    name = "the floor, polling"
+    flags = ("--poll",)
 
 
 class Bandwidth(base.Peer):

@@ -20,7 +20,7 @@ DIRECT_SECONDS = 30
 # The words of a setting for `--ringraft`, and the flags of `load` for each. A setting has at most one
 # word of each table.
 LAYOUTS = {**{name: ["--threads", name] for name in ("separate-apply", "shared", "per-stage")}, "driven": ["--driven"]}
-IDLE_STRATEGIES = {name: ["--idle", name] for name in ("yield", "spin")}
+IDLE_STRATEGIES = {name: ["--idle", name] for name in ("park", "yield", "spin")}
 SETTING_WORDS = [LAYOUTS, IDLE_STRATEGIES, {"single-calls": ["--single-calls"]}, {"no-pause": []}, {"submit-thread": []}]
 
 
