@@ -17,33 +17,23 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group};
-use ringbuf::{Backoff, Gauge, Idle, IdleAction, ManySender, Receiver, Sender, Sleeper, Waker};
+use ringbuf::{Expect, Gauge, IdleStrategy, Idler, ManySender, Receiver, Sender, Sleeper, Waker};
 
 const CAPACITY: usize = 1024;
 const BURSTS: [u64; 3] = [1, 16, 256];
 /// The value that stops a reader.
 const END: u64 = u64::MAX;
 
-const IDLES: [(&str, Idle); 4] = [
-    ("spin", Idle::Spin),
-    ("yield", Idle::Yield),
-    (
-        "park_after_50us",
-        Idle::Park {
-            grace: Duration::from_micros(50),
-        },
-    ),
-    (
-        "park_at_once",
-        Idle::Park {
-            grace: Duration::ZERO,
-        },
-    ),
+const IDLES: [(&str, IdleStrategy); 4] = [
+    ("spin", IdleStrategy::Spin),
+    ("yield", IdleStrategy::Yield),
+    ("auto", IdleStrategy::Auto),
+    ("park", IdleStrategy::Park),
 ];
 
 /// Reads until [`END`] and returns the sum of the values before it.
-fn read(mut receiver: Receiver<u64>, sleeper: Sleeper, idle: Idle) -> u64 {
-    let mut backoff = Backoff::new(idle);
+fn read(mut receiver: Receiver<u64>, sleeper: Sleeper, idle: IdleStrategy) -> u64 {
+    let mut idler = Idler::new(idle);
     let (mut sum, mut ended) = (0_u64, false);
     while !ended {
         let taken = receiver.drain(256, |value| match *value {
@@ -51,8 +41,8 @@ fn read(mut receiver: Receiver<u64>, sleeper: Sleeper, idle: Idle) -> u64 {
             value => sum = sum.wrapping_add(value),
         });
         if taken > 0 {
-            backoff.reset();
-        } else if backoff.idle() == IdleAction::Sleep {
+            idler.expect(Expect::Request);
+        } else if !idler.stays_awake() {
             sleeper.park(|| !receiver.is_empty(), None);
         }
     }
@@ -69,7 +59,7 @@ struct Unicast {
 }
 
 impl Unicast {
-    fn start(idle: Idle) -> Self {
+    fn start(idle: IdleStrategy) -> Self {
         let sleeper = Sleeper::parking();
         // Writer: the benchmark's thread. Reader: its own thread. When full, the writer yields.
         let (sender, receiver) = ringbuf::ring("bench", CAPACITY, || 0, sleeper.waker());
@@ -104,10 +94,10 @@ impl Unicast {
         self.sender.wake_reader();
     }
 
-    fn wait_until_released(&self, idle: Idle) {
+    fn wait_until_released(&self, idle: IdleStrategy) {
         while self.gauge.received() < self.sent {
             match idle {
-                Idle::Spin => std::hint::spin_loop(),
+                IdleStrategy::Spin => std::hint::spin_loop(),
                 _ => thread::yield_now(),
             }
         }

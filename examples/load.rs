@@ -119,11 +119,8 @@ struct Args {
     #[arg(long, value_parser = within(64..=MAX_PENDING))]
     max_pending: Option<usize>,
     /// How a thread without work waits. `yield` and `spin` need a core for each thread.
-    #[arg(long, value_enum, default_value_t = IdleArg::Park)]
+    #[arg(long, value_enum, default_value_t = IdleArg::Auto)]
     idle: IdleArg,
-    /// With `--idle park`: grace period of an idle thread before it sleeps, in microseconds.
-    #[arg(long, default_value_t = 50)]
-    grace_us: u64,
     /// Propose on a follower instead of the leader.
     #[arg(long)]
     follower: bool,
@@ -154,6 +151,7 @@ enum ThreadsArg {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum IdleArg {
+    Auto,
     Park,
     Yield,
     Spin,
@@ -230,9 +228,8 @@ impl Args {
                 ThreadsArg::PerStage => Threads::PerStage { cores: Vec::new() },
             },
             idle: match self.idle {
-                IdleArg::Park => IdleStrategy::Park {
-                    grace: Duration::from_micros(self.grace_us),
-                },
+                IdleArg::Auto => IdleStrategy::Auto,
+                IdleArg::Park => IdleStrategy::Park,
                 IdleArg::Yield => IdleStrategy::Yield,
                 IdleArg::Spin => IdleStrategy::Spin,
             },

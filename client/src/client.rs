@@ -12,7 +12,7 @@ use std::{fmt, io, thread};
 use net::channel::Poller;
 use ringraft_session::wire::{Call, Consistency};
 
-use crate::driven::Driven;
+use crate::driven::{self, Driven};
 use crate::engine::Engine;
 use crate::error::{Done, Error};
 use crate::finder::{self, Way};
@@ -156,9 +156,10 @@ impl Client {
         let mut state = lock(&thread.state);
         let State { driven, turn_us } = &mut *state;
         add(driven.engine_mut(*slot), promise.clone())?;
-        let mut needs_turn = *turn_us > 0;
+        let (mut needs_turn, mut polls) = (*turn_us > 0, false);
         if needs_turn && driven.is_quiet() {
             driven.send(&mut fulfil(&mut wakers));
+            polls = driven.engine(*slot).expects_step();
             needs_turn = driven.due_us() < *turn_us || driven.has_ended();
         }
         if needs_turn {
@@ -169,7 +170,7 @@ impl Client {
             thread.waker.wake();
         }
         wakers.into_iter().for_each(pending::wake);
-        Ok(Pending(promise))
+        Ok(Pending { promise, polls })
     }
 
     fn inspect<R>(&self, read: impl FnOnce(&Engine<Promise>) -> R) -> R {
@@ -217,7 +218,7 @@ impl Thread {
 }
 
 fn run(state: &Mutex<State>, mut poller: Poller) {
-    let mut wakers = Vec::new();
+    let (mut wakers, mut idler) = (Vec::new(), lock(state).driven.idler());
     loop {
         let mut state = lock(state);
         state.driven.turn(&poller, &mut fulfil(&mut wakers));
@@ -229,12 +230,13 @@ fn run(state: &Mutex<State>, mut poller: Poller) {
         if has_ended {
             state.driven.disconnect();
         }
+        let expected = state.driven.take_expected();
         drop(state);
         wakers.drain(..).for_each(pending::wake);
         if has_ended {
             return;
         }
-        poller.wait(Some(limit));
+        driven::wait(&mut poller, &mut idler, expected, limit);
     }
 }
 

@@ -1,9 +1,10 @@
 //! The part of a client that a thread drives: one engine with its own connections, or a hub with an
 //! engine for each group. A *slot* names an engine of a hub.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use net::channel::Poller;
+use ringbuf::{Expect, Idler};
 
 use crate::engine::Engine;
 use crate::error::Done;
@@ -12,6 +13,24 @@ use crate::hub::Hub;
 pub(crate) enum Driven<T> {
     One(Box<Engine<T>>),
     Many(Box<Hub<T>>),
+}
+
+/// Waits for events or a wake-up, for `limit` at most: awake while an answer is expected, and then
+/// asleep.
+pub(crate) fn wait(
+    poller: &mut Poller,
+    idler: &mut Idler,
+    expected: Option<Expect>,
+    limit: Duration,
+) {
+    if let Some(next) = expected {
+        idler.expect(next);
+    }
+    let begin = Instant::now();
+    let look = || poller.wait(Some(Duration::ZERO)).then_some(());
+    if idler.poll(begin.checked_add(limit), look).is_none() {
+        poller.wait(Some(limit.saturating_sub(begin.elapsed())));
+    }
 }
 
 impl<T> Driven<T> {
@@ -71,6 +90,22 @@ impl<T> Driven<T> {
         match self {
             Self::One(engine) => engine.is_quiet(),
             Self::Many(hub) => hub.is_quiet(),
+        }
+    }
+
+    /// The idle state for the thread that drives it.
+    pub(crate) fn idler(&self) -> Idler {
+        Idler::new(match self {
+            Self::One(engine) => engine.options.idle,
+            Self::Many(hub) => hub.options.idle,
+        })
+    }
+
+    /// What the thread expects, if a quick request has advanced since the last call.
+    pub(crate) fn take_expected(&mut self) -> Option<Expect> {
+        match self {
+            Self::One(engine) => engine.expected.take(),
+            Self::Many(hub) => hub.expected.take(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::io;
 use std::time::Instant;
 
 use net::channel::{ChannelError, Poller};
+use ringbuf::{Expect, IdleStrategy, Turnaround};
 use ringraft_session::wire::{Call, MAX_REQUEST_BYTES, Outcome, Role};
 
 use crate::calls::Calls;
@@ -43,6 +44,10 @@ pub(crate) struct Engine<T> {
     pub(crate) is_closed: bool,
     /// The request to close, while it waits for the commands.
     closing: Option<T>,
+    command_times: Turnaround,
+    call_times: Turnaround,
+    /// What follows the last step of a quick request, until the thread takes it.
+    pub(crate) expected: Option<Expect>,
 }
 
 impl<T> Engine<T> {
@@ -52,7 +57,7 @@ impl<T> Engine<T> {
         options: &Options,
     ) -> io::Result<(Self, Poller, net::Waker)> {
         let addresses = finder::parse(addresses)?;
-        options.check()?;
+        let options = &options.checked()?;
         let (poller, registry) = Poller::new()?;
         let waker = registry.waker.clone();
         let (way, cluster) = (Way::Sockets(registry), OwnCluster::default());
@@ -82,6 +87,9 @@ impl<T> Engine<T> {
             keeper: Keeper::new(micros(options.keep_alive)),
             is_closed: false,
             closing: None,
+            command_times: Turnaround::default(),
+            call_times: Turnaround::default(),
+            expected: None,
         }
     }
 
@@ -394,6 +402,23 @@ impl<T> Engine<T> {
         if let Err(why) = self.write(done) {
             self.lose_link(why, done);
         }
+        self.note_step();
+    }
+
+    fn note_step(&mut self) {
+        let (now_us, first, next) = (self.sent_us, self.commands.first, self.calls.next);
+        let (commands, calls) = (self.commands.len() as u64, self.calls.len() as u64);
+        if self.command_times.step(now_us, first + commands, first)
+            | self.call_times.step(now_us, next, next - calls)
+        {
+            self.expected = Some(Expect::after_step(self.expects_step()));
+        }
+    }
+
+    /// Whether a quick request is in flight, and may be polled for.
+    pub(crate) fn expects_step(&self) -> bool {
+        self.options.idle != IdleStrategy::Park
+            && (self.command_times.expects_step() || self.call_times.expects_step())
     }
 
     /// Opens a session for the first command, keeps it, and closes it after the last one.

@@ -12,6 +12,7 @@ use std::time::Instant;
 use std::{io, mem};
 
 use net::channel::Poller;
+use ringbuf::Expect;
 
 use crate::engine::Engine;
 use crate::error::Done;
@@ -22,7 +23,7 @@ use crate::stream::{Stream, StreamId};
 use crate::time::{NEVER, micros};
 
 pub(crate) struct Hub<T> {
-    options: Options,
+    pub(crate) options: Options,
     epoch: Instant,
     /// The time of the last [`send`](Hub::send).
     pub(crate) sent_us: u64,
@@ -35,6 +36,8 @@ pub(crate) struct Hub<T> {
     timers: BTreeSet<(u64, usize)>,
     /// The number of engines that expect an answer.
     busy: usize,
+    /// What follows the last step of an engine, until the thread takes it.
+    pub(crate) expected: Option<Expect>,
     /// It ends with its last engine.
     is_closed: bool,
 }
@@ -64,7 +67,7 @@ impl<T> Hub<T> {
         options: &Options,
     ) -> io::Result<(Self, Poller, net::Waker)> {
         let addresses = finder::parse(addresses)?;
-        options.check()?;
+        let options = &options.checked()?;
         let (poller, registry) = Poller::new()?;
         let waker = registry.waker.clone();
         let hub = Self {
@@ -81,6 +84,7 @@ impl<T> Hub<T> {
             },
             timers: BTreeSet::new(),
             busy: 0,
+            expected: None,
             is_closed: false,
         };
         Ok((hub, poller, waker))
@@ -180,6 +184,7 @@ impl<T> Hub<T> {
             stream.on_moved(stream.id.map_or(0, |id| self.hosts.moved_us(id)));
         }
         member.engine.turn(done);
+        self.expected = member.engine.expected.take().or(self.expected);
         let has_ended = member.engine.has_ended();
         if has_ended {
             member.engine.disconnect();

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use net::Guard;
+use ringbuf::IdleStrategy;
 
 /// The options of a [`Client`](crate::Client) or a [`Pipeline`](crate::Pipeline). In a
 /// [`Cluster`](crate::Cluster), each group has these limits.
@@ -17,6 +18,7 @@ pub struct Options {
     pub(crate) max_pending: usize,
     pub(crate) max_pending_bytes: usize,
     pub(crate) prefer_leader: bool,
+    pub(crate) idle: IdleStrategy,
 }
 
 impl Default for Options {
@@ -29,6 +31,7 @@ impl Default for Options {
             max_pending: 16 << 10,
             max_pending_bytes: 64 << 20,
             prefer_leader: true,
+            idle: IdleStrategy::Auto,
         }
     }
 }
@@ -95,8 +98,16 @@ impl Options {
         }
     }
 
-    /// No option may be zero.
-    pub(crate) fn check(&self) -> io::Result<()> {
+    /// How the client's thread, or that in [`Pipeline::poll`](crate::Pipeline::poll), waits for
+    /// answers. [`Park`](IdleStrategy::Park) turns all polling off, also that of
+    /// [`Pending::wait`](crate::Pending::wait). Default: they poll while answers are quick.
+    pub fn idle(self, idle: IdleStrategy) -> Self {
+        Self { idle, ..self }
+    }
+
+    /// Applies the environment. No option may be zero.
+    pub(crate) fn checked(&self) -> io::Result<Self> {
+        let refuse = |problem| Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         let all = [
             ("timeout", self.timeout.is_zero()),
             ("connection_timeout", self.connection_timeout.is_zero()),
@@ -104,10 +115,12 @@ impl Options {
             ("max_pending", self.max_pending == 0),
             ("max_pending_bytes", self.max_pending_bytes == 0),
         ];
-        let Some((name, _)) = all.into_iter().find(|(_, is_zero)| *is_zero) else {
-            return Ok(());
-        };
-        let problem = format!("Options::{name} must be more than 0");
-        Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
+        if let Some((name, _)) = all.into_iter().find(|(_, is_zero)| *is_zero) {
+            return refuse(format!("Options::{name} must be more than 0"));
+        }
+        match self.idle.or_from_env() {
+            Ok(idle) => Ok(self.clone().idle(idle)),
+            Err(problem) => refuse(format!("RINGRAFT_IDLE: {problem}")),
+        }
     }
 }

@@ -7,6 +7,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use ringbuf::Idler;
+
 use crate::error::Error;
 
 /// The answer of the state machine.
@@ -24,7 +26,12 @@ pub struct Reply {
 /// does not cancel the request.
 #[derive(Debug)]
 #[must_use = "only the answer tells whether the request has succeeded"]
-pub struct Pending(pub(crate) Promise);
+pub struct Pending {
+    pub(crate) promise: Promise,
+    /// It is alone in flight, and likely quick. Many callers that poll would crowd the client's
+    /// thread out.
+    pub(crate) polls: bool,
+}
 
 /// The slot of an answer.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +65,7 @@ impl Pending {
     /// # Errors
     /// The [`Error`] says whether a command was applied.
     pub fn wait(self) -> Result<Reply, Error> {
-        block_on(self, Duration::MAX).expect("there is no limit")
+        self.wait_timeout(Duration::MAX).expect("there is no limit")
     }
 
     /// Blocks until the answer, for `limit` at most.
@@ -66,7 +73,14 @@ impl Pending {
     /// # Errors
     /// Returns the request if it has no answer by then.
     pub fn wait_timeout(mut self, limit: Duration) -> Result<Result<Reply, Error>, Self> {
-        block_on(&mut self, limit).ok_or(self)
+        let begin = Instant::now();
+        if !limit.is_zero() && std::mem::take(&mut self.polls) {
+            let look = || self.promise.0.try_lock().ok()?.result.take();
+            if let Some(result) = Idler::poll_for_answer(begin.checked_add(limit), look) {
+                return Ok(result);
+            }
+        }
+        block_on(&mut self, limit.saturating_sub(begin.elapsed())).ok_or(self)
     }
 }
 
@@ -74,7 +88,7 @@ impl Future for Pending {
     type Output = Result<Reply, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = self.0.lock();
+        let mut state = self.promise.lock();
         if let Some(result) = state.result.take() {
             return Poll::Ready(result);
         }

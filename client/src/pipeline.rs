@@ -5,9 +5,10 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use net::channel::Poller;
+use ringbuf::Idler;
 use ringraft_session::wire::{Call, Consistency};
 
-use crate::driven::Driven;
+use crate::driven::{self, Driven};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::finder;
@@ -43,6 +44,7 @@ const LONG_PAUSE_US: u64 = 100_000;
 pub struct Pipeline {
     driven: Driven<u64>,
     poller: Poller,
+    idler: Idler,
 }
 
 /// An answer from [`Pipeline::poll`] or [`ClusterPipeline::poll`].
@@ -67,8 +69,16 @@ impl Pipeline {
         options: &Options,
     ) -> io::Result<Self> {
         let (engine, poller, _) = Engine::new(addresses, options)?;
-        let driven = Driven::One(Box::new(engine));
-        Ok(Self { driven, poller })
+        Ok(Self::driving(Driven::One(Box::new(engine)), poller))
+    }
+
+    fn driving(driven: Driven<u64>, poller: Poller) -> Self {
+        let idler = driven.idler();
+        Self {
+            driven,
+            poller,
+            idler,
+        }
     }
 
     /// Queues a command.
@@ -126,8 +136,9 @@ impl Pipeline {
             now_us + micros(limit)
         };
         loop {
-            self.poller
-                .wait(Some(driven.time_until(until_us.min(driven.due_us()))));
+            let limit = driven.time_until(until_us.min(driven.due_us()));
+            let expected = driven.take_expected();
+            driven::wait(&mut self.poller, &mut self.idler, expected, limit);
             driven.turn(&self.poller, &mut done);
             if count.get() > 0 || driven.sent_us() >= until_us {
                 return count.get();
@@ -205,7 +216,7 @@ impl ClusterPipeline {
         let (hub, poller, _) = Hub::new(addresses, options)?;
         let driven = Driven::Many(Box::new(hub));
         Ok(Self {
-            pipeline: Pipeline { driven, poller },
+            pipeline: Pipeline::driving(driven, poller),
             slots: BTreeMap::new(),
         })
     }

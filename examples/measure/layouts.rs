@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// The layouts, separated by commas. Default: all, and `pinned` if there are --cores.
     #[arg(long, value_enum, value_delimiter = ',')]
     threads: Vec<Layout>,
-    /// The idle strategies, separated by commas. Default: `park`, and the others for layouts that
+    /// The idle strategies, separated by commas. Default: `auto` and `park`, and the others for layouts that
     /// have a core for each thread.
     #[arg(long, value_enum, value_delimiter = ',')]
     idle: Vec<Idle>,
@@ -56,6 +56,7 @@ enum Layout {
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Idle {
+    Auto,
     Park,
     Yield,
     Spin,
@@ -244,7 +245,7 @@ impl Setting {
             Layout::PerStage => 5 * nodes < cores,
             Layout::Pinned => 5 * nodes <= args.cores.len(),
         };
-        self.idle == Idle::Park || has_cores
+        matches!(self.idle, Idle::Auto | Idle::Park) || has_cores
     }
 
     fn shape(self, args: &Args) -> Shape {
@@ -260,7 +261,8 @@ impl Setting {
             Layout::Driven => shape.driven = true,
         }
         match self.idle {
-            Idle::Park => {}
+            Idle::Auto => {}
+            Idle::Park => shape.idle = IdleStrategy::Park,
             Idle::Yield => shape.idle = IdleStrategy::Yield,
             Idle::Spin => shape.idle = IdleStrategy::Spin,
         }

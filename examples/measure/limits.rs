@@ -51,13 +51,6 @@ const fn change(
     }
 }
 
-const PARK_AT_ONCE: IdleStrategy = IdleStrategy::Park {
-    grace: Duration::ZERO,
-};
-const PARK_LATE: IdleStrategy = IdleStrategy::Park {
-    grace: Duration::from_micros(200),
-};
-
 #[rustfmt::skip] // A line for each.
 const CHANGES: &[Change] = &[
     change("max_batch_bytes", "16 KiB", &[MANY, LONG], |it| it.with_group(|group| group.max_batch_bytes(16 << 10))),
@@ -67,8 +60,7 @@ const CHANGES: &[Change] = &[
     change("inline_bytes", "1 KiB", &[LONG], |it| it.with_group(|group| group.inline_bytes(1 << 10))),
     change("segment_bytes", "4 MiB", &[MANY, LONG], |it| it.with_group(|group| group.segment_bytes(4 << 20))),
     change("snapshot_every_bytes", "16 MiB", &[MANY], |it| it.with_group(|group| group.snapshot_every_bytes(Some(16 << 20)))),
-    change("idle", "park at once", &[ONE, MANY], |it| it.with_host(|host| host.idle(PARK_AT_ONCE))),
-    change("idle", "park after 200 µs", &[ONE, MANY], |it| it.with_host(|host| host.idle(PARK_LATE))),
+    change("idle", "park", &[ONE, MANY], |it| it.with_host(|host| host.idle(IdleStrategy::Park))),
     change("threads", "shared", &[ONE, MANY], |it| it.with_host(|host| host.threads(Threads::Shared))),
     change("threads", "one per stage", &[ONE, MANY], |it| it.with_host(|host| host.threads(Threads::PerStage { cores: Vec::new() }))),
     change("flush", "thread", &[ONE, MANY], |it| it.with_host(|host| host.flush(Flush::Thread))),

@@ -13,7 +13,7 @@
 use std::thread;
 use std::time::Duration;
 
-use ringbuf::{Backoff, Idle, IdleAction, Receiver, Sleeper, Take, ring, ring_many};
+use ringbuf::{Receiver, Sleeper, Take, ring, ring_many};
 
 /// Messages sent by each writer.
 const MESSAGES: u64 = 20_000;
@@ -31,10 +31,6 @@ fn fill(slot: &mut Slot, writer: u64, number: u64) {
 /// Reads until the last message of every writer has arrived. Checks that each writer's messages are
 /// complete and in order.
 fn read(mut receiver: Receiver<Slot>, sleeper: &Sleeper, writers: u64) {
-    let idle = Idle::Park {
-        grace: Duration::from_micros(5),
-    };
-    let mut backoff = Backoff::new(idle);
     let (mut next, mut left) = (vec![0; writers as usize], writers * MESSAGES);
     while left > 0 {
         let (limit, mut room) = (1 + left as usize % 7, 1 + left % 3);
@@ -51,9 +47,7 @@ fn read(mut receiver: Receiver<Slot>, sleeper: &Sleeper, writers: u64) {
             Take::Taken
         });
         left -= taken as u64;
-        if taken > 0 {
-            backoff.reset();
-        } else if backoff.idle() == IdleAction::Sleep {
+        if taken == 0 {
             sleeper.park(|| !receiver.is_empty(), None);
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use net::Guard;
+pub use ringbuf::IdleStrategy;
 use storage::HostIdentity;
 
 use crate::config::check::{address_problem, hash, refuse};
@@ -47,37 +48,6 @@ pub enum Threads {
         /// than threads. Empty: not pinned.
         cores: Vec<usize>,
     },
-}
-
-/// The wait strategy: how a thread idles when none of its stages has work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(alias = "wait_strategy")]
-pub enum IdleStrategy {
-    /// Busy-spins: only for threads with a core of their own.
-    #[doc(alias("busy_spin", "busy_poll"))]
-    Spin,
-    /// Polls, and yields to other threads in between.
-    Yield,
-    /// Yields for the `grace` period after the last work, then sleeps until woken. A longer grace
-    /// saves wake-ups (tens of microseconds each on a sleeping core) and costs that much CPU time
-    /// after every burst. A thread with only occasional work (not all of its last four sleeps were
-    /// shorter than 1 ms) sleeps at once. So does one whose core other threads have recently kept
-    /// busy, and on fewer than four cores the thread of the connections.
-    Park {
-        /// How long to yield before sleeping.
-        grace: Duration,
-    },
-}
-
-impl IdleStrategy {
-    pub(crate) fn of_ring(self) -> ringbuf::Idle {
-        match self {
-            Self::Spin => ringbuf::Idle::Spin,
-            Self::Yield => ringbuf::Idle::Yield,
-            Self::Park { grace } => ringbuf::Idle::Park { grace },
-        }
-    }
 }
 
 /// How log entries are flushed to disk (`fsync`).
@@ -136,9 +106,7 @@ impl HostConfig {
             guard: Guard::default(),
             admin: true,
             threads: Threads::Auto,
-            idle: IdleStrategy::Park {
-                grace: Duration::from_micros(50),
-            },
+            idle: IdleStrategy::Auto,
             flush: Flush::Auto,
             snapshot_bytes_per_second: None,
             scrub_bytes_per_second: 2 << 20,
@@ -157,6 +125,10 @@ impl HostConfig {
         self.data_dir = self.absolute_dir()?;
         self.check_connections()?;
         self.check_rates()?;
+        match self.idle.or_from_env() {
+            Ok(idle) => self.idle = idle,
+            Err(problem) => refuse("RINGRAFT_IDLE", problem)?,
+        }
         Ok(self)
     }
 

@@ -33,7 +33,7 @@ use crate::host::roster::{StoredRoster, check_zone};
 use crate::host::spread::Spreader;
 use crate::node::Node;
 use crate::request::completion_queue::CompletionQueue;
-use crate::request::host_queue::{HostQueue, QueueInbox};
+use crate::request::host_queue::QueueInbox;
 use crate::request::sinks::MAX_QUEUES;
 use crate::runtime::build::{self, Surroundings};
 use crate::runtime::connections::OnClient;
@@ -354,25 +354,23 @@ impl Host {
     ///
     /// It counts as one of the 15 queues of each group. `None` while one of them has no room.
     pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
-        let queue = HostQueue::new(MAX_GROUPS, notify);
+        let threads = &self.inner.threads;
+        let (number, driving) = (threads.number(), threads.driving().cloned());
+        let (queue, inbox) = CompletionQueue::of_host(number, driving, MAX_GROUPS, notify);
         let mut groups = self.inner.groups();
         groups.prune();
         groups.queues.retain(|queue| queue.strong_count() > 0);
         let add = |id: u32, group: &OpenGroup| {
             let handles = group.handles.as_ref();
-            handles.is_none_or(|it| {
-                queue
-                    .inbox()
-                    .add(group.number, id, &it.shared.requests.table)
-            })
+            handles.is_none_or(|it| inbox.add(group.number, id, &it.shared.requests.table))
         };
         if groups.queues.len() == MAX_QUEUES
             || !groups.by_id.iter().all(|(id, group)| add(*id, group))
         {
             return None;
         }
-        groups.queues.push(Arc::downgrade(queue.inbox()));
-        Some(CompletionQueue::of_host(queue))
+        groups.queues.push(Arc::downgrade(&inbox));
+        Some(queue)
     }
 
     /// The ids of the open groups.

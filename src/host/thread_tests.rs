@@ -115,8 +115,7 @@ fn with_a_polling_idle_strategy_no_hand_over_makes_a_system_call() {
 
 #[test]
 fn the_network_stage_is_woken_only_for_a_message_that_it_can_send() {
-    let grace = Duration::ZERO;
-    let pair = Pair::start(IdleStrategy::Park { grace }, &[]);
+    let pair = Pair::start(IdleStrategy::Park, &[]);
     pair.write(5);
     let counts = || {
         [&pair.leader, &pair.follower].map(|node| {
@@ -139,8 +138,7 @@ fn the_network_stage_is_woken_only_for_a_message_that_it_can_send() {
 
 #[test]
 fn threads_that_cannot_be_pinned_run_all_the_same() {
-    let grace = Duration::ZERO;
-    let pair = Pair::start(IdleStrategy::Park { grace }, &[1023, 1024, usize::MAX]);
+    let pair = Pair::start(IdleStrategy::Park, &[1023, 1024, usize::MAX]);
     pair.write(1);
     pair.stop();
 }

@@ -183,6 +183,9 @@ impl Core {
 
     pub(super) fn reply_to_heartbeat(&mut self, to: Id, confirmation: u64) {
         let term = self.term();
+        if confirmation != self.contact.answered.1 {
+            self.reads.count_read_of_peer();
+        }
         self.contact.answered = (term, confirmation);
         let reply = Message::HeartbeatReply {
             term,

@@ -144,6 +144,8 @@ pub(crate) struct Reads {
     next_forward: Option<u64>,
     /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
     commit_bound: Option<(u64, u64)>,
+    /// See [`Core::reads_of_peers`].
+    of_peers: u32,
 }
 
 impl Reads {
@@ -183,6 +185,10 @@ impl Reads {
         }
     }
 
+    pub(super) fn count_read_of_peer(&mut self) {
+        self.of_peers = self.of_peers.wrapping_add(1);
+    }
+
     pub(super) fn forget_commit_bound(&mut self) {
         self.commit_bound = None;
     }
@@ -213,6 +219,11 @@ impl Core {
     /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
     pub(crate) fn commit_bound(&self) -> Option<(u64, u64)> {
         self.reads.commit_bound
+    }
+
+    /// Changes whenever this node takes part in a read of another node.
+    pub(crate) fn reads_of_peers(&self) -> u32 {
+        self.reads.of_peers
     }
 
     /// Sends the request for the waiting reads, if the request is due.
@@ -297,6 +308,7 @@ impl Core {
 /// The leader's side of reads.
 impl Core {
     pub(super) fn on_read_index(&mut self, from: Id, term: u64, request_id: u64) {
+        self.reads.count_read_of_peer();
         let knows_commit = self.is_leader() && term == self.term() && self.has_committed_in_term();
         let peer = self.peer_index(from);
         match peer.filter(|at| knows_commit && self.is_quorum_with(*at)) {

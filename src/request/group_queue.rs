@@ -7,6 +7,7 @@ use ringbuf::{Notify, Sleeper};
 use crate::error::RequestError;
 use crate::request::failure::Failure;
 use crate::request::sinks::SinkId;
+use crate::request::steps::SeenStep;
 use crate::request::table::run::Unread;
 use crate::request::table::{Caller, Table};
 use crate::types::Index;
@@ -21,6 +22,7 @@ pub(super) struct GroupQueue {
     /// The answers of a run that come before that slot.
     unread: Unread,
     pub(super) id: SinkId,
+    seen_step: SeenStep,
 }
 
 /// One answer from a [`CompletionQueue`](crate::queue::CompletionQueue).
@@ -54,6 +56,7 @@ impl GroupQueue {
             next: None,
             unread: Unread::default(),
             id,
+            seen_step: SeenStep::default(),
         })
     }
 
@@ -97,7 +100,13 @@ impl GroupQueue {
         self.is_empty()
     }
 
-    fn is_empty(&self) -> bool {
+    /// Whether quick requests have advanced since the last call.
+    pub(super) fn has_step(&mut self) -> bool {
+        let steps = self.table.steps();
+        steps.since(&mut self.seen_step, true).is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
         self.unread.is_empty() && self.next.is_none() && self.table.sinks().list(self.id).is_empty()
     }
 

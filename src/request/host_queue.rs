@@ -26,6 +26,8 @@ pub(crate) struct HostQueue {
     slots: Vec<GroupQueues>,
     /// The slots that may have answers, in the order of their turns.
     due: VecDeque<usize>,
+    /// The slot that has had the last answer.
+    last: usize,
 }
 
 #[derive(Default)]
@@ -83,6 +85,7 @@ impl HostQueue {
             sleeper,
             slots: Vec::new(),
             due: VecDeque::new(),
+            last: ARRIVALS,
         }
     }
 
@@ -99,7 +102,8 @@ impl HostQueue {
             if count == limit {
                 break;
             }
-            let slot = &mut self.slots[self.due[0]];
+            self.last = self.due[0];
+            let slot = &mut self.slots[self.last];
             self.due.rotate_left(1); // It stays due if `each` panics.
             for queue in &mut slot.queues {
                 count += queue.drain(limit - count, &mut each);
@@ -110,6 +114,16 @@ impl HostQueue {
             }
         }
         count
+    }
+
+    /// The queue of the group that has answered last.
+    pub(super) fn last(&mut self) -> Option<&mut GroupQueue> {
+        self.slots.get_mut(self.last)?.queues.last_mut()
+    }
+
+    /// False also for a group that is new to the queue.
+    pub(super) fn is_empty(&self) -> bool {
+        self.due.is_empty() && self.marks.is_empty()
     }
 
     pub(super) fn sleep(&mut self, sleep: impl FnOnce()) -> bool {

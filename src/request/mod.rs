@@ -16,6 +16,7 @@ mod restore_lock;
 pub(crate) mod room;
 pub(crate) mod sinks;
 mod slots;
+pub(crate) mod steps;
 pub(crate) mod table;
 pub(crate) mod time_limits;
 pub(crate) mod token;

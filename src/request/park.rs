@@ -22,6 +22,11 @@ impl Wake for Unpark {
     }
 }
 
+/// Lets the next wake-up of `wakes` unpark this thread.
+pub(crate) fn register_thread(wakes: &AtomicWaker) {
+    THREAD_WAKER.with(|waker| wakes.register(waker));
+}
+
 /// Parks this thread until `check` returns a value, or until `deadline`. `check` registers the
 /// waker, then checks: a change after that must wake it. The waker may stay registered; a thread
 /// that is woken for nothing checks and parks again.

@@ -246,7 +246,7 @@ impl StatusLink for Connections {
 }
 
 impl<A: Agent + HasNetwork> Common<A> for Connections {
-    const HAS_SOCKETS: bool = true;
+    const SENDS: bool = true;
 
     fn opened(&mut self, agent: &mut A) {
         let network = agent.network();

@@ -134,9 +134,9 @@ impl Driver {
     }
 
     /// Prepares a sleep in your own event loop, and returns how long it may last: zero if
-    /// [`poll`](Driver::poll) has work, and [`Duration::MAX`] once the driver has ended. Any work
-    /// that arrives earlier makes the [descriptor](Driver::as_fd) readable. Call `poll` after the
-    /// sleep.
+    /// [`poll`](Driver::poll) has work or [expects some](crate::options::IdleStrategy::Auto), and
+    /// [`Duration::MAX`] once the driver has ended. Any work that arrives earlier makes the
+    /// [descriptor](Driver::as_fd) readable. Call `poll` after the sleep.
     pub fn prepare_sleep(&mut self) -> Duration {
         self.run(Worker::prepare_sleep).unwrap_or(Duration::MAX)
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use crate::error::Fault;
 use crate::flow::links::shared::{Shared, Stop};
 use crate::request::own_thread::{Current, HostNumber};
+use crate::request::steps::{SeenStep, Step};
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::pass::Pass;
 use crate::util::clock::micros;
@@ -103,8 +104,8 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
 /// The state that all groups of a thread share: the connections, or nothing.
 pub(crate) trait Common<A>: Send + 'static {
-    /// Whether only a system call finds the thread's input.
-    const HAS_SOCKETS: bool = false;
+    /// Whether [`Common::send`] does anything.
+    const SENDS: bool = false;
 
     /// A group begins to run on this thread.
     fn opened(&mut self, _agent: &mut A) {}
@@ -172,6 +173,7 @@ struct Entry<A> {
     superseded_us: u64,
     /// The deadline of the drain, once the drain has begun.
     drain_until_us: Option<NonZeroU64>,
+    seen_step: SeenStep,
 }
 
 pub(crate) struct Groups<A> {
@@ -234,6 +236,7 @@ impl<A: Agent> Groups<A> {
             timer_us: u64::MAX,
             superseded_us: u64::MAX,
             drain_until_us: None,
+            seen_step: SeenStep::default(),
         }));
         self.poll_next(number);
     }
@@ -432,6 +435,16 @@ impl<A: Agent> Groups<A> {
         work
     }
 
+    /// The last step of a quick request in this turn. A thread with [`MANY`] busy groups finds none.
+    pub(super) fn find_step(&mut self) -> Option<Step> {
+        let entries = &mut self.entries;
+        let step = |&number: &usize| entries[number].as_mut()?.find_step();
+        self.current
+            .iter()
+            .map(step)
+            .fold(None, |last, step| step.or(last))
+    }
+
     /// Ends the turn, and decides which groups are polled again.
     pub(crate) fn end_turn(&mut self, now_us: u64) {
         let mut current = std::mem::take(&mut self.current);
@@ -527,6 +540,15 @@ impl<A: Agent> Groups<A> {
 }
 
 impl<A: Agent> Entry<A> {
+    /// The step in which the group's turn had a part.
+    fn find_step(&mut self) -> Option<Step> {
+        if !self.has_worked {
+            return None;
+        }
+        let steps = self.part.shared.requests.table.steps();
+        steps.since(&mut self.seen_step, !A::DELAYS_COMMITS)
+    }
+
     /// When the group is polled without any input, after a turn at `now_us`.
     fn deadline_us(&self, now_us: u64) -> u64 {
         let due_us = self.part.agent.deadline_us();

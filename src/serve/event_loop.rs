@@ -11,7 +11,7 @@ use std::{io, mem};
 
 use net::Listener;
 use net::channel::{Channel, ChannelError, Poller, Registry, Terms};
-use ringbuf::{Backoff, IdleAction};
+use ringbuf::{IdleStrategy, Idler};
 use ringraft_session::wire::{self, Outcome};
 use storage::log_limiter::LogLimiter;
 
@@ -65,7 +65,8 @@ pub(super) struct EventLoop {
     /// A client waits until the names of the members are looked up.
     has_undecided: bool,
     poller: Poller,
-    backoff: Backoff,
+    /// `None`: the completion queue decides.
+    idler: Option<Idler>,
     registry: Registry,
     listener: Listener,
     /// The groups that were open at the start have arrived.
@@ -133,7 +134,7 @@ impl EventLoop {
             refusals: LogLimiter::default(),
             options: options.clone(),
             poller,
-            backoff: Backoff::new(options.idle.of_ring()),
+            idler: (options.idle != IdleStrategy::Auto).then(|| Idler::new(options.idle)),
             registry,
             queue,
         };
@@ -366,7 +367,6 @@ impl EventLoop {
         for _ in 0..self.connections.due.len() {
             let number = self.connections.due.pop_front().expect("counted above");
             self.connections.all[number].is_due = false;
-            self.backoff.reset();
             if let Err(error) = self.visit(number) {
                 self.close(number, &error);
             }
@@ -542,11 +542,15 @@ impl EventLoop {
         } else {
             TICK_INTERVAL
         };
-        if !(is_idle
-            && self.backoff.idle() == IdleAction::Sleep
+        let sleeps = is_idle
+            && match &mut self.idler {
+                Some(idler) => !idler.stays_awake(),
+                None => !self.queue.stays_awake(),
+            };
+        if !(sleeps
             && self
                 .queue
-                .sleep(|| poller.wait(needs_ticks.then_some(tick))))
+                .sleep(|| _ = poller.wait(needs_ticks.then_some(tick))))
         {
             poller.wait(Some(Duration::ZERO));
         }

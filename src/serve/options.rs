@@ -33,9 +33,7 @@ impl Default for ServeOptions {
             max_unsent_bytes: 4 << 20,
             max_hold_bytes: 0,
             idle_timeout: Duration::from_secs(60),
-            idle: IdleStrategy::Park {
-                grace: Duration::ZERO,
-            },
+            idle: IdleStrategy::Auto,
             core: None,
         }
     }
@@ -115,8 +113,8 @@ impl ServeOptions {
     }
 
     /// How the port's thread waits for requests and answers. With [`IdleStrategy::Spin`] or
-    /// [`IdleStrategy::Yield`] the thread never sleeps, which saves two wake-ups for a command and
-    /// takes a whole core. Default: it sleeps at once, whatever the node's strategy is.
+    /// [`IdleStrategy::Yield`] the thread never sleeps, and takes a whole core. Default: it polls
+    /// while it expects a step of a command, unless the node has [`IdleStrategy::Park`].
     pub fn idle(self, idle: IdleStrategy) -> Self {
         Self { idle, ..self }
     }

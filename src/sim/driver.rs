@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ringbuf::{Backoff, Idle, Sleeper, Waker};
+use ringbuf::{IdleStrategy, Sleeper, Waker};
 
 use crate::error::Fault;
 use crate::flow::links::shared::Shared;
@@ -138,7 +138,7 @@ impl Descriptor {
         Worker::new(
             common,
             Sleeper::new(move || is_readable.store(true, Ordering::Relaxed)),
-            Backoff::new(Idle::Spin),
+            IdleStrategy::Park, // Polling would hide a lost wake-up.
             Clock::Simulated(clock),
             Arc::new(Lifetime::without_directory(None)),
         )

@@ -55,12 +55,13 @@ impl Poller {
         Ok((Self { poll, events }, Registry { registry, waker }))
     }
 
-    /// Waits for events or a wake-up. It may return earlier.
-    pub fn wait(&mut self, limit: Option<Duration>) {
+    /// Waits for events or a wake-up. It may return earlier. Returns whether there was either.
+    pub fn wait(&mut self, limit: Option<Duration>) -> bool {
         // With a descriptor of our own, the only error is an interrupt.
         if self.poll.poll(&mut self.events, limit).is_err() {
             self.events.clear();
         }
+        !self.events.is_empty()
     }
 
     /// The events of the last wait.

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::{
-    Backoff, Idle, IdleAction, ManySender, Receiver, Sleeper, Take, Waker, ring, ring_many,
+    Expect, IdleStrategy, Idler, ManySender, Receiver, Sleeper, Take, Waker, ring, ring_many,
 };
 
 /// Far longer than a runnable thread is ever kept waiting.
@@ -33,11 +33,11 @@ fn wide(writer: u64, number: u64) -> Wide {
 fn read_in_order(
     mut receiver: Receiver<Wide>,
     sleeper: Sleeper,
-    idle: Idle,
+    idle: IdleStrategy,
     writers: usize,
     count: u64,
 ) {
-    let mut backoff = Backoff::new(idle);
+    let mut idler = Idler::new(idle);
     let mut next = vec![0; writers];
     let mut left = count;
     let mut turn = 0;
@@ -59,8 +59,8 @@ fn read_in_order(
         });
         left -= taken as u64;
         if taken > 0 {
-            backoff.reset();
-        } else if backoff.idle() == IdleAction::Sleep {
+            idler.expect(Expect::Request);
+        } else if !idler.stays_awake() {
             park(&sleeper, || !receiver.is_empty());
         }
     }
@@ -78,9 +78,7 @@ fn a_writer_and_a_reader_that_both_park() {
             sender.preallocate(2);
         }
         receiver.wake_on_request(writing.waker());
-        let idle = Idle::Park {
-            grace: Duration::ZERO,
-        };
+        let idle = IdleStrategy::Park;
         thread::scope(|scope| {
             scope.spawn(move || read_in_order(receiver, reading, idle, 1, COUNT));
             scope.spawn(move || {
@@ -111,13 +109,12 @@ fn write_all(sender: &ManySender<Wide>, writer: u64, count: u64) {
     }
 }
 
-fn run_many_writers(writers: usize, each: u64, grace: Duration) {
+fn run_many_writers(writers: usize, each: u64, idle: IdleStrategy) {
     let reading = Sleeper::parking();
     let (sender, receiver) = ring_many("threads", 64, || [0; 8], reading.waker());
     let gauge = sender.gauge();
     let count = writers as u64 * each;
     thread::scope(|scope| {
-        let idle = Idle::Park { grace };
         scope.spawn(move || read_in_order(receiver, reading, idle, writers, count));
         for writer in 0..writers as u64 {
             // Half of them share a handle, half have their own.
@@ -136,17 +133,17 @@ fn run_many_writers(writers: usize, each: u64, grace: Duration) {
 
 #[test]
 fn four_writers_to_a_reader_that_parks_at_once() {
-    run_many_writers(4, 10_000, Duration::ZERO);
+    run_many_writers(4, 10_000, IdleStrategy::Park);
 }
 
 #[test]
-fn four_writers_to_a_reader_with_a_grace_period() {
-    run_many_writers(4, 10_000, Duration::from_micros(50));
+fn four_writers_to_a_reader_that_polls_before_it_parks() {
+    run_many_writers(4, 10_000, IdleStrategy::Auto);
 }
 
 #[test]
 fn more_writers_than_handles() {
-    run_many_writers(40, 500, Duration::ZERO);
+    run_many_writers(40, 500, IdleStrategy::Park);
 }
 
 /// Passes one message around a circle of threads. Each hop needs a wake-up.

@@ -211,7 +211,7 @@ struct ServeArgs {
     cores: Vec<usize>,
     /// What the threads of the stages and the thread of the clients do without work.
     #[arg(long, help_heading = RAFT, value_name = "STRATEGY", value_enum,
-        default_value_t = IdleArg::Park)]
+        default_value_t = IdleArg::Auto)]
     idle: IdleArg,
     /// Never pause between batches, which a leader otherwise does while a CPU quota or a neighbour
     /// keeps stalling it.
@@ -364,9 +364,7 @@ impl ServeArgs {
                 cores: self.cores.clone(),
             },
         };
-        if let Some(idle) = self.idle.polling() {
-            node = node.idle(idle);
-        }
+        node = node.idle(self.idle.strategy());
         if self.no_batch_pause {
             node = node.batch_pause(false);
         }
@@ -437,6 +435,8 @@ impl ThreadsArg {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum IdleArg {
+    /// Poll while a step of a command is expected, and sleep otherwise.
+    Auto,
     /// Sleep until woken.
     Park,
     /// Keep polling, and let other threads run in between.
@@ -446,12 +446,12 @@ enum IdleArg {
 }
 
 impl IdleArg {
-    /// `None` for the default of the library.
-    fn polling(self) -> Option<IdleStrategy> {
+    fn strategy(self) -> IdleStrategy {
         match self {
-            Self::Park => None,
-            Self::Yield => Some(IdleStrategy::Yield),
-            Self::Spin => Some(IdleStrategy::Spin),
+            Self::Auto => IdleStrategy::Auto,
+            Self::Park => IdleStrategy::Park,
+            Self::Yield => IdleStrategy::Yield,
+            Self::Spin => IdleStrategy::Spin,
         }
     }
 }
@@ -636,9 +636,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     })?;
     process::notify_ready();
     event_loop.set_watchdog(watchdog);
-    if let Some(idle) = args.idle.polling() {
-        event_loop.set_idle(idle);
-    }
+    event_loop.set_idle(args.idle.strategy());
     let end = event_loop.run(&mut server, &stop)?;
     let left = server.finish(event_loop);
     match end {

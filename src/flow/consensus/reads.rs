@@ -62,7 +62,6 @@ impl Reads {
         }
     }
 
-    #[cfg(feature = "sim")]
     pub(super) fn count(&self) -> usize {
         self.unconfirmed.len()
     }

@@ -17,18 +17,22 @@ use crate::flow::links::rings::bit;
 impl Consensus {
     /// Runs one turn. Returns the number of inputs taken.
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        let mut work = self.run_timers(now_us);
+        let mut work = self.engine.wake_owed_apply() + self.run_timers(now_us);
         work += self.engine.run_early_duties(now_us);
         if self.engine.senders.has_room() {
             // Replicate and append: a quorum of disks commits entries, for the apply stage.
             work += self.take_small_messages(now_us);
-            work += self.take_reads(now_us);
+            let reads = self.take_reads(now_us);
             work += self.take_durable_writes(now_us);
             work += self.take_transfer_events(now_us);
             // Ingest: the next batch goes to the append and network stages.
             work += self.admit_batch(now_us);
             work += self.take_bulk_messages(now_us);
-            work += self.take_proposals(now_us);
+            let proposals = self.take_proposals(now_us);
+            work += reads + proposals;
+            if work > 0 {
+                self.engine.publish_step(now_us, proposals, reads);
+            }
         }
         work + self.engine.run_late_duties(now_us)
     }
@@ -37,6 +41,7 @@ impl Consensus {
     /// work" finds a step that is missing here, or in [`Consensus::deadline_us`].
     pub(crate) fn has_work(&mut self) -> bool {
         self.can_end_pacing_wait()
+            || self.engine.steps.is_apply_owed()
             || self.engine.has_work_for_duties()
             || self.engine.senders.has_room() && self.has_input()
     }

@@ -1,9 +1,10 @@
 //! One completion queue for all groups of a host.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
 use ringraft::Node;
-use ringraft::error::ProposeError;
+use ringraft::error::{ProposeError, WaitError};
 
 use super::hosts::{Hosts, commit};
 use super::{DEADLINE, Machine};
@@ -17,6 +18,38 @@ fn open(hosts: &Hosts, at: usize, id: u32) -> Node {
         .expect("it opens");
     commit(&node, b"x");
     node
+}
+
+#[test]
+fn a_wait_ends_with_an_answer_or_at_its_limit_and_is_refused_on_a_thread_of_the_host() {
+    let hosts = Hosts::start();
+    let node = open(&hosts, 0, 0);
+    let queues = [
+        node.completion_queue(|| ()),
+        hosts.hosts[0].completion_queue(|| ()),
+    ];
+    for mut queue in queues.map(|queue| queue.expect("the first one")) {
+        queue.drain(usize::MAX, |answer| panic!("{answer:?}"));
+        assert_eq!(
+            queue.wait(Duration::from_millis(2)),
+            Err(WaitError::TimedOut)
+        );
+        for tag in 0..200 {
+            node.propose_to(queue.id(), tag, b"x")
+                .expect("there is room");
+            while queue.drain(1, |answer| assert_eq!(answer.tag, tag)) == 0 {
+                queue.wait(DEADLINE).expect("the answer wakes this thread");
+            }
+        }
+        let (send, waited) = mpsc::channel();
+        let late = node.until_applied(node.status().last + 1).expect("taken");
+        late.on_complete(move |_| _ = send.send(queue.wait(DEADLINE)));
+        commit(&node, b"x");
+        assert_eq!(
+            waited.recv_timeout(DEADLINE),
+            Ok(Err(WaitError::WouldDeadlock))
+        );
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ mod request {
     #[path = "../../tests/loom/src/requests.rs"]
     mod models;
 
-    use crate::stand_ins::{driving, failure, latency, park, room};
+    use crate::stand_ins::{driving, failure, latency, park, room, steps};
 }
 
 #[path = "../../../src/flow/links/shared/commit_bound.rs"]

@@ -183,6 +183,30 @@ pub(crate) mod driving {
     }
 }
 
+/// No thread polls: that could only hide a lost wake-up.
+pub(crate) mod steps {
+    #[derive(Default)]
+    pub(crate) struct Steps;
+
+    #[derive(Default)]
+    pub(crate) struct SeenStep(());
+
+    impl Steps {
+        pub(crate) fn since(&self, _: &mut SeenStep, _answers: bool) -> Option<()> {
+            None
+        }
+
+        pub(crate) fn poll_for_answer<T>(
+            &self,
+            _is_read: bool,
+            _deadline: Option<std::time::Instant>,
+            _look: impl FnMut() -> Option<T>,
+        ) -> Option<T> {
+            None
+        }
+    }
+}
+
 /// No task waits for room.
 pub(crate) mod room {
     use crate::Waker;

@@ -223,6 +223,19 @@ pub fn the_environment_chooses_the_thread_layout(program: &Program) {
         .start(0, command.env("RINGRAFT_THREADS", "PerStage"));
     assert!(!server.processes.until_exit(0).success());
     server.until_logged("is no thread layout");
+
+    command.env_remove("RINGRAFT_THREADS");
+    server
+        .processes
+        .start(0, command.env("RINGRAFT_IDLE", "park"));
+    server.until_logged("idle=Park");
+    server.until_ready();
+    server.stop(Signal::TERM);
+    server
+        .processes
+        .start(0, command.env("RINGRAFT_IDLE", "off"));
+    assert!(!server.processes.until_exit(0).success());
+    server.until_logged("is no idle strategy");
 }
 
 pub fn the_log_is_json_and_names_clients_that_are_cut_off(program: &Program) {

@@ -27,6 +27,11 @@ pub trait Service {
     /// the number of answers.
     fn deliver(&mut self) -> usize;
 
+    /// Yields and returns true while an answer is expected, as `CompletionQueue::stays_awake` does.
+    fn stays_awake(&mut self) -> bool {
+        false
+    }
+
     /// Calls `sleep` with `timeout` or a shorter time, unless an answer is available. An answer
     /// that arrives later has to call the [`Waker`](super::Waker).
     fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration));
@@ -62,11 +67,6 @@ pub trait Service {
 
     /// Runs after the last [`served`](Self::served) of a turn.
     fn end_turn(&mut self) {}
-
-    /// Whether the turn that ends makes further work likely, so that the loop stays awake for it.
-    fn expects_work(&mut self, has_worked: bool) -> bool {
-        has_worked
-    }
 
     /// Does the periodic work.
     ///

@@ -128,6 +128,11 @@ impl Service for Server {
         self.drain_completions() + self.drain_replies()
     }
 
+    /// A driver decides for itself, when it prepares the sleep.
+    fn stays_awake(&mut self) -> bool {
+        self.driver.is_none() && self.completions.stays_awake()
+    }
+
     fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
         let timeout = match &mut self.driver {
             Some((driver, _)) => timeout.min(driver.prepare_sleep()),

@@ -104,8 +104,6 @@ pub(crate) struct Server {
     /// The listener for operators and their tools, over HTTP.
     admin_listener: Option<usize>,
     clients: Clients,
-    /// A request went to the node in this turn of the loop.
-    has_asked: bool,
     news: Vec<(Index, News)>,
     encoded: Vec<u8>,
     /// The term in which this server leads, and has given all sessions their full time.
@@ -172,7 +170,6 @@ impl Server {
             shared,
             admin_listener: parts.admin_listener,
             clients: Clients::new(memory),
-            has_asked: false,
             news: Vec::new(),
             encoded: Vec::new(),
             leading: None,
@@ -291,6 +288,10 @@ impl Service for Server {
         count
     }
 
+    fn stays_awake(&mut self) -> bool {
+        self.completions.stays_awake()
+    }
+
     fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
         self.completions.sleep(|| sleep(timeout));
     }
@@ -334,11 +335,6 @@ impl Service for Server {
     fn closed(&mut self, connection: &Connection, at: usize) {
         self.submit_waiting_close(connection);
         self.clients.end(at, connection);
-    }
-
-    /// Pings and closed connections bring no reply that is worth waiting for.
-    fn expects_work(&mut self, _: bool) -> bool {
-        std::mem::take(&mut self.has_asked)
     }
 
     fn check(&mut self) -> Result<(), String> {

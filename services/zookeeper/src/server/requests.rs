@@ -402,7 +402,6 @@ impl Server {
         connection
             .share
             .note_request(&mut self.clients.light, self.now);
-        self.has_asked = true;
         Taken::Yes
     }
 

@@ -1,0 +1,133 @@
+//! Tells whether requests end soon enough to poll for their steps. One measure covers a slow disk,
+//! a far link and a long queue.
+
+use std::time::Duration;
+
+const WINDOW_US: u64 = 500;
+/// The longest poll for one step, and the longest time of a quick request. Beside a longer wait, a
+/// wake-up costs only a few percent.
+pub(super) const WINDOW: Duration = Duration::from_micros(WINDOW_US);
+/// While a request is this old, none is quick: a disk hangs, or the quorum is lost.
+const OVERDUE_US: u64 = 4 * WINDOW_US;
+/// The credit holds the gain of so many hits.
+const MAX_HITS: u8 = 8;
+
+/// The recent outcomes of a prediction. A hit adds `GAIN` and a miss costs 1, so the credit stays
+/// good while more than one of `GAIN + 1` outcomes is a hit. One hit alone does not make it good.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Credit<const GAIN: u8>(u8);
+
+impl<const GAIN: u8> Credit<GAIN> {
+    pub(super) fn record(&mut self, is_hit: bool) {
+        self.0 = if is_hit {
+            (self.0 + GAIN).min(MAX_HITS * GAIN)
+        } else {
+            self.0.saturating_sub(1)
+        };
+    }
+
+    pub(super) fn is_good(self) -> bool {
+        self.0 > GAIN
+    }
+}
+
+/// Times one request at a time, of a series whose requests end in their order.
+#[derive(Debug, Default)]
+pub struct Turnaround {
+    begun: u64,
+    ended: u64,
+    /// The number of the request that is timed, or 0, and when it began.
+    timed: u64,
+    timed_since_us: u64,
+    /// A quarter of quick requests suffices, because sleeping lengthens them all.
+    credit: Credit<3>,
+    is_overdue: bool,
+}
+
+impl Turnaround {
+    /// Takes the numbers of requests that have begun and ended so far. Returns whether that is a
+    /// step of quick requests.
+    #[inline]
+    pub fn step(&mut self, now_us: u64, begun: u64, ended: u64) -> bool {
+        if (begun, ended) == (self.begun, self.ended) {
+            return false;
+        }
+        if begun < self.timed {
+            self.timed = 0; // It was withdrawn.
+        }
+        self.end_timed(now_us, ended);
+        if self.timed == 0 && begun > self.begun {
+            (self.timed, self.timed_since_us) = (begun, now_us);
+            self.end_timed(now_us, ended);
+        }
+        (self.begun, self.ended) = (begun, ended);
+        self.is_overdue = self.timed != 0 && now_us > self.timed_since_us + OVERDUE_US;
+        self.is_quick()
+    }
+
+    fn end_timed(&mut self, now_us: u64, ended: u64) {
+        if (1..=ended).contains(&self.timed) {
+            self.timed = 0;
+            self.credit
+                .record(now_us <= self.timed_since_us + WINDOW_US);
+        }
+    }
+
+    /// Whether requests are worth polling for.
+    pub fn is_quick(&self) -> bool {
+        self.credit.is_good() && !self.is_overdue
+    }
+
+    /// Whether a quick request is in flight.
+    pub fn expects_step(&self) -> bool {
+        self.is_quick() && self.begun > self.ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Begins a request every 100 µs, which ends after its time. Returns the verdict at each step.
+    fn verdicts(times_us: &[u64]) -> Vec<bool> {
+        let (mut turnaround, mut ended) = (Turnaround::default(), 0);
+        let end_us = |request: usize| 100 * request as u64 + times_us[request];
+        let step = |request: usize| {
+            let now_us = 100 * request as u64;
+            while ended < request && end_us(ended) <= now_us {
+                ended += 1;
+            }
+            turnaround.step(now_us, request as u64 + 1, ended as u64)
+        };
+        (0..times_us.len()).map(step).collect()
+    }
+
+    #[test]
+    fn slow_requests_are_not_polled_for_however_close_their_steps_are() {
+        assert!(!verdicts(&[700; 500]).contains(&true));
+        assert!(!verdicts(&[50_000; 2000]).contains(&true));
+    }
+
+    #[test]
+    fn the_verdict_follows_the_disk_in_both_directions() {
+        let verdicts = verdicts(&[[300; 300], [900; 300], [300; 300]].concat());
+        assert!(!verdicts[10..400].contains(&false));
+        assert!(!verdicts[550..600].contains(&true));
+        assert!(!verdicts[630..].contains(&false));
+    }
+
+    #[test]
+    fn nothing_is_quick_while_a_request_hangs() {
+        let verdicts = verdicts(&[[300; 100], [1_000_000; 100]].concat());
+        assert!(verdicts[100] && !verdicts[130..].contains(&true));
+    }
+
+    #[test]
+    fn only_a_change_is_a_step_and_a_withdrawn_request_is_not_awaited() {
+        let mut turnaround = Turnaround::default();
+        let steps = [1, 2, 2].map(|count| turnaround.step(0, count, count));
+        assert_eq!(steps, [false, true, false]);
+        assert!(turnaround.step(0, 9, 2) && turnaround.expects_step());
+        assert!(turnaround.step(1_000_000, 2, 2) && !turnaround.expects_step());
+    }
+}
