@@ -44,7 +44,12 @@ pub(super) fn close_in_background(nodes: &[Node], first: usize, session: u64, li
     let mut nodes = Vec::from_iter(nodes.iter().map(Node::downgrade));
     let first = first.min(nodes.len());
     nodes.rotate_left(first);
-    Task::start(close(nodes, session, limit));
+    run_in_background(close(nodes, session, limit));
+}
+
+/// Runs `work` on the threads that wake it.
+pub(super) fn run_in_background(work: impl Future<Output = Option<()>> + Send + 'static) {
+    Task::start(work);
 }
 
 async fn close(mut nodes: Vec<WeakNode>, session: u64, limit: Duration) -> Option<()> {

@@ -73,6 +73,7 @@
 //!
 //! Raft thesis §6.3.
 
+mod alarm;
 mod client;
 mod error;
 mod keeper;

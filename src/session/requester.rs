@@ -38,7 +38,43 @@ pub(super) struct Requester<W> {
     pub(super) bytes: Vec<u8>,
     /// The only term in which it may be appended.
     pub(super) term: Option<Term>,
+    /// An attempt on the present node that the caller has made: it has failed, or is late.
+    pub(super) first_attempt: Option<Result<Pending, ProposeError>>,
     wait: W,
+}
+
+/// The time between two probes of a request to `node`.
+pub(super) fn probe_interval(node: &Node, limit: Duration) -> Duration {
+    (limit / PROBE_ROUNDS).min(node.timeout() / 2)
+}
+
+/// Replaces `bytes` by the request for a command.
+pub(super) fn encode_command(
+    bytes: &mut Vec<u8>,
+    session: u64,
+    (sequence, acked_below): (Sequence, Sequence),
+    command: &[u8],
+) {
+    bytes.clear();
+    let header = Request::Numbered {
+        session,
+        sequence,
+        acked_below: Some(acked_below),
+    };
+    header.encode(bytes);
+    bytes.extend_from_slice(command);
+}
+
+/// Proposes a request, which may be appended only in `term` if there is one.
+pub(super) fn propose(
+    node: &Node,
+    term: Option<Term>,
+    request: &[u8],
+) -> Result<Pending, ProposeError> {
+    match term {
+        Some(term) => node.propose_in_term(term, request),
+        None => node.propose(request),
+    }
 }
 
 /// The answer to a request, and whether an earlier attempt had no known outcome.
@@ -83,6 +119,7 @@ impl<W: Wait> Requester<W> {
             acked_below: 1,
             bytes: Vec::new(),
             term: None,
+            first_attempt: None,
             wait: W::default(),
         }
     }
@@ -95,14 +132,8 @@ impl<W: Wait> Requester<W> {
         command: &[u8],
     ) {
         self.acked_below = acked_below;
-        self.bytes.clear();
-        let header = Request::Numbered {
-            session: self.session,
-            sequence,
-            acked_below: Some(acked_below),
-        };
-        header.encode(&mut self.bytes);
-        self.bytes.extend_from_slice(command);
+        let numbers = (sequence, acked_below);
+        encode_command(&mut self.bytes, self.session, numbers, command);
     }
 
     pub(super) fn at(&self) -> usize {
@@ -218,23 +249,26 @@ impl<W: Wait> Requester<W> {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
         let deadline = deadline(limit);
-        let round = (self.limit / PROBE_ROUNDS).min(node.timeout() / 2);
-        let attempt = node.with_attempt_timeout(limit);
-        let mut pending = match self.term {
-            Some(term) => attempt.propose_in_term(term, &self.bytes)?,
-            None => attempt.propose(&self.bytes)?,
+        let round = probe_interval(node, self.limit);
+        let (mut pending, mut wait) = match self.first_attempt.take() {
+            Some(late) => (late?, Duration::ZERO),
+            None => {
+                let attempt = node.with_attempt_timeout(limit);
+                (propose(&attempt, self.term, &self.bytes)?, round)
+            }
         };
         let mut probes = Vec::new();
         loop {
             match self
                 .wait
-                .outcome(node, pending, round.min(time_left(deadline)))
+                .outcome(node, pending, wait.min(time_left(deadline)))
                 .await
             {
                 Ok(outcome) => return outcome,
                 Err(_) if time_left(deadline).is_zero() => return Err(ProposeError::Unknown),
                 Err(unanswered) => pending = unanswered,
             }
+            wait = round;
             let faster = self.probe(&mut probes, time_left(deadline));
             if let Some(reply) = late_reply(overtaken) {
                 return Ok(reply);

@@ -78,6 +78,20 @@ impl Window {
         self.acked_below.load(SeqCst)
     }
 
+    /// The number that the next command gets.
+    pub(super) fn next(&self) -> Sequence {
+        self.next.load(SeqCst)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.finished.len()
+    }
+
+    /// Whether no command is in flight.
+    pub(super) fn is_empty(&self) -> bool {
+        self.acked_below() == self.next()
+    }
+
     /// Takes the next number, unless the window is full or others wait.
     pub(super) fn try_take(&self) -> Option<Ticket<'_>> {
         if self.has_waiters.load(SeqCst) {

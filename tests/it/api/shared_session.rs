@@ -96,6 +96,24 @@ fn each_command_counts_once_when_the_leader_is_killed() {
     assert!(replies.iter().map(number).eq(1..=80));
 }
 
+/// The node takes the first attempts, and never answers or fails them within the session's limit.
+#[test]
+fn the_alarm_moves_commands_from_a_node_that_hangs() {
+    let machine =
+        |journal: &Journal| Sessions::new(Machine::new(journal), SessionLimits::default());
+    let three = Three::start_with(machine, |builder| builder);
+    let leader = three.until_leader(&[0, 1, 2]);
+    let hanging = three.follower_of(leader);
+    // A short timeout of the handles makes the probes frequent.
+    let nodes = [hanging, leader].map(|at| three.nodes[at].with_timeout(Duration::from_secs(1)));
+    let session = open(&nodes, DEADLINE);
+    block_on(session.propose(b"x")).expect("applied");
+    let gate = three.journals[hanging].shut();
+    let replies = propose_in_tasks(&session, 16, 2);
+    assert!(replies.iter().map(number).eq(2..=33));
+    gate.open();
+}
+
 #[test]
 fn dropped_futures_free_the_window_and_a_full_one_ends_at_the_limit() {
     let places = Places::new();
