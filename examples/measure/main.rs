@@ -24,6 +24,7 @@ mod idle;
 mod layouts;
 mod limits;
 mod members;
+mod paths;
 mod reads;
 mod snapshots;
 
@@ -40,6 +41,8 @@ enum Command {
     Snapshots(snapshots::Args),
     /// Measures every kind of read on the leader and on a follower, and their effect on writes.
     Reads(reads::Args),
+    /// Measures reads, commands on a follower and commands through the client, short and long.
+    Paths(paths::Args),
     /// Measures long reads under a guard beside those by `query`.
     GuardedReads(guarded_reads::Args),
     /// Measures the CPU time and wake-ups of three idle nodes.
@@ -89,6 +92,7 @@ fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Snapshots(args) => snapshots::run(&args).map(|figures| (figures, args.common)),
         Command::Reads(args) => reads::run(&args).map(|figures| (figures, args.common)),
+        Command::Paths(args) => paths::run(&args).map(|figures| (figures, args.common)),
         Command::GuardedReads(args) => {
             guarded_reads::run(&args).map(|figures| (figures, args.common))
         }
