@@ -22,6 +22,9 @@ use crate::session::keeper::run_in_background;
 use crate::session::wait::Outcome;
 use crate::session::window::Window;
 
+/// The task of an alarm outlives its session by this time at most.
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+
 pub(super) struct Alarm {
     window: Arc<Window>,
     interval: Duration,
@@ -36,7 +39,7 @@ impl Alarm {
         Arc::new(Self {
             attempts: (0..window.len()).map(|_| AtomicU64::new(0)).collect(),
             window,
-            interval,
+            interval: interval.min(MAX_INTERVAL),
             late_below: AtomicU64::new(0),
             is_set: AtomicBool::new(false),
         })

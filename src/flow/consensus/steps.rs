@@ -70,7 +70,9 @@ impl Engine {
         let confirmed = finder.own_reads.saturating_sub(self.reads.count() as u64);
         let of_reads = finder.reads.step(now_us, finder.own_reads, confirmed);
         let served = core.reads_of_peers();
-        let of_peers = std::mem::replace(&mut finder.reads_of_peers, served) != served;
+        // Only the commands tell this node whether its peers are near.
+        let of_peers = std::mem::replace(&mut finder.reads_of_peers, served) != served
+            && finder.commands.is_quick();
         let progress = Progress {
             is_step: of_commands || of_reads || of_peers,
             is_in_flight: finder.commands.expects_step() || finder.reads.expects_step(),
