@@ -72,6 +72,15 @@ const COPIES: Moves = Moves {
         )
     },
 };
+const MOVES: Moves = Moves {
+    name: "moves without new lists",
+    allows: |action| {
+        matches!(
+            action,
+            Move::Relocate { relists: false, .. } | Move::Boot(_)
+        )
+    },
+};
 const REUSE: Moves = Moves {
     name: "a second cluster, wipes and resets",
     allows: |action| matches!(action, Move::Reuse { .. } | Move::Reset(_)) || is_plain_wipe(action),
@@ -260,10 +269,23 @@ fn admitting_by_incarnation_alone_breaks_promise_3() {
         )
     };
     refute(
+        model(3, 1, MOVES).connected(),
+        &[3],
+        Rules {
+            admit,
+            ..Rules::REAL
+        },
+    );
+}
+
+/// The old machine gets the entry that moves its seat, and a list still has its address.
+#[test]
+fn replicating_to_an_old_machine_breaks_promise_3() {
+    refute(
         model(3, 1, MOVES).with_faults(Some(2)),
         &[1, 3],
         Rules {
-            admit,
+            replicates_elsewhere: true,
             ..Rules::REAL
         },
     );

@@ -245,7 +245,13 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
         return;
     }
     let mut append = |entry| {
-        let reached = leader.followers;
+        // The leader has one connection for an id, on which it has seen the new address.
+        let reached = match entry {
+            Entry::Address(moved) => {
+                leader.followers & world.select(|_, disk| disk.id != world.disks[moved].id)
+            }
+            _ => leader.followers,
+        };
         for to in subsets(reached) {
             if may_fail || leader.commits_entry(world, entry, to) {
                 steps.push((
@@ -276,7 +282,10 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
     }
     for moved in each(world.select(|_, disk| disk.runs() && disk.twin == Twin::Moved)) {
         let disk = &world.disks[moved];
-        if log.names(disk) && !log.locates(disk) && disk.history() == node.history() {
+        // A leader confirms only an address that it sees announced, and no other process with its
+        // own id connects to it.
+        let is_seen = moved == at || disk.id != node.id;
+        if is_seen && log.names(disk) && !log.locates(disk) && disk.history() == node.history() {
             append(Entry::Address(moved));
         }
     }
@@ -323,12 +332,15 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
             continue;
         }
         let admission = rules.admission(world, at, peer);
-        let talks = admission == Some(Admission::Admitted)
+        let is_sent_elsewhere =
+            admission == Some(Admission::Elsewhere) && rules.replicates_elsewhere;
+        let talks = (admission == Some(Admission::Admitted) || is_sent_elsewhere)
             && !count_a_leftover(node, other)
             && hears(rules, world, peer, at)
             && have_connected(rules, world, at, peer);
         if talks {
-            let counts = slot.votes() && slot.seat().counts();
+            let counts =
+                admission == Some(Admission::Admitted) && slot.votes() && slot.seat().counts();
             counted |= Set::from(counts) << peer;
             let is_asked = !place(node).has_moved()
                 || rules.admission(world, peer, at) != Some(Admission::Elsewhere);

@@ -16,6 +16,8 @@ pub struct Rules {
     pub admit: fn(&Known, &Directory) -> Admission,
     pub judge: fn(&Meeting) -> Option<Verdict>,
     pub is_empty_voter: fn(bool, bool) -> bool,
+    /// A leader sends its entries to a process at another address too.
+    pub replicates_elsewhere: bool,
 }
 
 /// A node's part in its group at the moment of a meeting.
@@ -33,6 +35,7 @@ impl Rules {
         admit: life_cycle::admit,
         judge: life_cycle::judge,
         is_empty_voter: life_cycle::is_empty_voter,
+        replicates_elsewhere: false,
     };
 
     /// How `own` admits `peer`. `None`: their histories do not fit.
