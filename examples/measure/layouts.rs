@@ -34,8 +34,8 @@ pub(crate) struct Args {
     /// The layouts, separated by commas. Default: all, and `pinned` if there are --cores.
     #[arg(long, value_enum, value_delimiter = ',')]
     threads: Vec<Layout>,
-    /// The idle strategies, separated by commas. Default: `auto` and `park`, and the others for layouts that
-    /// have a core for each thread.
+    /// The idle strategies, separated by commas. Default: `auto` and `park`, and the others for
+    /// layouts that have a core for each thread.
     #[arg(long, value_enum, value_delimiter = ',')]
     idle: Vec<Idle>,
     /// The cores of `pinned`, separated by commas. Each node gets an equal share, ideally five.

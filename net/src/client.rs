@@ -189,8 +189,8 @@ impl Client {
     }
 
     /// The password of a client that has shown no shared key or certificate to a node that is not
-    /// open. The owner has to judge it, or ask the [`Allowlist`](crate::Allowlist) about the client.
-    /// `None` for a client that is admitted already.
+    /// open. The owner has to judge it, or ask the [`Allowlist`](crate::Allowlist) about the
+    /// client. `None` for a client that is admitted already.
     pub fn password(&self) -> Option<Password> {
         self.password
     }

@@ -11,7 +11,6 @@
 //! (`tests/loom`).
 
 use std::thread;
-use std::time::Duration;
 
 use ringbuf::{Receiver, Sleeper, Take, ring, ring_many};
 

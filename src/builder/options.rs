@@ -87,9 +87,9 @@ impl<T: HasHost> Builder<T> {
         self
     }
 
-    /// The wait strategy of the stages' threads. [`Park`](IdleStrategy::Park) turns all polling off,
-    /// also that of callers and of the port for clients. Default: they poll while they expect a
-    /// step of a command, and sleep otherwise.
+    /// The wait strategy of the stages' threads. [`Park`](IdleStrategy::Park) turns all polling
+    /// off, also that of callers and of the port for clients. Default: they poll while they expect
+    /// a step of a command, and sleep otherwise.
     pub fn idle(mut self, value: IdleStrategy) -> Self {
         self.config.host.idle = value;
         self

@@ -200,9 +200,9 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
 }
 
 /// A node that has moved counts once its move is committed, so by a majority without it. Each
-/// quorum with its old machine then has a voter that refuses that machine. In a pair it has to count
-/// for its own move. A log that lacks the peer's seat is behind, so the peer's own log decides.
-/// Otherwise a copy would get this node's vote.
+/// quorum with its old machine then has a voter that refuses that machine. In a pair it has to
+/// count for its own move. A log that lacks the peer's seat is behind, so the peer's own log
+/// decides. Otherwise a copy would get this node's vote.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let is_held = known.seat == Seat::Held(peer.incarnation);

@@ -166,7 +166,8 @@ pub(crate) struct CoreConfig {
     pub(crate) max_inflight_bytes: u64,
     /// The shortest wait for the disk or the state machine that counts as a stall (`successor.rs`).
     pub(crate) disk_stall_us: u64,
-    /// A node with an untried directory neither campaigns nor votes until all voters have connected.
+    /// A node with an untried directory neither campaigns nor votes until all voters have
+    /// connected.
     pub(crate) founds_with_all: bool,
     /// The duration of a leader lease, less than an election timeout. `None`: this node neither
     /// requests nor grants leases.

@@ -435,7 +435,8 @@ impl<A: Agent> Groups<A> {
         work
     }
 
-    /// The last step of a quick request in this turn. A thread with [`MANY`] busy groups finds none.
+    /// The last step of a quick request in this turn. A thread with [`MANY`] busy groups finds
+    /// none.
     pub(super) fn find_step(&mut self) -> Option<Step> {
         let entries = &mut self.entries;
         let step = |&number: &usize| entries[number].as_mut()?.find_step();

@@ -16,8 +16,8 @@ const LONG_YIELD_US: u64 = 500;
 const TIME_PER_LOSS: u64 = 32;
 /// It may lose so much at once.
 const MAX_LOSS_US: u64 = 20_000;
-/// The first pause, which is all that a neighbour's short burst costs. Each further attempt may meet
-/// a stall, so the pause doubles while they fail.
+/// The first pause, which is all that a neighbour's short burst costs. Each further attempt may
+/// meet a stall, so the pause doubles while they fail.
 const MIN_PAUSE_US: u64 = 250_000;
 const MAX_PAUSE_US: u64 = 64_000_000;
 /// An attempt has failed if the loss returns within this time.

@@ -61,9 +61,10 @@ impl Engine {
             finder.awaited_until_us = now_us + AWAITED_US;
         }
         // A follower has done its part only when its own copy is durable.
-        let ended = match core.is_leader() {
-            true => core.commit(),
-            false => core.commit().min(self.shared.watermarks.durable.get()),
+        let ended = if core.is_leader() {
+            core.commit()
+        } else {
+            core.commit().min(self.shared.watermarks.durable.get())
         };
         let of_commands = finder.commands.step(now_us, core.last_index(), ended);
         finder.own_reads += reads as u64;

@@ -331,15 +331,17 @@ impl Case {
             let group = &self.groups[at];
             for (request, reply) in &group.retries {
                 let found = propose(&nodes[0], request);
-                match have_sessions_ended {
-                    true => assert_eq!(Answer::decode(&found), Answer::Expired),
-                    false => assert_eq!(&found, reply, "the reply to a retry"),
+                if have_sessions_ended {
+                    assert_eq!(Answer::decode(&found), Answer::Expired);
+                } else {
+                    assert_eq!(&found, reply, "the reply to a retry");
                 }
             }
             for session in &group.claimed {
-                match have_sessions_ended {
-                    true => session.check_ended(&nodes[0]),
-                    false => session.check(&nodes[0]),
+                if have_sessions_ended {
+                    session.check_ended(&nodes[0]);
+                } else {
+                    session.check(&nodes[0]);
                 }
             }
             for node in nodes {

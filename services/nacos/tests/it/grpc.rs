@@ -268,7 +268,7 @@ fn instances_outlast_their_server_and_a_lost_majority() {
 #[test]
 fn two_of_three_new_servers_take_every_command() {
     let mut servers = Servers::prepare(3);
-    servers.variables = vec![("RINGRAFT_FOUND_WITH_ALL", "false".into())];
+    servers.variables = vec![("RINGRAFT_FOUND_WITH_ALL", "false")];
     (0..2).for_each(|at| servers.restart(at));
     let client = connect(&servers, 0);
     servers.until("a registration", || client.register("s", 1).then_some(()));
