@@ -1,5 +1,5 @@
 //! The latest step of a group's requests. The consensus stage publishes it, and all other threads
-//! decide by it whether to poll (`ringbuf/src/idle`).
+//! decide by it whether to poll (`ringbuf/src/idle.rs`).
 //!
 //! It is only a hint, so it orders no memory: a thread that stops polling sleeps, and is woken.
 

@@ -19,9 +19,6 @@ pub(super) struct StepFinder {
     reads_of_peers: u32,
     awaited_until_us: u64,
     is_off: bool,
-    /// No caller of this node waits for the commits, and a leader waits for its flushes.
-    defers_apply: bool,
-    is_apply_owed: bool,
     /// Whether commands and reads were quick at the last turn.
     were_quick: (bool, bool),
 }
@@ -32,21 +29,6 @@ impl StepFinder {
             is_off: idle == IdleStrategy::Park,
             ..Self::default()
         }
-    }
-
-    /// Whether the apply stage is woken for a commit only in the next turn, when the flush of this
-    /// turn has begun. The woken thread could otherwise take the core first.
-    pub(super) fn defer_apply(&mut self) -> bool {
-        self.is_apply_owed |= self.defers_apply;
-        self.defers_apply
-    }
-
-    pub(super) fn is_apply_owed(&self) -> bool {
-        self.is_apply_owed
-    }
-
-    pub(super) fn take_owed_apply(&mut self) -> bool {
-        std::mem::take(&mut self.is_apply_owed)
     }
 }
 
@@ -81,8 +63,6 @@ impl Engine {
             are_commands_quick: finder.commands.is_quick(),
             are_reads_quick: finder.reads.is_quick(),
         };
-        finder.defers_apply =
-            progress.are_commands_quick && !progress.is_awaited && !core.is_leader();
         let are_quick = (progress.are_commands_quick, progress.are_reads_quick);
         if std::mem::replace(&mut finder.were_quick, are_quick) != are_quick || progress.is_step {
             self.shared.requests.table.steps().publish(&progress);

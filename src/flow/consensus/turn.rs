@@ -17,7 +17,7 @@ use crate::flow::links::rings::bit;
 impl Consensus {
     /// Runs one turn. Returns the number of inputs taken.
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        let mut work = self.engine.wake_owed_apply() + self.run_timers(now_us);
+        let mut work = self.run_timers(now_us);
         work += self.engine.run_early_duties(now_us);
         if self.engine.senders.has_room() {
             // Replicate and append: a quorum of disks commits entries, for the apply stage.
@@ -41,7 +41,6 @@ impl Consensus {
     /// work" finds a step that is missing here, or in [`Consensus::deadline_us`].
     pub(crate) fn has_work(&mut self) -> bool {
         self.can_end_pacing_wait()
-            || self.engine.steps.is_apply_owed()
             || self.engine.has_work_for_duties()
             || self.engine.senders.has_room() && self.has_input()
     }

@@ -47,12 +47,12 @@ fn micros(time: Instant) -> u64 {
     time.saturating_duration_since(*EPOCH).as_micros() as u64
 }
 
-pub(super) fn is_paused(now: Instant) -> bool {
+pub(crate) fn is_paused(now: Instant) -> bool {
     PAUSE.lasts(micros(now))
 }
 
 /// Yields, unless polling is paused. Returns whether it did.
-pub(super) fn try_yield(now: Instant) -> bool {
+pub(crate) fn try_yield(now: Instant) -> bool {
     thread_local!(static LOSS: Cell<Loss> = Cell::default());
     if is_paused(now) {
         return false;

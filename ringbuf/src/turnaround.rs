@@ -6,7 +6,7 @@ use std::time::Duration;
 const WINDOW_US: u64 = 500;
 /// The longest poll for one step, and the longest time of a quick request. Beside a longer wait, a
 /// wake-up costs only a few percent.
-pub(super) const WINDOW: Duration = Duration::from_micros(WINDOW_US);
+pub(crate) const WINDOW: Duration = Duration::from_micros(WINDOW_US);
 /// While a request is this old, none is quick: a disk hangs, or the quorum is lost.
 const OVERDUE_US: u64 = 4 * WINDOW_US;
 /// The credit holds the gain of so many hits.
@@ -15,10 +15,10 @@ const MAX_HITS: u8 = 8;
 /// The recent outcomes of a prediction. A hit adds `GAIN` and a miss costs 1, so the credit stays
 /// good while more than one of `GAIN + 1` outcomes is a hit. One hit alone does not make it good.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Credit<const GAIN: u8>(u8);
+pub(crate) struct Credit<const GAIN: u8>(u8);
 
 impl<const GAIN: u8> Credit<GAIN> {
-    pub(super) fn record(&mut self, is_hit: bool) {
+    pub(crate) fn record(&mut self, is_hit: bool) {
         self.0 = if is_hit {
             (self.0 + GAIN).min(MAX_HITS * GAIN)
         } else {
@@ -26,7 +26,7 @@ impl<const GAIN: u8> Credit<GAIN> {
         };
     }
 
-    pub(super) fn is_good(self) -> bool {
+    pub(crate) fn is_good(self) -> bool {
         self.0 > GAIN
     }
 }

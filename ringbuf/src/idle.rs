@@ -4,19 +4,16 @@
 //! So after a step, a thread yields and looks for the next one, for [`WINDOW`] at most. Only a step
 //! renews that time. Three things keep it from polling in vain:
 //!
-//! - Its owner reports only the steps of requests that are usually quick ([`Turnaround`]).
+//! - Its owner reports only the steps of requests that are usually quick (`turnaround.rs`).
 //! - After the last step, it polls only if further requests have lately followed at once.
 //! - No thread polls while the process is short of CPU time (`contention.rs`).
-
-mod contention;
-mod turnaround;
 
 use std::ffi::OsStr;
 use std::time::Instant;
 use std::{hint, thread};
 
-pub use self::turnaround::Turnaround;
-use self::turnaround::{Credit, WINDOW};
+use crate::contention;
+use crate::turnaround::{Credit, WINDOW};
 
 /// The wait strategy: what a thread does while it has no work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
