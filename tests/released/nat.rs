@@ -138,7 +138,9 @@ fn upgrade<S: Server>(client_port: u16, raft_port: u16, line: impl Fn(usize) -> 
         }
         start(&mut processes, new, id);
         if id == 1 {
-            until(&processes, 1, &|mut it| it.has("key-0"));
+            // Until its name follows, it meets only node 2, which may not lead.
+            let listens = || std::net::TcpStream::connect(("127.0.0.1", client_port)).ok();
+            processes.until("node 1 has started", || visit(1, listens));
             name_first(&pod);
         }
         write_on_all(&processes);
