@@ -101,8 +101,17 @@ impl Core {
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);
+        self.awaits_undecided() || self.lacks_founder_since(latest_us)
+    }
+
+    fn awaits_undecided(&self) -> bool {
         self.is_untried() && self.now_us < self.exclusion.undecided_until_us
-            || self.lacks_founder_since(latest_us)
+    }
+
+    /// Whether this node ignores a candidate whose log ends at `last`. A longer log is that of a
+    /// group that has begun. It needs no further founder, and knows whose votes count.
+    pub(super) fn withholds_vote(&self, last: u64) -> bool {
+        self.awaits_undecided() || last <= self.last_index() && self.awaits_refusal()
     }
 
     fn lacks_founder_since(&self, at_us: u64) -> bool {

@@ -81,7 +81,7 @@ impl Core {
             self.unrecord_received();
             return;
         }
-        if self.awaits_refusal() {
+        if self.withholds_vote(last.index) {
             self.unrecord_received();
             return;
         }
