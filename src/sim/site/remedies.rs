@@ -54,6 +54,7 @@ impl Site<'_> {
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_outsiders()?
+                || attempt >= MAX_ATTEMPTS / 2 && self.empty_strays(&[])?
                 || self.rejoin()?
                 || self.set_members()?
                 || self.empty_stuck_leader()?

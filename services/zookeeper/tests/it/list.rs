@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use ringraft::NodeId;
-use ringraft::admin::{Hosts, MemberChange};
+use ringraft::admin::{self, Answer, Command, Hosts, MemberChange, Request};
 use ringraft::options::Guard;
 use test_support::zookeeper::{Client, GET, PING, Packet, Session};
 
@@ -163,6 +163,18 @@ fn a_single_server_grows_and_shrinks_by_its_list() {
     fs::remove_dir_all(site.servers.processes.path(3)).expect("it was there");
     site.start(&[3], &[2, 3, 4]);
     site.until_says(3, "srvr", "Mode: follower");
+    // While the change is joint, it needs the server that is about to move.
+    let addr = format!("127.0.0.1:{}", site.peer_ports[3]);
+    site.servers.until("the change has ended", || {
+        let limit = Duration::from_secs(10);
+        let mut client = admin::Client::connect(&addr, &Guard::default(), limit).ok()?;
+        let request = Request::new(Command::Status { detail: false }).of_group(0);
+        let Answer::Status(mut host) = client.ask(&request).ok()? else {
+            return None;
+        };
+        let group = host.groups.pop()?;
+        (!group.members.changing && group.members.index <= group.applied).then_some(())
+    });
     site.peer_ports[4] = site.servers.ports.next();
     site.start(&[4, 2, 3], &[2, 3, 4]);
     site.until_ensemble(&[2, 3, 4]);
