@@ -247,18 +247,25 @@ fn a_node_that_starts_excluded_takes_no_part() {
 
 #[test]
 fn a_node_without_a_term_waits_for_its_peers() {
+    let of_founder = |pre| Message::Vote {
+        term: 1,
+        pre,
+        last_index: 0,
+        last_term: 0,
+        transfer: None,
+    };
     // It waits for a connection to all of them.
     let mut core = started(initial(0, false), true);
     core.peer_up(1, Id(2), &NoSizes);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(sent(&mut core, 1_000_000), []);
     for pre in [true, false] {
-        assert_eq!(receive(&mut core, 1_000_000, 2, vote(1, pre)), []);
+        assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(pre)), []);
     }
     assert_eq!((core.role(), core.term()), (Role::Follower, 0));
     core.peer_up(1_000_000, Id(3), &NoSizes);
-    assert_eq!(receive(&mut core, 1_000_000, 2, vote(1, true)), []);
-    assert_ne!(receive(&mut core, 1_025_000, 2, vote(1, true)), []);
+    assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(true)), []);
+    assert_ne!(receive(&mut core, 1_025_000, 2, of_founder(true)), []);
     elect(&mut core, 2_000_000);
 
     let mut core = started(initial(0, false), true);
@@ -272,9 +279,14 @@ fn a_node_without_a_term_waits_for_its_peers() {
         core.set_has_history(Id(3), has_history);
         (2..=3).for_each(|id| core.peer_up(1, Id(id), &NoSizes));
         core.peer_down(1_000_000, Id(3));
-        let replies = receive(&mut core, 1_000_000, 2, vote(1, true));
+        let replies = receive(&mut core, 1_000_000, 2, of_founder(true));
         assert_eq!(replies.is_empty(), has_history);
     }
+
+    // A group that has begun needs its vote, and no further founder.
+    let mut core = started(initial(0, false), true);
+    core.peer_up(1, Id(2), &NoSizes);
+    assert_ne!(receive(&mut core, 1_000_000, 2, vote(10, true)), []);
 
     // The peers already know a node with a term.
     let mut core = started(initial(1, false), true);
