@@ -20,8 +20,8 @@ ROUNDS = "--rounds 3 --seconds 5"
 SETTLED = f"{ROUNDS} --warm-up 3"
 # Aeron gets the best of its settings, so ringraft's best documented one is shown beside its default.
 AERON = "--only aeron --ringraft driven"
-# The differences in latency are small, so these parts have more and shorter rounds.
-CLOSE = "--rounds 7 --seconds 2 --warm-up 1"
+# The differences under light loads are small, so they get more and shorter rounds.
+CLOSE = "--rounds 7 --seconds 1 --warm-up 1"
 BRIEF = f"{ROUNDS} --warm-up 2"
 DETAIL = "--rounds 3 --seconds 3 --warm-up 2"
 QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
@@ -52,9 +52,14 @@ PARTS = {
         render.systems,
         f"{QUICK_WARM_UP} --cases groups-64-rate-3000",
     ),
-    "rates": Part(f"{RUN} {AERON} {CLOSE} --cases {RATES}", render.systems, f"{QUICK_WARM_UP} --cases rate-300,rate-3000"),
+    "latency": Part(
+        f"{RUN} {AERON} {CLOSE} --cases replicated-16-1,rate-10000,rate-100000",
+        render.systems,
+        f"{QUICK_WARM_UP} --cases rate-300",
+    ),
+    "rates": Part(f"{RUN} {AERON} {SETTLED} --cases {RATES}", render.systems, f"{QUICK_WARM_UP} --cases rate-300,rate-3000"),
     "writes": Part(
-        f"{RUN} {AERON} {CLOSE} --cases replicated-16-1,replicated-16-16384,client-16-16384",
+        f"{RUN} {AERON} {SETTLED} --cases replicated-16-16384,client-16-16384",
         render.systems,
         QUICK_WARM_UP,
     ),
@@ -97,6 +102,7 @@ PARTS = {
         render.systems,
         QUICK_WARM_UP,
     ),
+    "paths": Part("measure paths --rounds 1", figures(".*: p50 of one", ".*: peak")),
     "guarded-reads": Part("measure guarded-reads --rounds 3 --seconds 3", figures(".* / .*")),
     "embedding": Part("measure embedding --rounds 3 --seconds 3", figures(".*subscriber.*", "memory of a timer .*")),
 }
@@ -108,5 +114,5 @@ HEADLINES = [
     Headline("commits/s, 8,192 commands of 256 B in flight", "sizes", "replicated-256-8192"),
     Headline("commits/s, 4,096 async tasks", "tasks", "tasks-4096", "openraft"),
     Headline("commits/s, 1,024 in flight", "libraries", "replicated-16-1024", "jraft"),
-    Headline("p50 / p99 in ms, at 10,000 commits/s", "rates", "rate-10000"),
+    Headline("p50 / p99 in ms, at 10,000 commits/s", "latency", "rate-10000"),
 ]
