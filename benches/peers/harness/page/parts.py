@@ -18,7 +18,7 @@ class Part(NamedTuple):
 RUN = "benches/peers/run"
 ROUNDS = "--rounds 3 --seconds 5"
 SETTLED = f"{ROUNDS} --warm-up 3"
-# Aeron gets the best of its settings, so ringraft's best documented one is shown beside its default.
+# Aeron gets the best of its settings, so our best documented one stands beside our default.
 AERON = "--only aeron --ringraft driven"
 # The differences under light loads are small, so they get more and shorter rounds.
 CLOSE = "--rounds 7 --seconds 1 --warm-up 1"
