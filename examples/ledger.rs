@@ -78,10 +78,8 @@ impl StateMachine for Ledger {
         }
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        for account in bytes.chunks_exact(9) {
-            let balance = account[1..].try_into().expect("eight bytes");
-            self.accounts
-                .insert(account[0], u64::from_le_bytes(balance));
+        for &[account, ref balance @ ..] in bytes.as_chunks::<9>().0 {
+            self.accounts.insert(account, u64::from_le_bytes(*balance));
         }
         Ok(())
     }

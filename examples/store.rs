@@ -25,7 +25,9 @@ use std::sync::Arc;
 use std::thread;
 
 use clap::Parser;
-use redb::{Database, Durability, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
+};
 use ringraft::machine::{Checkpoint, CheckpointFlush, DurableState, Service};
 use ringraft::{
     Batch, CapturedState, Consistency, Host, Index, Member, Node, NodeId, StateMachine,
@@ -122,7 +124,9 @@ impl Shard {
             transaction.set_quick_repair(true);
             self.unflushed = 0;
         } else {
-            transaction.set_durability(Durability::None);
+            transaction
+                .set_durability(Durability::None)
+                .map_err(failed)?;
             self.unflushed += 1;
         }
         transaction.commit().map_err(failed)?;
@@ -310,9 +314,7 @@ fn open_database(path: &Path, cache_mib: u16) -> Result<Database, Box<dyn Error>
         let mut options = File::options();
         options.write(true).create(true).truncate(true);
         options.mode(0o600).open(&new)?;
-        Database::builder()
-            .create_with_file_format_v3(true)
-            .create(&new)?;
+        Database::create(&new)?;
         fs::rename(&new, path)?;
         File::open(path.with_file_name("."))?.sync_all()?;
     }

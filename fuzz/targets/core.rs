@@ -85,7 +85,7 @@ fn receive(node: &mut Lone, input: &mut Input<'_>, disk: &DiskModel) {
     let from = 2 + input.below(3) as u64;
     let (kind, mut head) = input.one_of_heads();
     // Terms and indexes close to the node's own, or arbitrary ones.
-    for value in head.chunks_exact_mut(8) {
+    for value in head.as_chunks_mut::<8>().0 {
         let near = [disk.term, disk.last, disk.commit, 0];
         let number = match input.below(8) {
             0..=2 => continue,

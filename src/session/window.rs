@@ -119,7 +119,7 @@ impl Window {
     fn allocate(&self) -> Option<Sequence> {
         let len = self.finished.len() as u64;
         let advance = |next| (next < self.acked_below() + len).then_some(next + 1);
-        self.next.fetch_update(SeqCst, SeqCst, advance).ok()
+        self.next.try_update(SeqCst, SeqCst, advance).ok()
     }
 
     fn slot(&self, sequence: Sequence) -> &AtomicU64 {
@@ -131,11 +131,7 @@ impl Window {
         self.slot(sequence).store(sequence, SeqCst);
         let advance = |low| (self.slot(low).load(SeqCst) == low).then_some(low + 1);
         let mut has_advanced = false;
-        while self
-            .acked_below
-            .fetch_update(SeqCst, SeqCst, advance)
-            .is_ok()
-        {
+        while self.acked_below.try_update(SeqCst, SeqCst, advance).is_ok() {
             has_advanced = true;
         }
         has_advanced

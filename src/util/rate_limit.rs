@@ -58,7 +58,7 @@ impl RateLimit {
         let after = |paid_ns: u64| paid_ns.max(earliest_ns).saturating_add(cost_ns);
         let book = |paid_ns| Some(after(paid_ns));
         let (Ok(before) | Err(before)) =
-            (self.paid_ns).fetch_update(Ordering::Relaxed, Ordering::Relaxed, book);
+            (self.paid_ns).try_update(Ordering::Relaxed, Ordering::Relaxed, book);
         (after(before) / 1000).saturating_sub(now_us)
     }
 

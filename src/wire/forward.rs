@@ -96,8 +96,7 @@ pub(crate) fn push_tokens(into: &mut Vec<u8>, body: &[u8]) {
 
 /// The tokens in the body of a refusal.
 pub(crate) fn tokens(body: &[u8]) -> impl Iterator<Item = u64> {
-    body.chunks_exact(8)
-        .map(|token| u64::from_le_bytes(token.try_into().expect("chunks of eight")))
+    body.as_chunks().0.iter().copied().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

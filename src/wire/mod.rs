@@ -539,8 +539,8 @@ pub(super) fn at_least<const N: usize>(
     if attached.len() > MAX_ATTACHED {
         return Err(wrong);
     }
-    for (value, bytes) in values.iter_mut().zip(ours.chunks_exact(8)) {
-        *value = u64::from_le_bytes(bytes.try_into().expect("chunks of eight"));
+    for (value, bytes) in values.iter_mut().zip(ours.as_chunks().0) {
+        *value = u64::from_le_bytes(*bytes);
     }
     Ok((values, attached))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
@@ -266,28 +266,27 @@ struct Backend {
 }
 
 impl redb::StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.file.len())
     }
 
-    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; len];
-        self.file.read_at(offset, &mut bytes).map(|()| bytes)
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), redb::BackendError> {
+        Ok(self.file.read_at(offset, bytes)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.file.set_len(len);
         Ok(())
     }
 
-    fn sync_data(&self, _: bool) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         if self.syncs {
             self.file.sync();
         }
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), redb::BackendError> {
         self.file.write_at(offset, bytes);
         Ok(())
     }
@@ -295,10 +294,7 @@ impl redb::StorageBackend for Backend {
 
 fn simulated_store(syncs: bool) -> Cluster<store::Shard> {
     let shard = move |file| {
-        let mut builder = redb::Database::builder();
-        let database = builder
-            .create_with_file_format_v3(true)
-            .create_with_backend(Backend { file, syncs });
+        let database = redb::Database::builder().create_with_backend(Backend { file, syncs });
         store::Shard::new(database.expect("it opens")).expect("a transaction")
     };
     let command = |random: &mut ringraft::sim::Rng| {

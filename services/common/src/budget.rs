@@ -98,7 +98,7 @@ impl Budget {
             used.checked_add(bytes)
                 .filter(|&sum| sum <= limit - reserve)
         };
-        if account.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if account.used.try_update(Relaxed, Relaxed, add).is_err() {
             return Err(Exhausted { is_server, limit });
         }
         let Some(server) = &account.server else {

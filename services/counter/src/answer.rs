@@ -106,10 +106,8 @@ impl<'a> Answer<'a> {
 
 /// Decodes [`Answer::Values`].
 pub fn values(bytes: &[u8]) -> impl ExactSizeIterator<Item = Option<i64>> {
-    bytes.chunks_exact(9).map(|chunk| {
-        let value = i64::from_le_bytes(chunk[1..].try_into().expect("chunks of nine"));
-        (chunk[0] != 0).then_some(value)
-    })
+    let chunks = bytes.as_chunks::<9>().0.iter();
+    chunks.map(|[exists, value @ ..]| (*exists != 0).then_some(i64::from_le_bytes(*value)))
 }
 
 #[inline]

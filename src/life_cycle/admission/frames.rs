@@ -44,7 +44,7 @@ impl Admission {
         }
         // A node that has joined keeps its history's number, so joining binds the node as commands
         // do.
-        let joined = Some(self.peers.history.number).filter(|_| self.own.has_joined);
+        let joined = self.own.has_joined.then_some(self.peers.history.number);
         let is_bound = self.shared.life_cycle.flags().has_commands || joined.is_some();
         let drawn = joined.or_else(|| drawn_number(&self.shared.report.members.get()));
         History::may_follow(is_bound, drawn, theirs)

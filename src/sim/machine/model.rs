@@ -332,9 +332,10 @@ impl StateMachine for ModelMachine {
                 *value = u64::from_le_bytes(state.try_into().expect("eight bytes"));
             }
             State::Registers(values) => {
-                for (value, bytes) in values.iter_mut().zip(state.chunks_exact(9)) {
-                    let number = bytes[1..].try_into().expect("the last eight of nine bytes");
-                    *value = (bytes[0] == 1).then_some(i64::from_le_bytes(number));
+                for (value, [exists, number @ ..]) in
+                    values.iter_mut().zip(state.as_chunks::<9>().0)
+                {
+                    *value = (*exists == 1).then_some(i64::from_le_bytes(*number));
                 }
             }
         }

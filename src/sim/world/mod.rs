@@ -178,7 +178,7 @@ impl<'a> World<'a> {
                 for _ in 0..skip {
                     left &= left - 1;
                 }
-                return Some((Replica { group, host }, left & left.wrapping_neg()));
+                return Some((Replica { group, host }, left.isolate_lowest_one()));
             }
         }
         None

@@ -123,8 +123,8 @@ impl Block {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
         let numbers = [self.first, self.last, self.stamp, self.len];
-        for (field, number) in bytes[8..].chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in bytes[8..].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
         bytes[40..].copy_from_slice(&self.checksum.to_le_bytes());
         let checksum = header_checksum(&bytes, offset);

@@ -282,8 +282,9 @@ fn encode(known: &Membership, level: u8, ancestors: &[u64]) -> [u8; COPY_LEN] {
     let mut out = [0; COPY_LEN];
     out[14..16].copy_from_slice(&(known.len() as u16).to_le_bytes());
     out[HEAD..HEAD + known.len()].copy_from_slice(&known);
-    for (field, number) in out[ANCESTORS_AT..].chunks_exact_mut(8).zip(ancestors) {
-        field.copy_from_slice(&number.to_le_bytes());
+    let (fields, _) = out[ANCESTORS_AT..].as_chunks_mut();
+    for (field, number) in fields.iter_mut().zip(ancestors) {
+        *field = number.to_le_bytes();
     }
     out[COPY_LEN - 1] = level;
     small_file::write_header(&mut out, MAGIC, VERSION);

@@ -217,7 +217,7 @@ impl Throttle {
             (booked_us + cost_us).clamp(ended_us, latest_us) + PAUSE_FACTOR * cost_us
         };
         let book = |booked_us| Some(after(booked_us));
-        let (Ok(before) | Err(before)) = budget.booked_us.fetch_update(Relaxed, Relaxed, book);
+        let (Ok(before) | Err(before)) = budget.booked_us.try_update(Relaxed, Relaxed, book);
         after(before).saturating_sub(now_us)
     }
 }

@@ -61,7 +61,7 @@ fn convert_meta<D: Dir>(dir: &D) -> Result<(), StorageError> {
 
 fn convert_peers<D: Dir>(dir: &D) -> Result<(), StorageError> {
     let decode = |bytes: &[u8; COPY_LEN]| {
-        let pairs = bytes[PAIRS_AT..].chunks_exact(16);
+        let pairs = bytes[PAIRS_AT..].as_chunks::<16>().0.iter();
         let peers = pairs.take(u16_at(bytes, 14).into()).map(|pair| Member {
             id: u64_at(pair, 0),
             incarnation: u64_at(pair, 8),

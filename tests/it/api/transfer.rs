@@ -128,7 +128,7 @@ fn another_node_leads_and_no_request_fails() {
             let leader = nodes.leader();
             let before = leader.status();
             let to = NodeId(before.id.0 % 3 + 1);
-            let transfer = leader.transfer_leadership(Some(to).filter(|_| round % 2 == 0));
+            let transfer = leader.transfer_leadership((round % 2 == 0).then_some(to));
             let NewLeader { id, term, .. } = transfer
                 .expect("it is taken")
                 .wait()

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use prometheus_parse::{LineInfo, Sample, Scrape, Value};
+use prometheus_parse::{Sample, Scrape, Value};
 use test_support::counters::Cluster;
 use test_support::ports::Ports;
 
@@ -69,11 +69,19 @@ impl Monitored {
         let (status, text) = self.get(id, "/metrics").expect("the endpoint answers");
         assert_eq!(status, 200, "{text}");
         for line in text.lines() {
-            assert_ne!(LineInfo::parse(line), LineInfo::Ignored, "{line}");
+            let is_known = line.starts_with("# TYPE ") || {
+                let parsed = parse_line(line);
+                parsed.docs.len() + parsed.samples.len() == 1
+            };
+            assert!(is_known, "{line}");
         }
         let lines = text.lines().map(|line| Ok(line.to_owned()));
         Scrape::parse(lines).expect("the text format").samples
     }
+}
+
+fn parse_line(line: &str) -> Scrape {
+    Scrape::parse([Ok(line.to_owned())].into_iter()).expect("a line")
 }
 
 /// Sends a request, and reads the answer to the end.
@@ -148,17 +156,11 @@ fn exposed(texts: &[String]) -> BTreeMap<String, (String, Option<BTreeSet<String
             found
                 .entry(name.to_owned())
                 .or_insert((kind.to_owned(), None));
-        } else if let LineInfo::Sample {
-            metric_name,
-            labels,
-            ..
-        } = LineInfo::parse(line)
-        {
+        } else if let [sample] = &parse_line(line).samples[..] {
+            let metric_name = &sample.metric;
             let name = found.keys().find(|name| family(metric_name, name)).cloned();
             let name = name.unwrap_or_else(|| panic!("{metric_name} has no type"));
-            let names = labels.unwrap_or_default().split(',');
-            let names = names.filter_map(|label| Some(label.split_once('=')?.0.to_owned()));
-            let names: BTreeSet<String> = names.collect();
+            let names: BTreeSet<String> = sample.labels.keys().cloned().collect();
             assert!(names.contains("node") && names.contains("group"), "{line}");
             let others = names
                 .into_iter()

@@ -21,7 +21,7 @@ impl Acceptor {
     }
 
     pub(super) fn begin(&self) -> Exchange {
-        Exchange(self.0)
+        match self.0 {}
     }
 }
 

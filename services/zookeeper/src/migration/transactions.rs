@@ -316,9 +316,9 @@ pub(super) fn password(session: i64) -> Password {
     const MASK: u64 = (1 << 48) - 1;
     let mut state = ((session ^ SECRET) as u64 ^ FACTOR) & MASK;
     let mut password = [0; 16];
-    for bytes in password.chunks_exact_mut(4) {
+    for bytes in password.as_chunks_mut().0 {
         state = state.wrapping_mul(FACTOR).wrapping_add(0xB) & MASK;
-        bytes.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
+        *bytes = ((state >> 16) as u32).to_le_bytes();
     }
     password
 }

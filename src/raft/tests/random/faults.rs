@@ -69,7 +69,8 @@ impl World {
     }
 
     fn transfer(&mut self, id: u64) {
-        let to = Some(self.any()).filter(|_| self.chance(300));
+        let to = self.any();
+        let to = self.chance(300).then_some(to);
         let leads = self.cluster.node(id).leads();
         let begun = self.cluster.transfer(id, to);
         assert_eq!(begun != Err(TransferRefused::NotLeader), leads);
