@@ -392,6 +392,7 @@ impl Agent for BackgroundWorker<SharedDisk> {
         BackgroundWorker::deadline_us(self)
     }
     fn drained(&mut self) -> bool {
+        self.measure_last_lag();
         // An unfinished snapshot is abandoned. The apply stage waits for the return of a state
         // machine that is being restored.
         !BackgroundWorker::has_work(self) && !self.awaits_last_snapshot()

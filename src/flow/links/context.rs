@@ -94,6 +94,8 @@ pub(crate) struct StartState {
     /// The machine implements `publish_view`, and has published this state.
     pub(crate) has_views: bool,
     pub(crate) holds: Vec<StoredHold>,
+    /// How far log time was behind the wall clock.
+    pub(crate) clock_lag_us: u64,
     /// The machine's own files have the entries up to here already.
     pub(crate) replays_to: Index,
     /// The state is from the machine's own files, and no checkpoint has its timers.

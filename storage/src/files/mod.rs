@@ -12,6 +12,7 @@
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
 //! | `holds` | `holds` | the named subscribers for which the log is kept |
+//! | `clock` | `clock` | how far log time was behind the wall clock |
 //! | `timers` | `timers` | nothing: it says that the state machine uses timers |
 //! | `roster` | `roster` | beside `host`: the hosts, zones and groups of the cluster |
 //! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |
@@ -19,6 +20,7 @@
 //! `small_file` has what they share: header, checksum, version, atomic replacement.
 //! `machine_format` is also in snapshots. `patch` repairs bytes of any file in place.
 
+pub(crate) mod clock;
 pub(crate) mod commit;
 pub(crate) mod exclusion;
 pub(crate) mod generation;

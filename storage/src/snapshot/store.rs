@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::error::{Doing, StorageError};
+use crate::files::clock::ClockFile;
 use crate::files::holds::HoldsFile;
 use crate::files::identity::Identity;
 use crate::files::marker::MarkerFile;
@@ -119,6 +120,13 @@ impl<D: Dir> Snapshots<D> {
             id.bytes <= LONGEST_MARK && self.open(*id).is_ok_and(|it| !it.payload().has_state())
         };
         self.list().into_iter().rfind(|id| !is_mark(id))
+    }
+
+    /// The file `clock` beside the snapshots.
+    pub fn clock_file(&self) -> ClockFile<D> {
+        let (dir, sync) = self.dir();
+        let dir = dir.clone();
+        ClockFile { dir, sync }
     }
 
     /// The file `holds` beside the snapshots.

@@ -129,3 +129,38 @@ fn one_wrong_clock_changes_no_absolute_time_and_no_read() {
         end_ms
     );
 }
+
+/// Restarts all servers, whose clocks were ten minutes behind when the key got its lifetime.
+fn check_restart_after_correction(stop: impl Fn(&mut Cluster)) {
+    let Some((mut servers, clocks)) = start(-600) else {
+        return;
+    };
+    let before = Instant::now();
+    (servers.cluster).ask::<()>(1, &["SET", "lock", "1", "EX", "500"]);
+    clocks.iter().for_each(|clock| clock.set(0));
+    (1..=3).for_each(|id| until_skew_is_measured(&servers, id));
+    stop(&mut servers.cluster);
+    (1..=3).for_each(|id| servers.start_node(id, &[]));
+    servers.cluster.incr(1, "started");
+    let left: i64 = servers.cluster.ask(1, &["TTL", "lock"]);
+    let least = 498 - before.elapsed().as_secs() as i64;
+    assert!((least..=500).contains(&left), "{left} s are left");
+}
+
+#[test]
+fn a_shutdown_of_all_servers_after_a_correction_shortens_no_lifetime() {
+    check_restart_after_correction(|cluster| {
+        (1..=3).for_each(|id| assert!(cluster.terminate(id).success()))
+    });
+}
+
+#[test]
+fn a_crash_of_all_servers_after_a_correction_shortens_no_lifetime() {
+    check_restart_after_correction(|cluster| {
+        for id in 1..=3 {
+            let file = cluster.data(id).join("group-0/clock");
+            until("the lag is stored", || file.exists());
+        }
+        (1..=3).for_each(|id| cluster.kill(id));
+    });
+}

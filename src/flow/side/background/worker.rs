@@ -1,5 +1,5 @@
-//! The background worker: runs the jobs of the apply stage (`jobs.rs`) and the scrubber, and
-//! verifies snapshots that may be bad.
+//! The background worker: runs the jobs of the apply stage (`jobs.rs`) and the scrubber, verifies
+//! snapshots that may be bad, and stores the lag of log time (`clock_lag.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -13,17 +13,20 @@ use crate::flow::links::handoff::interim::InterimHandoff;
 use crate::flow::links::handoff::repair_request::RepairRequest;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::failures::Work;
+use crate::flow::side::background::clock_lag::ClockLag;
 use crate::flow::side::background::jobs;
 use crate::flow::side::background::scrubber::{Damage, ScrubEvent, Scrubber, verify};
 use crate::flow::side::space::Space;
 
-/// How often the worker checks that the directory still exists under its path.
-const CHECK_DIRECTORY_US: u64 = 2_000_000;
+/// How often the worker checks that the directory still exists under its path, and compares the
+/// clocks.
+const CHECK_US: u64 = 2_000_000;
 
 pub(crate) struct BackgroundWorker<D: Dir> {
     space: Arc<Space<D>>,
     shared: Arc<Shared>,
     scrubber: Scrubber<D>,
+    clock_lag: ClockLag,
     check_due_us: u64,
 }
 
@@ -32,6 +35,7 @@ impl<D: Dir> BackgroundWorker<D> {
         context: &Context<'_, D>,
         space: Arc<Space<D>>,
         repair_request: Arc<RepairRequest>,
+        clock_lag_us: u64,
     ) -> Self {
         let Context { config, log, .. } = context;
         let now_us = space.shared.clock.now_us();
@@ -39,6 +43,7 @@ impl<D: Dir> BackgroundWorker<D> {
             scrubber: Scrubber::new(log.scrub(), log.snapshots(), repair_request, config, now_us),
             shared: space.shared.clone(),
             space,
+            clock_lag: ClockLag::new(clock_lag_us),
             // A directory in memory cannot disappear.
             check_due_us: if D::BACKGROUND { now_us } else { u64::MAX },
         }
@@ -54,10 +59,10 @@ impl<D: Dir> BackgroundWorker<D> {
         }
     }
 
-    /// Whether there is work that may take long: a snapshot to write, restore or verify.
+    /// Whether there is work that may take long: a snapshot to write, restore or verify, or a flush.
     pub(crate) fn has_job(&self, now_us: u64) -> bool {
         let handoff = &self.shared.handoff;
-        let is_due = handoff.has_jobs() || handoff.has_suspects();
+        let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clock_lag.is_unstored();
         is_due || self.due_last_snapshot().is_some() || self.scrubber.reads_snapshot(now_us)
     }
 
@@ -82,7 +87,9 @@ impl<D: Dir> BackgroundWorker<D> {
 
     /// Does one such job.
     pub(crate) fn run_job(&mut self, now_us: u64) -> usize {
-        if let Some(job) = self.shared.handoff.next_job() {
+        if self.clock_lag.is_unstored() {
+            (self.clock_lag).store(&self.space.snapshots.clock_file(), &self.shared);
+        } else if let Some(job) = self.shared.handoff.next_job() {
             jobs::run(&self.space, job);
         } else if let Some(capture) = self.due_last_snapshot().and_then(InterimHandoff::close) {
             jobs::run(&self.space, Job::Take(capture));
@@ -97,7 +104,9 @@ impl<D: Dir> BackgroundWorker<D> {
 
     /// Does what is due and takes only moments.
     pub(crate) fn maintain(&mut self, now_us: u64) -> usize {
-        self.check_directory(now_us);
+        if self.check_due_us <= now_us {
+            self.check(now_us);
+        }
         self.remove_old_notes();
         self.scrubber.report_damage(&self.shared);
         if self.scrubber.reads_snapshot(now_us) {
@@ -159,15 +168,18 @@ impl<D: Dir> BackgroundWorker<D> {
     }
 
     /// Stops the node if its directory was removed or unmounted: entries acknowledged from then on
-    /// would be lost.
-    fn check_directory(&mut self, now_us: u64) {
-        if now_us < self.check_due_us {
-            return;
+    /// would be lost. Otherwise compares the clocks.
+    fn check(&mut self, now_us: u64) {
+        self.check_due_us = now_us + CHECK_US;
+        match self.space.snapshots.check_directory() {
+            Ok(()) => self.clock_lag.measure(&self.shared),
+            Err(error) => self.shared.fail(Fault::DirectoryLost(error)),
         }
-        self.check_due_us = now_us + CHECK_DIRECTORY_US;
-        if let Err(error) = self.space.snapshots.check_directory() {
-            self.shared.fail(Fault::DirectoryLost(error));
-        }
+    }
+
+    /// Compares the clocks in a shutdown, which often follows their correction at once.
+    pub(crate) fn measure_last_lag(&mut self) {
+        self.clock_lag.measure(&self.shared);
     }
 
     pub(crate) fn deadline_us(&self) -> u64 {
@@ -178,6 +190,7 @@ impl<D: Dir> BackgroundWorker<D> {
         self.shared.handoff.has_jobs()
             || self.shared.handoff.has_suspects()
             || self.scrubber.is_answered()
+            || self.clock_lag.is_unstored()
     }
 
     /// Removes the notes of the entries that the log has dropped.
