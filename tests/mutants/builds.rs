@@ -145,7 +145,7 @@ impl<'a> Builds<'a> {
         }
         if dir == "loom" {
             cargo.env("RUSTFLAGS", "--cfg loom");
-        } else if self.own.join("deps").exists() && !target.join("debug").exists() {
+        } else if self.own.join("build").exists() && !target.join("debug").exists() {
             self.copy_dependencies(&target)?;
         }
         Ok(cargo)
@@ -154,25 +154,20 @@ impl<'a> Builds<'a> {
     fn copy_dependencies(&self, target: &Path) -> io::Result<()> {
         let new = target.join("debug.new");
         let _ = fs::remove_dir_all(&new);
-        // Without their fingerprints, Cargo builds the crates of the workspace from the tree.
-        for (folder, prefix, is_wanted) in [
-            (".fingerprint", "ringraft", false),
-            ("build", "", true),
-            ("deps", "lib", true),
-        ] {
-            let mut paths = Vec::new();
-            for entry in fs::read_dir(self.own.join(folder))? {
-                let entry = entry?;
-                if entry.file_name().to_string_lossy().starts_with(prefix) == is_wanted {
-                    paths.push(entry.path());
-                }
+        let folder = new.join("build");
+        fs::create_dir_all(&folder)?;
+        // Cargo builds the crates of the workspace from the tree.
+        let mut paths = Vec::new();
+        for entry in fs::read_dir(self.own.join("build"))? {
+            let entry = entry?;
+            if !entry.file_name().to_string_lossy().starts_with("ringraft") {
+                paths.push(entry.path());
             }
-            fs::create_dir_all(new.join(folder))?;
-            let mut copy = Command::new("cp");
-            copy.arg("-pR").args(&paths).arg(new.join(folder));
-            if !paths.is_empty() && !copy.status()?.success() {
-                return Err(io::Error::other(format!("{folder} cannot be copied")));
-            }
+        }
+        let mut copy = Command::new("cp");
+        copy.arg("-pR").args(&paths).arg(folder);
+        if !paths.is_empty() && !copy.status()?.success() {
+            return Err(io::Error::other("the dependencies cannot be copied"));
         }
         fs::rename(new, target.join("debug"))
     }

@@ -83,6 +83,6 @@ fn build(targets: &[&str]) {
 
 pub(crate) fn folder() -> PathBuf {
     let own = env::current_exe().expect("the path of this executable");
-    let folder = own.ancestors().nth(2);
-    folder.expect("target/<profile>/deps/<test>").into()
+    let folder = own.ancestors().find(|it| it.join(".cargo-lock").exists());
+    folder.expect("it is below target/<profile>").into()
 }

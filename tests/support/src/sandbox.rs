@@ -110,9 +110,7 @@ pub fn repeat_test_inside() -> bool {
 
 /// Builds the counter example as its users do, without the features enabled for tests.
 fn build() -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    let profile = own.parent().and_then(Path::parent);
-    let profile = profile.ok_or("this program is not in target/<profile>/deps")?;
+    let profile = crate::programs::folder();
     let target = profile
         .parent()
         .ok_or("no target directory above this program")?;
