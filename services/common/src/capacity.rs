@@ -24,7 +24,7 @@ pub fn memory_bytes() -> u64 {
 }
 
 /// The limit of address space, if it is too low for the defaults of the log and the allocator.
-pub(crate) fn scarce_address_space() -> Option<u64> {
+pub fn scarce_address_space() -> Option<u64> {
     let limit = getrlimit(Resource::As).current;
     limit.filter(|bytes| *bytes < AMPLE_ADDRESS_SPACE_BYTES)
 }

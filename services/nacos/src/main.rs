@@ -89,7 +89,18 @@ enum Command {
     Import(ImportOptions),
 }
 
+/// mimalloc reserves 1 GiB at a time, which under `ulimit -v` may leave no room for the mapped log.
+/// Call it before the first allocation.
+fn limit_reservations() {
+    if let Some(bytes) = common::capacity::scarce_address_space() {
+        let kib = (bytes / 32) >> 10;
+        mimalloc::option_set(mimalloc::sys::mi_option_arena_reserve, kib as _);
+    }
+    common::memory::limit_arenas();
+}
+
 fn main() -> ExitCode {
+    limit_reservations();
     let args = Args::parse();
     if let Some(Command::Import(options)) = &args.command {
         let import = |_: &_| nacos::import(options, &mut std::io::stdout());

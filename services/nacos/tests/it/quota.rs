@@ -122,3 +122,17 @@ fn a_full_cluster_refuses_growth_and_does_all_else() {
     set_limit(&mut servers, 1, "2mb", 2 * QUOTA_BYTES);
     assert_eq!(publish(&servers, 101, "1").text, "true");
 }
+
+/// The limit is a little above what the allocator would reserve at once.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_log_has_room_under_a_limit_of_address_space() {
+    let mut servers = Servers::prepare(1);
+    servers.address_space = Some(1_250 << 20);
+    servers.restart(0);
+    servers.leader();
+    for round in 0..50 {
+        let answer = publish(&servers, 0, &format!("{round:2}").repeat(500_000));
+        assert_eq!(answer.status, 200, "{answer:?} in round {round}");
+    }
+}

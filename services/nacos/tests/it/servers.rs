@@ -18,6 +18,8 @@ pub(crate) struct Servers {
     ports: Vec<u16>,
     /// The variables for the servers that start from now on.
     pub(crate) variables: Vec<(&'static str, &'static str)>,
+    /// Their `ulimit -v`, in bytes.
+    pub(crate) address_space: Option<u64>,
     agent: Agent,
     claim: Ports,
 }
@@ -75,6 +77,7 @@ impl Servers {
             processes: Processes::new(),
             list,
             ports,
+            address_space: None,
             variables: Vec::new(),
             agent: limits.build().into(),
             claim,
@@ -100,7 +103,11 @@ impl Servers {
     }
 
     fn spawn(&mut self, at: usize, list: &str, more: &[&str]) {
-        let mut server = Command::new(env!("CARGO_BIN_EXE_ringraft-nacos"));
+        let program = env!("CARGO_BIN_EXE_ringraft-nacos");
+        let mut server = Command::new(self.address_space.map_or(program, |_| "prlimit"));
+        if let Some(bytes) = self.address_space {
+            server.arg(format!("--as={bytes}")).arg(program);
+        }
         server
             .arg("--listen")
             .arg(format!("127.0.0.1:{}", self.ports[at]))
