@@ -29,6 +29,7 @@ use crate::error::{
 use crate::event::members_of;
 use crate::flow::links::handoff::Call;
 use crate::flow::links::rings::{Control, Ingress, ReadLevel};
+use crate::flow::links::shared::start_time::Clocks;
 use crate::flow::links::shared::{Shared, Stop};
 use crate::node::events::Events;
 use crate::node::watch::Watch;
@@ -669,12 +670,12 @@ impl Node {
     }
 
     /// The present [log time](crate::Entry::time_us) by this node's estimate, in microseconds since
-    /// the Unix epoch; `None` until the node has learned it. Compare a deadline of the state with
-    /// this time, not with the wall clock. It differs from the leader's by up to a round trip and
-    /// the drift of the clocks. Takes no lock.
-    pub fn log_time_us(&self) -> Option<u64> {
+    /// the Unix epoch. Compare a deadline of the state with this time, not with the wall clock. It
+    /// differs from the leader's by up to a round trip and the drift of the clocks. Until a peer
+    /// has answered, it rests on this node's clocks and what it has stored. Takes no lock.
+    pub fn log_time_us(&self) -> u64 {
         let shared = &self.inner.shared;
-        shared.consensus.log_time_us(shared.clock.now_us())
+        shared.log_time_us(&Clocks::read(&shared.clock))
     }
 
     /// Subscribes to changes of role, term, leader, health and shutdown.

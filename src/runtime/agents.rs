@@ -392,7 +392,7 @@ impl Agent for BackgroundWorker<SharedDisk> {
         BackgroundWorker::deadline_us(self)
     }
     fn drained(&mut self) -> bool {
-        self.measure_last_lag();
+        self.compare_clocks();
         // An unfinished snapshot is abandoned. The apply stage waits for the return of a state
         // machine that is being restored.
         !BackgroundWorker::has_work(self) && !self.awaits_last_snapshot()

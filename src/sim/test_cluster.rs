@@ -747,7 +747,7 @@ mod tests {
             let count = errors.len() as u32;
             let mut cluster = TestCluster::new(1, count as _, Sum::default);
             let first = cluster.leader();
-            let ahead_us = cluster.node(first).log_time_us().expect("it leads") as i64
+            let ahead_us = cluster.node(first).log_time_us() as i64
                 - crate::sim::node::clock::true_unix_us(cluster.world.now_us) as i64;
             let id = |step: u32| NodeId((first.0 - 1 + step) % count + 1);
             for (step, error_us) in (0..).zip(errors) {
@@ -763,7 +763,7 @@ mod tests {
             }
             // So a change of the leader makes log time jump neither way.
             let times = (0..count).map(|step| cluster.node(id(step)).log_time_us());
-            let times = Vec::from_iter(times.map(|it| it.expect("it is known")));
+            let times = Vec::from_iter(times);
             assert!(
                 times.iter().all(|it| it.abs_diff(times[0]) < 20_000),
                 "{times:?}"

@@ -4,10 +4,18 @@
 //! leader that resumes must find its lease expired. (In a virtual machine that is paused from
 //! outside, no clock may show the pause.)
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Clocks that differ by at most this agree.
 pub(crate) const TOLERANCE_US: u64 = 1_000_000;
+
+/// Linux draws this UUID at each boot.
+static BOOT_ID: LazyLock<[u64; 2]> = LazyLock::new(|| {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let id = u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0);
+    [(id >> 64) as u64, id as u64]
+});
 
 /// A duration in microseconds, the unit of all times in this crate; saturates.
 pub(crate) fn micros(time: Duration) -> u64 {
@@ -39,6 +47,7 @@ pub(crate) enum Clock {
 
 impl Clock {
     pub(crate) fn system() -> Self {
+        LazyLock::force(&BOOT_ID); // No stage is to read a file.
         Self::System {
             start_us: since_boot_us(),
         }
@@ -50,6 +59,16 @@ impl Clock {
             Self::System { start_us } => since_boot_us().saturating_sub(*start_us),
             #[cfg(feature = "sim")]
             Self::Simulated(clock) => clock.now_us(),
+        }
+    }
+
+    /// The id of the machine's boot, or zeros without one, and the time from that boot to the start
+    /// of the node.
+    pub(crate) fn boot(&self) -> ([u64; 2], u64) {
+        match self {
+            Self::System { start_us } => (*BOOT_ID, *start_us),
+            #[cfg(feature = "sim")]
+            Self::Simulated(_) => ([0; 2], 0),
         }
     }
 

@@ -630,6 +630,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     spawn("register", &node, move |node| {
         administration::register(node, &addr)
     })?;
+    clock.measure(&node); // Before the first stale read.
     spawn("log clock", &node, move |node| clock.maintain(node))?;
     spawn("quota", &node, move |node| {
         administration::maintain_quota(node, own_limit, &usage)

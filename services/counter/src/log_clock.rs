@@ -82,10 +82,10 @@ impl LogClock {
     }
 
     /// Copies the node's estimate, and returns how far that is ahead of the wall clock. `None` if
-    /// the node has none, or this thread has lost its core between the readings.
-    fn measure(&self, node: &Node) -> Option<i64> {
+    /// this thread has lost its core between the readings.
+    pub fn measure(&self, node: &Node) -> Option<i64> {
         let before_us = self.elapsed_us();
-        let (log_us, wall_ms) = (node.log_time_us()? as i64, wall_clock_ms());
+        let (log_us, wall_ms) = (node.log_time_us() as i64, wall_clock_ms());
         let after_us = self.elapsed_us();
         if after_us - before_us > MAX_READING_US {
             return None;

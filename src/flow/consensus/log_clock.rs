@@ -15,8 +15,7 @@
 //!   a reference after all nodes were down: a node without a reference answers with its wall clock.
 //!   The answers arrive during the election, which never waits for them. With an even number of
 //!   clocks the earlier of the two middle readings counts, so that lifetimes end late, not early.
-//!   Each node first subtracts how far log time was behind its clock
-//!   (`flow/side/background/clock_lag.rs`).
+//!   Each node first corrects its reading by what it has stored (`links/shared/start_time.rs`).
 //!
 //! So log time equals the wall clock while all clocks are right, and keeps the pace of the
 //! monotonic clocks whatever the wall clocks do. Timestamps never decrease in the whole log. The
@@ -26,6 +25,7 @@ use std::time::Duration;
 
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::BulkMessage;
+use crate::flow::links::shared::start_time::Clocks;
 use crate::raft::{Id, Membership, Message};
 use crate::types::{NodeId, Term};
 use crate::util::clock::TOLERANCE_US;
@@ -53,8 +53,6 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
-    /// How far log time was behind the wall clock before the node started.
-    stored_lag_us: u64,
     /// The term in which this node leads, or whose leader has answered since the last new
     /// connection. In any other term the node repeats the question.
     confirmed_term: Option<Term>,
@@ -114,10 +112,11 @@ impl Engine {
 
     /// The log time of the first entry of this leader's term.
     pub(super) fn first_stamp(&mut self) -> u64 {
-        let (now_us, wall_us) = self.shared.clock.now_and_unix_us();
+        let clocks = Clocks::read(&self.shared.clock);
+        let estimate_us = self.shared.identity.start_time.estimate_us(&clocks);
         let (_, members) = self.core.membership();
         self.log_clock.confirmed_term = Some(self.core.term());
-        self.log_clock.lead(now_us, wall_us, members);
+        self.log_clock.lead(clocks.now_us, estimate_us, members);
         self.steer()
     }
 
@@ -210,7 +209,9 @@ impl Engine {
     /// Answers a question for the time, or takes an answer.
     #[cold]
     pub(super) fn exchange_time(&mut self, peer: u64, message: TimeMessage) {
-        let (now_us, wall_us) = self.shared.clock.now_and_unix_us();
+        let clocks @ Clocks {
+            now_us, wall_us, ..
+        } = Clocks::read(&self.shared.clock);
         let is_from_leader = self.core.leader() == Some(Id(peer));
         match (message, self.log_clock.reference) {
             (TimeMessage::Question { token }, reference) => {
@@ -219,7 +220,8 @@ impl Engine {
                     self.try_send_bulk(peer, answer);
                 }
                 if reference.is_none() || is_from_leader {
-                    let wall_us = reference.map_or(self.log_clock.estimate(wall_us), |_| wall_us);
+                    let estimate_us = || self.shared.identity.start_time.estimate_us(&clocks);
+                    let wall_us = reference.map_or_else(estimate_us, |_| wall_us);
                     let answer = BulkMessage::Time(TimeMessage::WallClock { token, wall_us });
                     self.try_send_bulk(peer, answer);
                 }
@@ -265,13 +267,12 @@ impl crate::flow::consensus::Consensus {
 
 impl LogClock {
     /// `last_us`: the latest timestamp in log and state, or 0.
-    pub(crate) fn new(node: NodeId, group: u32, last_us: u64, stored_lag_us: u64) -> Self {
+    pub(crate) fn new(node: NodeId, group: u32, last_us: u64) -> Self {
         Self {
             node,
             group,
             last_us,
             reference: None,
-            stored_lag_us,
             confirmed_term: None,
             wall_clocks: Vec::new(),
             next_question_us: 0,
@@ -282,11 +283,6 @@ impl LogClock {
 
     fn id(&self) -> Id {
         Id(self.node.0.into())
-    }
-
-    /// The log time, as far as a node without a reference can tell from its wall clock.
-    fn estimate(&self, wall_us: u64) -> u64 {
-        wall_us.saturating_sub(self.stored_lag_us)
     }
 
     /// A timestamp of another leader arrived at `now_us`. Returns whether this node's reference is
@@ -302,7 +298,7 @@ impl LogClock {
     /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time changes only as
     /// far as the answer requires.
     fn set(&mut self, now_us: u64, wall_us: u64, log_us: u64, age_us: u64) {
-        let own_us = (self.reference).map_or(self.estimate(wall_us), |own| own.at(now_us));
+        let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
         self.reference = Some(Reference {
             log_us: own_us.clamp(log_us, log_us.saturating_add(age_us)),
             at_us: now_us,
@@ -328,11 +324,10 @@ impl LogClock {
     /// clocks.
     fn lead(&mut self, now_us: u64, wall_us: u64, members: &Membership) {
         let clocks = std::mem::take(&mut self.wall_clocks);
-        let own_us = self.estimate(wall_us);
         let median = || {
             let of_voters = clocks.iter().filter(|it| members.is_voter(Id(it.peer)));
-            let present = of_voters.map(|clock| clock.nearest(now_us, own_us));
-            let mut times = Vec::from_iter(present.chain([own_us]));
+            let present = of_voters.map(|clock| clock.nearest(now_us, wall_us));
+            let mut times = Vec::from_iter(present.chain([wall_us]));
             times.sort_unstable();
             times[(times.len() - 1) / 2]
         };
@@ -353,7 +348,7 @@ impl LogClock {
     /// Renews the reference, and returns the next timestamp: `now_us` on the monotonic clock,
     /// `wall_us` on the wall clock.
     fn steer(&mut self, now_us: u64, wall_us: u64, members: &Membership) -> u64 {
-        let own_us = (self.reference).map_or(self.estimate(wall_us), |own| own.at(now_us));
+        let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
         let mut log_us = own_us.max(self.last_us);
         if log_us.abs_diff(wall_us) > DEAD_BAND_US {
             let elapsed_us = self.reference.map_or(0, |own| own.elapsed_us(now_us));
@@ -431,7 +426,7 @@ mod tests {
     const EPOCH: u64 = 1_700_000_000 * SECOND;
 
     fn clock(last_us: u64) -> LogClock {
-        LogClock::new(NodeId(1), 0, last_us, 0)
+        LogClock::new(NodeId(1), 0, last_us)
     }
 
     fn voters(count: u64) -> Membership {
@@ -558,21 +553,6 @@ mod tests {
                 first,
                 "{own} beside {peers:?}"
             );
-        }
-    }
-
-    #[test]
-    fn a_stored_lag_lets_only_the_outage_pass_and_one_stale_lag_has_no_effect() {
-        let (lag, outage) = (600 * SECOND, 5 * SECOND);
-        let cases: [(u64, &[u64]); 2] = [(lag, &[]), (0, &[EPOCH + outage; 2])];
-        for (wall_lead, peers) in cases {
-            let mut log = LogClock::new(NodeId(1), 0, EPOCH, lag);
-            for (peer, wall) in (2..).zip(peers) {
-                log.note_wall_clock(0, peer, *wall, 0);
-            }
-            let wall = EPOCH + outage + wall_lead;
-            log.lead(0, wall, &voters(3));
-            assert_eq!(log.steer(0, wall, &voters(3)), EPOCH + outage);
         }
     }
 

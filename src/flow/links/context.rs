@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use storage::feed::FeedWriter;
-use storage::{Dir, ExclusionCause, Log, Membership, Recovered, SnapshotMeta, StoredHold};
+use storage::{
+    ClockReading, Dir, ExclusionCause, Log, Membership, Recovered, SnapshotMeta, StoredHold,
+};
 
 use crate::config::Config;
 use crate::flow::links::gap::Gap;
@@ -94,8 +96,7 @@ pub(crate) struct StartState {
     /// The machine implements `publish_view`, and has published this state.
     pub(crate) has_views: bool,
     pub(crate) holds: Vec<StoredHold>,
-    /// How far log time was behind the wall clock.
-    pub(crate) clock_lag_us: u64,
+    pub(crate) clock: ClockReading,
     /// The machine's own files have the entries up to here already.
     pub(crate) replays_to: Index,
     /// The state is from the machine's own files, and no checkpoint has its timers.

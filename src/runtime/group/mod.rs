@@ -139,7 +139,6 @@ impl<D: Dir> Group<D> {
             published,
             &peer_files,
         );
-        let clock_lag_us = state.clock_lag_us;
         let apply = Apply::new(
             &context,
             shared.clone(),
@@ -154,7 +153,7 @@ impl<D: Dir> Group<D> {
         let space = Space::new(&context, shared.clone(), writers.space, is_on_disk);
         let background = BackgroundStages {
             limits: Limits::new(table.clone(), changes.clone(), room, config),
-            worker: BackgroundWorker::new(&context, space.clone(), repair.clone(), clock_lag_us),
+            worker: BackgroundWorker::new(&context, space.clone(), repair.clone()),
             transfer: Transfer::new(
                 &context,
                 space,

@@ -195,7 +195,7 @@ pub(crate) fn restore_state<D: Dir>(
     };
     let owes_checkpoint = opened.is_durable && newest.is_some() && newest == with_state;
     let holds = read_holds(log, config)?;
-    let clock_lag_us = read_clock_lag(log, config)?;
+    let clock = log.snapshots().clock_file().read()?;
     let has_sessions = machine.kind() == Kind::Sessions;
     let open_feed = |applied| {
         log.snapshots().open_feed(FeedStart {
@@ -215,7 +215,7 @@ pub(crate) fn restore_state<D: Dir>(
             saves_changes: opened.saves_changes,
             has_views: at_start("publish_view", || machine.publish_first_view())?,
             holds,
-            clock_lag_us,
+            clock,
             meta,
             gap: None,
             timers,
@@ -253,7 +253,7 @@ pub(crate) fn restore_state<D: Dir>(
         saves_changes: opened.saves_changes,
         has_views: at_start("publish_view", || machine.publish_first_view())?,
         holds,
-        clock_lag_us,
+        clock,
         meta: SnapshotMeta {
             index: own,
             term: term_of(recovered, own),
@@ -273,23 +273,6 @@ pub(crate) fn restore_state<D: Dir>(
         replays_to: opened.last.0,
         owes_checkpoint,
     })
-}
-
-/// Reads how far log time was behind the wall clock. A damaged file does not keep the group from
-/// serving: the other voters have their own.
-fn read_clock_lag<D: Dir>(log: &Log<D>, config: &Config) -> Result<u64, StorageError> {
-    match log.snapshots().clock_file().read() {
-        Err(error @ StorageError::Corrupt { .. }) => {
-            let (node, group) = (config.host.id.0, config.group.id);
-            tracing::warn!(
-                node,
-                group,
-                "lag of log time lost, so this node takes its wall clock for right: {error}"
-            );
-            log.snapshots().clock_file().write(0).map(|()| 0)
-        }
-        read => read,
-    }
 }
 
 /// Reads the named holds. Damaged holds do not keep the group from serving.

@@ -1,21 +1,37 @@
-//! The file `clock`: how far log time was behind this node's wall clock.
+//! The file `clock`: how log time stood to the clocks of this node.
 //!
 //! ```text
-//!  0        8        12    14  16       24
-//!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ lag_us ┼─ … zeros to 4096        two copies
+//!  0        8        12    14  16       24       32              40     56
+//!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ lag_us ┼ log_us ┼ since_boot_us ┼ boot ┤
 //! ```
+//!
+//! It has one copy, and a damaged file counts as none: the other voters have their own.
 
-use std::io;
+use std::io::{Error, ErrorKind};
 
-use crate::error::StorageError;
-use crate::files::small_file::{self, COPY_LEN};
-use crate::medium::Dir;
+use crate::error::{Doing, StorageError};
+use crate::files::small_file;
+use crate::medium::bad_sector::BesideBadSector;
+use crate::medium::{Dir, is_medium_error};
 use crate::record::u64_at;
 
 const NAME: &str = "clock";
-const LAG_AT: usize = 16;
+const LEN: usize = 56;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr clck\n");
+
+/// Log time and a node's clocks at one moment. The default: nothing is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockReading {
+    /// How far log time was behind the wall clock; 0 if it was not.
+    pub lag_us: u64,
+    /// The log time.
+    pub log_us: u64,
+    /// The time since the machine's boot.
+    pub since_boot_us: u64,
+    /// The id of that boot; zeros if the system has none.
+    pub boot: [u64; 2],
+}
 
 /// The file `clock` of a directory.
 #[derive(Clone, Debug)]
@@ -25,21 +41,43 @@ pub struct ClockFile<D: Dir> {
 }
 
 impl<D: Dir> ClockFile<D> {
-    /// Reads the lag in microseconds; 0 without a file.
-    pub fn read(&self) -> Result<u64, StorageError> {
-        if (self.dir.open(NAME)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound) {
-            return Ok(0);
+    /// Reads the file; the default if it is missing or damaged.
+    pub fn read(&self) -> Result<ClockReading, StorageError> {
+        let mut bytes = [0; LEN];
+        let read = (self.dir.open(NAME)).and_then(|file| file.read_with_retry(0, &mut bytes));
+        let is_lost = |error: &Error| {
+            is_medium_error(error)
+                || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+        };
+        if !read.as_ref().is_err_and(is_lost) {
+            read.doing("read", &self.dir.path(NAME))?;
         }
-        let decode = |copy: &[u8; COPY_LEN]| Ok(u64_at(copy, LAG_AT));
-        Ok(small_file::read_copies(&self.dir, NAME, (MAGIC, VERSION), decode)?.0)
+        if !small_file::is_intact(&bytes, MAGIC) || small_file::version(&bytes) != VERSION {
+            return Ok(ClockReading::default());
+        }
+        Ok(ClockReading {
+            lag_us: u64_at(&bytes, 16),
+            log_us: u64_at(&bytes, 24),
+            since_boot_us: u64_at(&bytes, 32),
+            boot: [u64_at(&bytes, 40), u64_at(&bytes, 48)],
+        })
     }
 
-    /// Replaces the file. Durable when it returns.
-    pub fn write(&self, lag_us: u64) -> Result<(), StorageError> {
-        let mut copy = [0; COPY_LEN];
-        copy[LAG_AT..][..8].copy_from_slice(&lag_us.to_le_bytes());
-        small_file::write_header(&mut copy, MAGIC, VERSION);
-        small_file::replace_copies(&self.dir, NAME, &copy, self.sync)
+    /// Replaces the file. Only a lag is of use after a power failure, so only a lag is flushed.
+    pub fn write(&self, reading: &ClockReading) -> Result<(), StorageError> {
+        let [high, low] = reading.boot;
+        let numbers = [
+            reading.lag_us,
+            reading.log_us,
+            reading.since_boot_us,
+            high,
+            low,
+        ];
+        let mut bytes = [0; LEN];
+        bytes[16..].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        small_file::write_header(&mut bytes, MAGIC, VERSION);
+        let sync = self.sync && reading.lag_us > 0;
+        small_file::replace_file(&self.dir, NAME, LEN as u64, &bytes, &[0], sync)
     }
 }
 
@@ -49,16 +87,22 @@ mod tests {
     use crate::simulated::memory::{Loss, Memory};
 
     #[test]
-    fn the_lag_survives_a_power_cut_and_one_damaged_copy() {
+    fn a_lag_survives_a_power_cut_and_a_damaged_file_counts_as_none() {
         let (dir, sync) = (Memory::new(1), true);
         let mut file = ClockFile { dir, sync };
-        assert_eq!(file.read().expect("no file"), 0);
-        file.write(600_000_000).expect("written");
+        assert_eq!(file.read().expect("no file"), ClockReading::default());
+        let reading = ClockReading {
+            lag_us: 1,
+            log_us: 2,
+            since_boot_us: 3,
+            boot: [4, 5],
+        };
+        file.write(&reading).expect("written");
         file.dir = file.dir.power_cut(Loss::All);
-        let flip = |at: usize| file.dir.damage(NAME, |bytes| bytes[at] ^= 1);
-        flip(LAG_AT).expect("damaged");
-        assert_eq!(file.read().expect("one copy"), 600_000_000);
-        flip(COPY_LEN + LAG_AT).expect("damaged");
-        assert!(matches!(file.read(), Err(StorageError::Corrupt { .. })));
+        assert_eq!(file.read().expect("intact"), reading);
+        (file.dir.damage(NAME, |bytes| bytes[16] ^= 2)).expect("damaged");
+        assert_eq!(file.read().expect("damaged"), ClockReading::default());
+        file.dir.create_empty(NAME).expect("emptied");
+        assert_eq!(file.read().expect("empty"), ClockReading::default());
     }
 }

@@ -12,7 +12,7 @@
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
 //! | `holds` | `holds` | the named subscribers for which the log is kept |
-//! | `clock` | `clock` | how far log time was behind the wall clock |
+//! | `clock` | `clock` | how log time stood to the clocks of the node |
 //! | `timers` | `timers` | nothing: it says that the state machine uses timers |
 //! | `roster` | `roster` | beside `host`: the hosts, zones and groups of the cluster |
 //! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |

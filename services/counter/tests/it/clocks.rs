@@ -1,5 +1,7 @@
 //! Tests of lifetimes on servers whose wall clocks are wrong, or were. The test's clock is right.
 
+use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use redis::Value;
@@ -130,16 +132,18 @@ fn one_wrong_clock_changes_no_absolute_time_and_no_read() {
     );
 }
 
-/// Restarts all servers, whose clocks were ten minutes behind when the key got its lifetime.
-fn check_restart_after_correction(stop: impl Fn(&mut Cluster)) {
+/// Restarts all servers, whose clocks were ten minutes behind when a key got its lifetime. `stop`
+/// gets the action that corrects the clocks.
+fn check_restart_and_correction(stop: impl Fn(&mut Monitored, &dyn Fn())) {
     let Some((mut servers, clocks)) = start(-600) else {
         return;
     };
     let before = Instant::now();
     (servers.cluster).ask::<()>(1, &["SET", "lock", "1", "EX", "500"]);
-    clocks.iter().for_each(|clock| clock.set(0));
-    (1..=3).for_each(|id| until_skew_is_measured(&servers, id));
-    stop(&mut servers.cluster);
+    servers.cluster.until_caught_up();
+    stop(&mut servers, &|| {
+        clocks.iter().for_each(|clock| clock.set(0))
+    });
     (1..=3).for_each(|id| servers.start_node(id, &[]));
     servers.cluster.incr(1, "started");
     let left: i64 = servers.cluster.ask(1, &["TTL", "lock"]);
@@ -147,20 +151,54 @@ fn check_restart_after_correction(stop: impl Fn(&mut Cluster)) {
     assert!((least..=500).contains(&left), "{left} s are left");
 }
 
+fn clock_file(cluster: &Cluster, id: usize) -> PathBuf {
+    cluster.data(id).join("group-0/clock")
+}
+
+fn has_stored_lag(cluster: &Cluster, id: usize) -> bool {
+    fs::read(clock_file(cluster, id)).is_ok_and(|bytes| bytes[16..24] != [0; 8])
+}
+
+/// Gives the file `clock` of a stopped server the id of another boot.
+fn reboot(cluster: &Cluster, id: usize) {
+    let mut bytes = fs::read(clock_file(cluster, id)).expect("it exists");
+    bytes[40] ^= 1;
+    let checksum = crc32c::crc32c(&bytes[12..]);
+    bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
+    fs::write(clock_file(cluster, id), bytes).expect("written");
+}
+
 #[test]
-fn a_shutdown_of_all_servers_after_a_correction_shortens_no_lifetime() {
-    check_restart_after_correction(|cluster| {
-        (1..=3).for_each(|id| assert!(cluster.terminate(id).success()))
+fn a_correction_while_all_servers_are_stopped_shortens_no_lifetime() {
+    check_restart_and_correction(|servers, correct| {
+        (1..=3).for_each(|id| assert!(servers.cluster.terminate(id).success()));
+        correct();
     });
 }
 
 #[test]
-fn a_crash_of_all_servers_after_a_correction_shortens_no_lifetime() {
-    check_restart_after_correction(|cluster| {
+fn a_reboot_right_after_a_correction_shortens_no_lifetime() {
+    check_restart_and_correction(|servers, correct| {
+        correct();
+        (1..=3).for_each(|id| until_skew_is_measured(servers, id));
         for id in 1..=3 {
-            let file = cluster.data(id).join("group-0/clock");
-            until("the lag is stored", || file.exists());
+            assert!(servers.cluster.terminate(id).success());
+            reboot(&servers.cluster, id);
         }
-        (1..=3).for_each(|id| cluster.kill(id));
+    });
+}
+
+#[test]
+fn a_power_failure_after_a_correction_shortens_no_lifetime() {
+    check_restart_and_correction(|servers, correct| {
+        correct();
+        let cluster = &mut servers.cluster;
+        until("the lags are stored", || {
+            (1..=3).all(|id| has_stored_lag(cluster, id))
+        });
+        for id in 1..=3 {
+            cluster.kill(id);
+            reboot(cluster, id);
+        }
     });
 }

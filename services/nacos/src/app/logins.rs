@@ -1,7 +1,7 @@
 //! Finds the user of a token, for HTTP and gRPC alike.
 
 use super::App;
-use super::token::{Invalid, sign, verify};
+use super::token::{Invalid, Moment, sign, verify};
 use crate::options::LoginScope;
 use crate::store::access::state::{Login, State};
 use crate::store::naming::clock::now_ms;
@@ -22,21 +22,20 @@ impl App {
         given.map(Vec::as_slice).chain(agreed.map(|key| &key.0[..]))
     }
 
-    /// The time by which tokens expire: log time, on which all servers agree whatever their wall
-    /// clocks show.
-    fn token_time_s(&self) -> u64 {
-        let log_ms = self.node.log_time_us().map(|time_us| time_us / 1_000);
-        log_ms.unwrap_or_else(now_ms) / 1_000
+    /// The moment so many seconds from now.
+    fn moment_after(&self, seconds: u64) -> Moment {
+        Moment {
+            wall_s: (now_ms() / 1_000).saturating_add(seconds),
+            log_s: (self.node.log_time_us() / 1_000_000).saturating_add(seconds),
+        }
     }
 
     /// A new token. `None`: the servers have yet to agree on a key.
     pub(crate) fn token_for(&self, login: &Login) -> Option<String> {
-        let until_s = self
-            .token_time_s()
-            .saturating_add(self.options.token_seconds);
+        let until = self.moment_after(self.options.token_seconds);
         let state = self.shared.state();
         let key = self.token_keys(&state.access).next()?;
-        Some(sign(key, login, until_s))
+        Some(sign(key, login, until))
     }
 
     /// The name of a token's user.
@@ -45,7 +44,7 @@ impl App {
     /// The reason, in Nacos's words.
     pub(crate) fn user_of(&self, token: &str, access: &State) -> Result<String, &'static str> {
         for key in self.token_keys(access) {
-            match verify(key, token, self.token_time_s()) {
+            match verify(key, token, self.moment_after(0)) {
                 Ok(login) if access.is_current(&login) => return Ok(login.name),
                 Ok(_) => return Err("user not found!"),
                 Err(Invalid::Expired) => return Err("token expired!"),

@@ -91,7 +91,7 @@ impl Server {
     /// Asks the state machine for nodes that the servers delete.
     pub(super) fn scan(&self) {
         // The times of the nodes are log times, from which the wall clock may differ.
-        let now = (self.node.log_time_us().unwrap_or(0) / 1_000) as i64;
+        let now = (self.node.log_time_us() / 1_000) as i64;
         let mut body = now.to_be_bytes().to_vec();
         body.extend(self.encoded_unused_limit());
         let query = Query::own(EXPIRED, 0, &body);

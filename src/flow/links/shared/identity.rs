@@ -3,6 +3,7 @@
 use storage::{Dir, MachineFormat};
 
 use crate::flow::links::context::{Context, StartState};
+use crate::flow::links::shared::start_time::StartTime;
 use crate::state_machine::{StateMachine, format_of};
 use crate::types::{Index, NodeId};
 
@@ -22,6 +23,7 @@ pub(crate) struct NodeIdentity {
     /// The last entry of a state that was ahead of the log at the start and cannot be compared with
     /// the log; 0 if there is no such state.
     pub(crate) unproven_state: Index,
+    pub(crate) start_time: StartTime,
 }
 
 impl NodeIdentity {
@@ -41,6 +43,10 @@ impl NodeIdentity {
             unproven_state: match &state.gap {
                 Some(gap) if gap.stamp.is_none() => gap.last,
                 _ => 0,
+            },
+            start_time: StartTime {
+                stored: state.clock,
+                last_us: context.recovered.last_time_us.max(state.meta.time_us),
             },
         }
     }

@@ -23,6 +23,7 @@ pub(crate) mod requests;
 pub(crate) mod role;
 pub(crate) mod slow_calls;
 pub(crate) mod stages;
+pub(crate) mod start_time;
 pub(crate) mod status;
 pub(crate) mod subscribers;
 pub(crate) mod versions;
@@ -56,6 +57,7 @@ use crate::flow::links::shared::requests::Requests;
 use crate::flow::links::shared::role::PublishedRole;
 use crate::flow::links::shared::slow_calls::MachineCall;
 use crate::flow::links::shared::stages::{ApplyCells, ConsensusCells, NetworkCells, TransferCells};
+use crate::flow::links::shared::start_time::Clocks;
 use crate::flow::links::shared::subscribers::Subscribers;
 use crate::flow::links::shared::watermarks::Watermarks;
 use crate::flow::links::writers::Writers;
@@ -212,6 +214,13 @@ impl Shared {
     /// Node and group, the first fields of every log line about a group.
     pub(crate) fn ids(&self) -> (u32, u32) {
         (self.identity.id.0, self.identity.group)
+    }
+
+    /// The log time at that moment: as the node has learned it, or else by its estimate.
+    pub(crate) fn log_time_us(&self, clocks: &Clocks) -> u64 {
+        let start = &self.identity.start_time;
+        let learned_us = self.consensus.log_time_us(clocks.now_us);
+        learned_us.unwrap_or_else(|| start.estimate_us(clocks).max(start.last_us))
     }
 
     /// Records the end of a state machine call that began at `begin_us`.

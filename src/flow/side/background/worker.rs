@@ -1,5 +1,5 @@
 //! The background worker: runs the jobs of the apply stage (`jobs.rs`) and the scrubber, verifies
-//! snapshots that may be bad, and stores the lag of log time (`clock_lag.rs`).
+//! snapshots that may be bad, and keeps the file `clock` (`clock_recorder.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::flow::links::handoff::interim::InterimHandoff;
 use crate::flow::links::handoff::repair_request::RepairRequest;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::failures::Work;
-use crate::flow::side::background::clock_lag::ClockLag;
+use crate::flow::side::background::clock_recorder::ClockRecorder;
 use crate::flow::side::background::jobs;
 use crate::flow::side::background::scrubber::{Damage, ScrubEvent, Scrubber, verify};
 use crate::flow::side::space::Space;
@@ -26,7 +26,7 @@ pub(crate) struct BackgroundWorker<D: Dir> {
     space: Arc<Space<D>>,
     shared: Arc<Shared>,
     scrubber: Scrubber<D>,
-    clock_lag: ClockLag,
+    clocks: ClockRecorder,
     check_due_us: u64,
 }
 
@@ -35,15 +35,14 @@ impl<D: Dir> BackgroundWorker<D> {
         context: &Context<'_, D>,
         space: Arc<Space<D>>,
         repair_request: Arc<RepairRequest>,
-        clock_lag_us: u64,
     ) -> Self {
         let Context { config, log, .. } = context;
         let now_us = space.shared.clock.now_us();
         Self {
             scrubber: Scrubber::new(log.scrub(), log.snapshots(), repair_request, config, now_us),
             shared: space.shared.clone(),
+            clocks: ClockRecorder::new(&space.shared),
             space,
-            clock_lag: ClockLag::new(clock_lag_us),
             // A directory in memory cannot disappear.
             check_due_us: if D::BACKGROUND { now_us } else { u64::MAX },
         }
@@ -62,7 +61,7 @@ impl<D: Dir> BackgroundWorker<D> {
     /// Whether there is work that may take long: a snapshot to write, restore or verify, or a flush.
     pub(crate) fn has_job(&self, now_us: u64) -> bool {
         let handoff = &self.shared.handoff;
-        let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clock_lag.is_unstored();
+        let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clocks.is_unstored();
         is_due || self.due_last_snapshot().is_some() || self.scrubber.reads_snapshot(now_us)
     }
 
@@ -87,8 +86,9 @@ impl<D: Dir> BackgroundWorker<D> {
 
     /// Does one such job.
     pub(crate) fn run_job(&mut self, now_us: u64) -> usize {
-        if self.clock_lag.is_unstored() {
-            (self.clock_lag).store(&self.space.snapshots.clock_file(), &self.shared);
+        if self.clocks.is_unstored() {
+            self.clocks
+                .store(&self.space.snapshots.clock_file(), &self.shared);
         } else if let Some(job) = self.shared.handoff.next_job() {
             jobs::run(&self.space, job);
         } else if let Some(capture) = self.due_last_snapshot().and_then(InterimHandoff::close) {
@@ -172,14 +172,14 @@ impl<D: Dir> BackgroundWorker<D> {
     fn check(&mut self, now_us: u64) {
         self.check_due_us = now_us + CHECK_US;
         match self.space.snapshots.check_directory() {
-            Ok(()) => self.clock_lag.measure(&self.shared),
+            Ok(()) => self.clocks.measure(&self.shared),
             Err(error) => self.shared.fail(Fault::DirectoryLost(error)),
         }
     }
 
-    /// Compares the clocks in a shutdown, which often follows their correction at once.
-    pub(crate) fn measure_last_lag(&mut self) {
-        self.clock_lag.measure(&self.shared);
+    /// For a shutdown, which often follows the correction of a clock at once.
+    pub(crate) fn compare_clocks(&mut self) {
+        self.clocks.measure(&self.shared);
     }
 
     pub(crate) fn deadline_us(&self) -> u64 {
@@ -190,7 +190,7 @@ impl<D: Dir> BackgroundWorker<D> {
         self.shared.handoff.has_jobs()
             || self.shared.handoff.has_suspects()
             || self.scrubber.is_answered()
-            || self.clock_lag.is_unstored()
+            || self.clocks.is_unstored()
     }
 
     /// Removes the notes of the entries that the log has dropped.
