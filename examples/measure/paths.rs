@@ -1,16 +1,21 @@
 //! The paths of a request beside that of a command on the leader: with one in flight and at the
 //! peak, short and long.
 
-use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use benches::{Clients, Cluster, Load, temp_dir};
 use hdrhistogram::Histogram;
-use ringraft::{Batch, CapturedState, Consistency, ServeOptions, StateMachine};
+use ringraft::error::SnapshotError;
+use ringraft::{Batch, CapturedState, Consistency, Node, ServeOptions, StateMachine};
 use ringraft_client::{Options, Pipeline};
 
 use crate::Common;
 use crate::figures::Figures;
+use crate::snapshots::fill;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -24,8 +29,14 @@ pub(crate) struct Args {
 /// The name and length of a request, and the number in flight at the peak.
 const SIZES: [(&str, usize, usize); 2] = [("16 B", 16, 4096), ("64 KiB", 64 << 10, 32)];
 
+/// The length of the snapshots that run beside a load.
+const SNAPSHOT_BYTES: u64 = 256 << 20;
+
 /// Answers a query with its bytes.
-struct Echo;
+struct Echo {
+    /// The next snapshot has [`SNAPSHOT_BYTES`]. The others, which compact the log, are empty.
+    is_next_large: Arc<AtomicBool>,
+}
 
 impl StateMachine for Echo {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
@@ -38,11 +49,12 @@ impl StateMachine for Echo {
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
-        Ok(Box::new(|_| Ok(())))
+        let bytes = u64::from(self.is_next_large.swap(false, Relaxed)) * SNAPSHOT_BYTES;
+        Ok(Box::new(move |out| fill(bytes, out)))
     }
 
-    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
-        Ok(())
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        io::copy(from, &mut io::sink()).map(drop)
     }
 }
 
@@ -51,7 +63,12 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     let mut figures = Figures::new("paths");
     figures.condition("rounds", args.common.rounds);
     figures.condition("seconds", args.seconds);
-    let cluster = Cluster::new(dir.path(), 3).start_all(|| Echo)?;
+    let flags: [Arc<AtomicBool>; 3] = Default::default();
+    let mut cluster = Cluster::new(dir.path(), 3);
+    for (at, is_next_large) in flags.iter().cloned().enumerate() {
+        cluster.start(at, Echo { is_next_large })?;
+    }
+    let is_next_large = &flags[cluster.leader_at()];
     let nodes = [0, 1, 2].map(|at| cluster.node((cluster.leader_at() + at) % 3));
     let mut loads = [0, 1].map(|at| Load::new(nodes[at], Clients::writers(0, 0)));
     loads[0].run_until_flushes_are_direct(&nodes);
@@ -85,11 +102,45 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
             }
             let (per_s, p50_us) = propose_through(&mut client, &vec![0; payload], in_flight, time)?;
             note("command through the client", per_s, p50_us);
+            let load = || loads[0].measure(Clients::writers(in_flight, payload), time);
+            let written = beside_snapshots(nodes[0], is_next_large, load)?;
+            if written.writes.failed > 0 {
+                return Err(format!("commands of {size} have failed beside a snapshot"));
+            }
+            let path = "command on the leader beside its snapshot";
+            note(path, written.writes_per_s(), written.writes.us(0.5));
         }
     }
     drop((client, server, loads));
     cluster.shutdown()?;
     Ok(figures)
+}
+
+/// Runs `load` while the node writes one large snapshot after the other.
+fn beside_snapshots<T>(
+    node: &Node,
+    is_next_large: &AtomicBool,
+    load: impl FnOnce() -> T,
+) -> Result<T, String> {
+    let has_ended = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let snapshots = scope.spawn(|| {
+            while !has_ended.load(Relaxed) {
+                is_next_large.store(true, Relaxed);
+                match node.snapshot().and_then(|pending| pending.wait()) {
+                    Ok(_) => {}
+                    Err(SnapshotError::AlreadyRunning) => thread::sleep(Duration::from_millis(1)),
+                    Err(error) => return Err(format!("a snapshot has failed: {error}")),
+                }
+            }
+            Ok(())
+        });
+        let measured = load();
+        has_ended.store(true, Relaxed);
+        let taken = snapshots.join().expect("it does not panic");
+        is_next_large.store(false, Relaxed);
+        taken.map(|()| measured)
+    })
 }
 
 /// Keeps so many commands in flight. Returns their rate, and their p50 in microseconds.

@@ -159,7 +159,7 @@ impl StateMachine for Blob {
 }
 
 /// Writes data without equal blocks, so that the disk cannot deduplicate it.
-fn fill(bytes: u64, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn fill(bytes: u64, out: &mut dyn Write) -> io::Result<()> {
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     let mut block: Vec<u8> = Vec::with_capacity(BLOCK);
     while block.len() < BLOCK {
