@@ -1,7 +1,7 @@
 # The three servers and the tool in one image. Build it in the root of the repository:
 #   docker build -f deploy/Dockerfile -t ringraft:local .
 # The C library of the base must be at least as new as that of the build.
-ARG BUILD_IMAGE=rust:1-trixie
+ARG BUILD_IMAGE=rust:1.100-trixie
 ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The linter for Java, which `.ci/lint` fetches. Later versions do not run on Java 17. -->
+<!-- The linter for Java, which `.ci/lint` fetches. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ringraft</groupId>
@@ -9,7 +9,7 @@
     <dependency>
       <groupId>com.puppycrawl.tools</groupId>
       <artifactId>checkstyle</artifactId>
-      <version>12.3.1</version>
+      <version>14.6.0</version>
       <exclusions>
         <!-- Only Checkstyle's own website needs Doxia. -->
         <exclusion>
@@ -22,7 +22,7 @@
     <dependency>
       <groupId>commons-logging</groupId>
       <artifactId>commons-logging</artifactId>
-      <version>1.2</version>
+      <version>1.4.0</version>
     </dependency>
   </dependencies>
 </project>

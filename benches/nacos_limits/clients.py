@@ -7,10 +7,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
-T = TypeVar("T")
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
 FRAME_BYTES = 16 << 10
@@ -33,7 +32,7 @@ async def until(holds: Callable[[], bool]) -> None:
         await asyncio.sleep(0.1)
 
 
-async def gather(jobs: Iterable[Awaitable[T]], at_once: int) -> list[T]:
+async def gather[T](jobs: Iterable[Awaitable[T]], at_once: int) -> list[T]:
     """Returns the results in the order in which they come."""
     rest, results = iter(jobs), []
 
@@ -94,7 +93,7 @@ class Server:
     async def json(self, line: str, form: dict[str, Any] | bytes = b"") -> Any:
         return json.loads(await self.http(line, form))
 
-    async def grpc(self, label_count: int = 0) -> "Grpc":
+    async def grpc(self, label_count: int = 0) -> Grpc:
         client = Grpc(self, *await asyncio.open_connection("127.0.0.1", self.port + 1000))
         self.tasks.create_task(client.read())
         labels = {f"label{at}": "x" * 30 for at in range(label_count)}

@@ -2,7 +2,7 @@
 """Runs the largest ordinary uses that the Nacos server's README names beside its limits.
 
 Each case gets new servers with default settings. Exits with 1 if a request is refused, a client
-is disconnected or an answer is incomplete. Needs Linux, Python 3.11 and 11,000 open files.
+is disconnected or an answer is incomplete. Needs Linux, Python 3.15 and 11,000 open files.
 """
 
 import argparse

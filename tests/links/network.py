@@ -82,7 +82,7 @@ class Machine:
         return subprocess.run([str(word) for word in words], stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, check=False)
 
-    def connect(self, to: "Machine", port: int) -> socket.socket:
+    def connect(self, to: Machine, port: int) -> socket.socket:
         self.enter()
         return socket.create_connection((to.ip, port), timeout=60)
 

@@ -67,7 +67,7 @@ class Process:
             library = Path("slow_flush.so").resolve()
             if not library.exists():
                 source = Path(__file__).with_name("slow_flush.c")
-                subprocess.run(["cc", "-shared", "-fPIC", source, "-o", library], check=True)
+                subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", source, "-o", library], check=True)
             self.environment |= {"LD_PRELOAD": str(library), "RINGRAFT_FLUSH": "thread",
                                  "FLUSH_DELAY_FILE": str(self.delay_file)}
         self.start()

@@ -29,7 +29,7 @@ for _ in $(seq "$(nproc)"); do timeout 2h sh -c 'while :; do :; done' & done
 # Cargo would delete the downloads that it has not used for ten years.
 FUTURE = f"""export CARGO_TARGET_DIR=$PWD/target/unoptimised CARGO_INCREMENTAL=0
 {TESTS} --no-run
-cc -O2 -shared -fPIC tests/proof/future.c -o target/future.so
+cc -std=gnu23 -O2 -shared -fPIC tests/proof/future.c -o target/future.so
 CARGO_CACHE_AUTO_CLEAN_FREQUENCY=never LD_PRELOAD=$PWD/target/future.so {TESTS}"""
 WORKSTATION = f"""tests/proof/workstation cargo quick-test
 .ci/optimised {TESTS} --no-run

@@ -26,7 +26,7 @@ int sched_getaffinity(pid_t pid, size_t size, cpu_set_t *cores) {
 __attribute__((constructor)) static void deny_io_uring(void) {
     int saved_errno = errno;
     // Children inherit the filter.
-    int is_denied = syscall(SYS_io_uring_setup, 0, NULL) < 0 && errno == EPERM;
+    int is_denied = syscall(SYS_io_uring_setup, 0, nullptr) < 0 && errno == EPERM;
     errno = saved_errno;
     if (is_denied) {
         return;
