@@ -22,7 +22,6 @@
 #include <netinet/tcp.h>
 #include <pthread.h>
 #include <sched.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -102,7 +101,7 @@ static int64_t read_clock_ns(clockid_t clock) {
 }
 
 static void *map(size_t bytes, int flags, int fd, off_t offset) {
-    void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, flags, fd, offset);
+    void *memory = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, flags, fd, offset);
     require(memory != MAP_FAILED, "mmap");
     return memory;
 }
@@ -166,7 +165,7 @@ static void connect_nodes(struct node nodes[NODE_COUNT]) {
         int dialled = socket(AF_INET, SOCK_STREAM, 0);
         require(connect(dialled, &address, length) == 0, "connect");
         add_peer(&nodes[0], peer, dialled);
-        add_peer(&nodes[peer + 1], 0, accept(listener, NULL, NULL));
+        add_peer(&nodes[peer + 1], 0, accept(listener, nullptr, nullptr));
     }
 }
 
@@ -216,7 +215,7 @@ static void begin_write(struct node *node, int64_t index) {
         .user_data = slot,
     };
     ++*queue_field(node, node->params.sq_off.tail);
-    require(syscall(SYS_io_uring_enter, node->ring, 1, 0, 0, NULL, 0) == 1, "io_uring_enter");
+    require(syscall(SYS_io_uring_enter, node->ring, 1, 0, 0, nullptr, 0) == 1, "io_uring_enter");
 }
 
 // Writes may end in any order. One counts when all earlier ones have ended too.
@@ -257,7 +256,7 @@ static void step(struct node *node, int64_t index, int64_t wait_ns) {
     }
     struct epoll_event events[3];
     struct timespec wait = {.tv_sec = wait_ns / SECOND_NS, .tv_nsec = wait_ns % SECOND_NS};
-    int count = epoll_pwait2(node->poll, events, 3, wait_ns == FOREVER ? NULL : &wait, NULL);
+    int count = epoll_pwait2(node->poll, events, 3, wait_ns == FOREVER ? nullptr : &wait, nullptr);
     require(count >= 0 || errno == EINTR, "epoll_pwait2");
     for (int i = 0; i < count; i++) {
         if (events[i].data.u32 != RING_EVENT) {
@@ -276,7 +275,7 @@ static void *follow(void *follower) {
             send_index(node->peers[0], acknowledged);
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 // The median of the three durable indexes.
@@ -345,10 +344,10 @@ static void exit_with_usage(void) {
 
 static void parse_options(int argc, char **argv) {
     const struct option names[] = {
-        {"inflight", required_argument, NULL, 0}, {"payload", required_argument, NULL, 0},
-        {"rate", required_argument, NULL, 0},     {"seconds", required_argument, NULL, 0},
-        {"warm", required_argument, NULL, 0},     {"spacing-us", required_argument, NULL, 0},
-        {"blocking", no_argument, NULL, 'b'},     {"poll", no_argument, NULL, 'p'},
+        {"inflight", required_argument, nullptr, 0}, {"payload", required_argument, nullptr, 0},
+        {"rate", required_argument, nullptr, 0},     {"seconds", required_argument, nullptr, 0},
+        {"warm", required_argument, nullptr, 0},     {"spacing-us", required_argument, nullptr, 0},
+        {"blocking", no_argument, nullptr, 'b'},     {"poll", no_argument, nullptr, 'p'},
         {0},
     };
     double *numbers[] = {&options.inflight, &options.payload, &options.rate,
@@ -383,7 +382,7 @@ int main(int argc, char **argv) {
     connect_nodes(nodes);
     for (int i = 1; i < NODE_COUNT; i++) {
         pthread_t thread;
-        errno = pthread_create(&thread, NULL, follow, &nodes[i]);
+        errno = pthread_create(&thread, nullptr, follow, &nodes[i]);
         require(errno == 0, "pthread_create");
     }
     // The default slack would add up to 50 µs to each planned start.

@@ -15,7 +15,6 @@
 #include <poll.h>
 #include <sched.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -64,7 +63,7 @@ struct request {
     uint64_t id;
     int64_t due_ns;
     uint32_t size;
-    // The result of a read, or NULL for a write.
+    // The result of a read, or nullptr for a write.
     const char *data;
 };
 
@@ -108,11 +107,11 @@ static int64_t schedule(struct disk *disk) {
     return start_ns + control->latency_us * 1000;
 }
 
-// Begins a write of `written`, or a read if that is NULL.
+// Begins a write of `written`, or a read if that is nullptr.
 static void begin_transfer(const struct fuse_in_header *header, uint64_t offset, uint32_t size,
                            const void *written) {
     if (DISK_BYTES < offset + size || pending_count == MAX_PENDING) {
-        reply(header->unique, EIO, NULL, 0);
+        reply(header->unique, EIO, nullptr, 0);
         return;
     }
     int number = header->nodeid - FIRST_DISK_INODE;
@@ -158,7 +157,7 @@ static struct fuse_attr attributes(uint64_t inode) {
 static void look_up(uint64_t id, const char *name) {
     unsigned number = name[0] - '0';
     if (DISK_COUNT <= number || name[1] != '\0') {
-        reply(id, ENOENT, NULL, 0);
+        reply(id, ENOENT, nullptr, 0);
         return;
     }
     struct fuse_entry_out out = {
@@ -203,7 +202,7 @@ static void handle(const struct fuse_in_header *header) {
     }
     case FUSE_READ: {
         const struct fuse_read_in *in = body;
-        begin_transfer(header, in->offset, in->size, NULL);
+        begin_transfer(header, in->offset, in->size, nullptr);
         break;
     }
     case FUSE_WRITE: {
@@ -214,19 +213,19 @@ static void handle(const struct fuse_in_header *header) {
     case FUSE_FSYNC:
     case FUSE_FLUSH:
     case FUSE_RELEASE:
-        reply(id, 0, NULL, 0);
+        reply(id, 0, nullptr, 0);
         break;
     case FUSE_FORGET:
     case FUSE_BATCH_FORGET:
     case FUSE_INTERRUPT:
         break;
     default:
-        reply(id, ENOSYS, NULL, 0);
+        reply(id, ENOSYS, nullptr, 0);
     }
 }
 
 static bool serve(void) {
-    static _Alignas(uint64_t) char buffer[MAX_REQUEST_BYTES + FUSE_MIN_READ_BUFFER];
+    static alignas(uint64_t) char buffer[MAX_REQUEST_BYTES + FUSE_MIN_READ_BUFFER];
     // A disk does not wait for a core, and has no timer slack.
     prctl(PR_SET_TIMERSLACK, 1L);
     if (sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){.sched_priority = 1}) != 0) {
@@ -237,7 +236,7 @@ static bool serve(void) {
         int64_t left_ns = max(0, next_ns - now_ns());
         struct timespec timeout = {.tv_sec = left_ns / SECOND_NS, .tv_nsec = left_ns % SECOND_NS};
         struct pollfd input = {.fd = fuse, .events = POLLIN};
-        if (ppoll(&input, 1, pending_count > 0 ? &timeout : NULL, NULL) <= 0) {
+        if (ppoll(&input, 1, pending_count > 0 ? &timeout : nullptr, nullptr) <= 0) {
             continue;
         }
         if (read(fuse, buffer, sizeof buffer) > 0) {
@@ -256,7 +255,7 @@ static bool add_disks(int loop_control) {
     int number = FIRST_LOOP_NUMBER;
     for (struct disk *disk = disks; disk < disks + DISK_COUNT; disk++) {
         int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE;
-        disk->bytes = mmap(NULL, DISK_BYTES, PROT_READ | PROT_WRITE, flags, -1, 0);
+        disk->bytes = mmap(nullptr, DISK_BYTES, PROT_READ | PROT_WRITE, flags, -1, 0);
         if (disk->bytes == MAP_FAILED) {
             return fail("reserve memory");
         }
@@ -292,7 +291,7 @@ int main(int argc, char **argv) {
     signal(SIGPIPE, SIG_IGN);
     signal(SIGTERM, SIG_IGN);
     fuse = atoi(argv[1]);
-    control = mmap(NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, atoi(argv[2]), 0);
+    control = mmap(nullptr, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, atoi(argv[2]), 0);
     int loop_control = open("/dev/loop-control", O_RDWR);
     bool ok = false;
     if (control == MAP_FAILED || loop_control < 0) {

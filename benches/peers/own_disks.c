@@ -25,7 +25,7 @@ __attribute__((constructor)) static void map_control(void) {
         return;
     }
     int fd = open(path, O_RDONLY);
-    if (fd < 0 || (control = mmap(NULL, sizeof *control, PROT_READ, MAP_SHARED, fd, 0)) == MAP_FAILED) {
+    if (fd < 0 || (control = mmap(nullptr, sizeof *control, PROT_READ, MAP_SHARED, fd, 0)) == MAP_FAILED) {
         perror(path);
         exit(1);
     }

@@ -8,8 +8,6 @@
 Other options go to `benches/peers/run`. The plot has one round, unless --rounds is given.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

@@ -11,8 +11,6 @@ The commit must be checked out; only documents and this harness may differ from 
 the programs below target/tables. A table whose version or machine is not that of the newest result says so.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

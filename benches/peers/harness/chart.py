@@ -4,8 +4,6 @@ The background is transparent and all colours have a middle brightness. So the p
 light and dark pages, also where the page's theme differs from the browser's.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A virtual machine may return its free memory to the host, and then pays for the 
 that never removes its log in a round would be measured by that cost, which a server with a full page cache does not have.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Checks the rules by which the tables compare systems. `tests/it/benchmarks.rs` runs this."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import unittest

@@ -51,7 +51,7 @@ def build_c(source: str, output: str, *flags: str) -> None:
     """Compiles a C file into the cache. The output is replaced atomically, because another run may be using it."""
     os.makedirs(CACHE, exist_ok=True)
     built = f"{output}.{os.getpid()}"
-    build(["cc", "-O2", "-Wall", "-Wextra", "-Werror", *flags, source, "-o", built], HERE)
+    build(["cc", "-std=gnu23", "-O2", "-Wall", "-Wextra", "-Werror", *flags, source, "-o", built], HERE)
     os.replace(built, output)
 
 

@@ -1,7 +1,5 @@
 """A program that stays between its measurements: it prints a report, and waits for a line of input."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import select

@@ -1,6 +1,6 @@
 module peers/etcd
 
-go 1.23.0
+go 1.27
 
 require (
 	go.etcd.io/etcd/client/v3 v3.5.21
@@ -9,7 +9,7 @@ require (
 )
 
 require (
-	github.com/HdrHistogram/hdrhistogram-go v1.1.2 // indirect
+	github.com/HdrHistogram/hdrhistogram-go v1.4.0 // indirect
 	github.com/coreos/go-semver v0.3.0 // indirect
 	github.com/coreos/go-systemd/v22 v22.3.2 // indirect
 	github.com/gogo/protobuf v1.3.2 // indirect

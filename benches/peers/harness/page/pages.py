@@ -4,8 +4,6 @@ A page has a block between two comments for each table. The folder of results ha
 is the part's command, and `setup.json`, which names the commit and the machine of each.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """Turns the output of a measuring program into a table of Markdown."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The limits of the machine, measured like systems: the floor of a latency, and the bandwidth of the disk."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

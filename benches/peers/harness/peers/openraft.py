@@ -1,7 +1,5 @@
 """openraft under the load of tasks, with the best of several settings for each case."""
 
-from __future__ import annotations
-
 from harness import tools
 from harness.peers import base
 from harness.peers.tuning import Figures, Tuned

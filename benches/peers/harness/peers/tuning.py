@@ -1,7 +1,5 @@
 """Finds the best of a system's settings for each case, by short trials before the first round."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Valkey with two replicas and `WAITAOF`: like the counter server, it answers when a write is on two of three disks."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -7,9 +7,6 @@
     <version>1</version>
   </parent>
   <artifactId>aeron-driver</artifactId>
-  <properties>
-    <maven.compiler.release>17</maven.compiler.release>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>peers</groupId>
