@@ -28,7 +28,7 @@
           <dependency>
             <groupId>org.springframework.boot</groupId>
             <artifactId>spring-boot-dependencies</artifactId>
-            <version>3.5.0</version>
+            <version>4.0.10</version>
             <type>pom</type>
             <scope>import</scope>
           </dependency>
@@ -37,8 +37,8 @@
       <dependencies>
         <dependency>
           <groupId>org.springframework.boot</groupId>
-          <artifactId>spring-boot-starter-web</artifactId>
-          <version>3.5.0</version>
+          <artifactId>spring-boot-starter-webmvc</artifactId>
+          <version>4.0.10</version>
         </dependency>
         <dependency>
           <groupId>com.alibaba.cloud</groupId>
@@ -63,7 +63,7 @@
         <dependency>
           <groupId>com.alibaba.nacos</groupId>
           <artifactId>nacos-client</artifactId>
-          <version>2.3.2</version>
+          <version>2.5.1</version>
         </dependency>
         <dependency>
           <groupId>org.slf4j</groupId>
