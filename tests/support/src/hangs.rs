@@ -141,6 +141,7 @@ fn compile(processes: &Processes, source: &str, name: &str, flags: &[&str]) -> P
     let output = processes.path(name);
     if !output.exists() {
         let mut compiler = Command::new("cc");
+        compiler.arg("-std=gnu23");
         compiler
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .args(flags)

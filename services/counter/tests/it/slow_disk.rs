@@ -14,6 +14,7 @@ fn the_thread_of_consensus_waits_for_no_flush() {
     let [library, delay] = ["slow_disk.so", "delay"].map(|name| cluster.path().join(name));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/slow_disk.c");
     let mut compiler = Command::new("cc");
+    compiler.arg("-std=gnu23");
     compiler.args([
         "-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", source, "-o",
     ]);

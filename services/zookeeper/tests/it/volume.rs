@@ -39,6 +39,7 @@ fn monitors_and_clients_are_answered_while_listing_a_directory_hangs() {
     let [library, hang] = ["hung_listing.so", "hang"].map(|it| servers.processes.path(it));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/hung_listing.c");
     let mut compiler = Command::new("cc");
+    compiler.arg("-std=gnu23");
     compiler
         .args(["-shared", "-fPIC", source, "-ldl", "-o"])
         .arg(&library);
