@@ -58,7 +58,7 @@ impl<D: Dir> BackgroundWorker<D> {
         }
     }
 
-    /// Whether there is work that may take long: a snapshot to write, restore or verify, or a flush.
+    /// Whether there is work that may take long: a flush, or a snapshot to write or read.
     pub(crate) fn has_job(&self, now_us: u64) -> bool {
         let handoff = &self.shared.handoff;
         let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clocks.is_unstored();
