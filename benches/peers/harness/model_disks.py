@@ -8,8 +8,6 @@ The kernel drives the cleanup, so it also follows SIGKILL:
 3. The FUSE file system ends with its last file. The server then removes the loop devices, and exits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -3,8 +3,6 @@
 On one real disk, the flushes of three nodes wait for each other, and a virtual disk also takes their CPU time.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The parts of the pages. A part is one command, and the table that is made of its output."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from harness.page import render
@@ -102,7 +100,7 @@ PARTS = {
         render.systems,
         QUICK_WARM_UP,
     ),
-    "paths": Part("measure paths --rounds 1", figures(".*: p50 of one", ".*: peak")),
+    "paths": Part("measure paths --rounds 5", figures(".*: p50 of one", ".*: peak")),
     "guarded-reads": Part("measure guarded-reads --rounds 3 --seconds 3", figures(".* / .*")),
     "embedding": Part("measure embedding --rounds 3 --seconds 3", figures(".*subscriber.*", "memory of a timer .*")),
 }

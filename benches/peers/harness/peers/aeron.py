@@ -4,8 +4,6 @@ One JVM runs all measurements, each on a new cluster. So its code is compiled be
 and a round needs only a short warm-up. Between its turns the JVM waits for input and runs no agent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

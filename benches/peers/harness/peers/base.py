@@ -222,7 +222,7 @@ class GoPeer(Peer):
     program = ""
 
     def tool_missing(self):
-        return "no go: install Go 1.23 or newer" if tools.missing("go") else None
+        return "no go: install Go 1.27 or newer" if tools.missing("go") else None
 
     def is_built(self):
         return tools.is_built("go", self.program)
@@ -238,7 +238,7 @@ class JavaPeer(Peer):
 
     def tool_missing(self):
         absent = tools.missing("java", "mvn")
-        return f"no {absent}: install a JDK (17 or newer) and Maven" if absent else None
+        return f"no {absent}: install a JDK (25 or newer) and Maven 3.10" if absent else None
 
     def is_built(self):
         return tools.is_built("java", self.module)
