@@ -90,17 +90,23 @@ enum Command {
 }
 
 /// mimalloc reserves 1 GiB at a time, which under `ulimit -v` may leave no room for the mapped log.
-/// Call it before the first allocation.
-fn limit_reservations() {
+#[cfg(target_os = "linux")]
+extern "C" fn limit_reservations() {
     if let Some(bytes) = common::capacity::scarce_address_space() {
         let kib = (bytes / 32) >> 10;
         mimalloc::option_set(mimalloc::sys::mi_option_arena_reserve, kib as _);
     }
-    common::memory::limit_arenas();
 }
 
+/// Rust's runtime allocates before `main`, so the loader has to call the function.
+// SAFETY: The function only reads a limit and sets a number, which needs nothing of the runtime.
+#[cfg(target_os = "linux")]
+#[unsafe(link_section = ".init_array")]
+#[used]
+static BEFORE_FIRST_ALLOCATION: extern "C" fn() = limit_reservations;
+
 fn main() -> ExitCode {
-    limit_reservations();
+    common::memory::limit_arenas();
     let args = Args::parse();
     if let Some(Command::Import(options)) = &args.command {
         let import = |_: &_| nacos::import(options, &mut std::io::stdout());

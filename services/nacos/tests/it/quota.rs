@@ -128,7 +128,7 @@ fn a_full_cluster_refuses_growth_and_does_all_else() {
 #[test]
 fn the_log_has_room_under_a_limit_of_address_space() {
     let mut servers = Servers::prepare(1);
-    servers.address_space = Some(1_250 << 20);
+    servers.address_space = Some(1_170 << 20);
     servers.restart(0);
     servers.leader();
     for round in 0..50 {
