@@ -93,7 +93,7 @@ impl fmt::Display for Unfit {
             Self::CatchingUp => "not caught up: the node is fetching or applying the log",
             Self::CutOff => {
                 "cut off: no leader was heard for ten election timeouts. Check the network, and \
-                 that a majority of the members runs"
+                 that a majority of the members runs, or all voters of a new group"
             }
             Self::Disk => {
                 "disk stalled: no write has finished for ten election timeouts. Check the volume, unless the process was paused"

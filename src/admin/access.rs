@@ -76,7 +76,8 @@ pub(super) fn refusal(
                 return Ok(Some(format!(
                     "{remote} {NO_MEMBER}, and node {node} asks for no key. Run \
                      the tool on a member's machine, give the nodes a shared key or TLS and the tool \
-                     only that, or start the nodes with RINGRAFT_OPEN_PORTS=raft, which admits anybody"
+                     the same (--key-file), or start the nodes with RINGRAFT_OPEN_PORTS=raft, which admits \
+                     anybody"
                 )));
             }
         }

@@ -338,7 +338,7 @@ fn io_advice(op: &str, source: &io::Error) -> Option<String> {
             Some("free some space; if the program has stopped, start it again".into())
         }
         io::ErrorKind::OutOfMemory if op == "map" => {
-            Some("each segment is one mapping: raise vm.max_map_count or the segment size".into())
+            Some("each segment is one mapping: raise the limit of address space (ulimit -v), or vm.max_map_count".into())
         }
         _ => crate::medium::descriptor::advice(source),
     }

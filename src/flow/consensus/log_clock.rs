@@ -404,7 +404,8 @@ impl LogClock {
                 log_us,
                 wall_us,
                 "log time differs from the wall clock: it is {difference:?} {side} this leader's. Lifetimes keep their length, but timestamps \
-                 may be off: this clock is wrong, or the clocks were when log time began; check time synchronization"
+                 may be off: this clock is wrong, or the clocks were when log time began. Check time synchronization; \
+                 to end a difference from right clocks, see docs/embedding.md#log-time"
             );
         } else {
             tracing::info!(
