@@ -14,8 +14,9 @@ use std::time::Instant;
 const LONG_YIELD_US: u64 = 500;
 /// A thread may lose one part in so many of its time to long yields.
 const TIME_PER_LOSS: u64 = 32;
-/// It may lose so much at once.
-const MAX_LOSS_US: u64 = 20_000;
+/// It may lose so much at once: more than a neighbour's time slice, and less than the stall of a
+/// quota. Two such stalls a second are within the allowance, but decide the 99th percentile.
+const MAX_LOSS_US: u64 = 8_000;
 /// The first pause, which is all that a neighbour's short burst costs. Each further attempt may
 /// meet a stall, so the pause doubles while they fail.
 const MIN_PAUSE_US: u64 = 250_000;
@@ -130,6 +131,12 @@ mod tests {
         let in_vain = polls.iter().filter(|ms| **ms < 300_000).count();
         assert!(in_vain < 120, "{in_vain} long yields in five minutes");
         assert_eq!(polls.iter().filter(|ms| **ms >= 365_000).count(), 35_000);
+    }
+
+    #[test]
+    fn under_a_quota_that_takes_only_three_percent_it_stops() {
+        let polls = polls(300, |now_us| 12_000 * u64::from(now_us % 400_000 == 0));
+        assert!(polls.len() < 6000, "{} ms in five minutes", polls.len());
     }
 
     #[test]
