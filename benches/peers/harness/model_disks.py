@@ -85,8 +85,7 @@ class ModelDisks(contextlib.AbstractContextManager["ModelDisks"]):
         self.directories: list[str] = []
         with contextlib.ExitStack() as stack:
             try:
-                control = os.memfd_create("model-disks")
-                stack.callback(os.close, control)
+                control = stack.enter_context(tempfile.TemporaryFile(dir="/dev/shm")).fileno()
                 os.ftruncate(control, ctypes.sizeof(Control))
                 self._control = Control.from_buffer(mmap.mmap(control, 0))
                 # Other processes can map the control block by this path.
