@@ -3,7 +3,7 @@
 use storage::{Dir, MachineFormat};
 
 use crate::flow::links::context::{Context, StartState};
-use crate::flow::links::shared::start_time::StartTime;
+use crate::flow::links::shared::start_time::{Clocks, Offsets, StartTime};
 use crate::state_machine::{StateMachine, format_of};
 use crate::types::{Index, NodeId};
 
@@ -45,7 +45,7 @@ impl NodeIdentity {
                 _ => 0,
             },
             start_time: StartTime {
-                stored: state.clock,
+                stored: Offsets::of(&state.clock, &Clocks::read(&context.clock)),
                 last_us: context.recovered.last_time_us.max(state.meta.time_us),
             },
         }

@@ -49,24 +49,37 @@ impl Clocks {
     }
 }
 
-/// The log time so long after this boot; `None` if the reading is of another boot.
-fn continued(reading: &ClockReading, boot: [u64; 2], since_boot_us: u64) -> Option<u64> {
-    let elapsed_us = since_boot_us.checked_sub(reading.since_boot_us)?;
-    (boot != [0; 2] && boot == reading.boot).then(|| reading.log_us.saturating_add(elapsed_us))
+/// What a reading says about the clocks of the present boot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offsets {
+    pub(crate) lag_us: u64,
+    /// The log time at the boot; 0 if the reading is of another boot.
+    at_boot_us: u64,
 }
 
-/// Whether a start would get another estimate from `present` than from `stored`.
-pub(crate) fn is_outdated(stored: &ClockReading, present: &ClockReading) -> bool {
-    let differs = |a_us: u64, b_us| a_us.abs_diff(b_us) > PRECISION_US;
-    differs(stored.lag_us, present.lag_us)
-        || continued(stored, present.boot, present.since_boot_us)
-            .map_or(present.boot != [0; 2], |it| differs(it, present.log_us))
+impl Offsets {
+    pub(crate) fn of(reading: &ClockReading, clocks: &Clocks) -> Self {
+        let is_of_this_boot = reading.boot != [0; 2]
+            && reading.boot == clocks.boot
+            && reading.since_boot_us <= clocks.since_boot_us;
+        let at_boot_us = reading.log_us.wrapping_sub(reading.since_boot_us);
+        Self {
+            lag_us: reading.lag_us,
+            at_boot_us: if is_of_this_boot { at_boot_us } else { 0 },
+        }
+    }
+
+    /// Whether a start would get another estimate from `other`.
+    pub(crate) fn differ_from(self, other: Self) -> bool {
+        self.lag_us.abs_diff(other.lag_us) > PRECISION_US
+            || self.at_boot_us.abs_diff(other.at_boot_us) > PRECISION_US
+    }
 }
 
 /// The facts about log time that a start has found.
 #[derive(Debug)]
 pub(crate) struct StartTime {
-    pub(crate) stored: ClockReading,
+    pub(crate) stored: Offsets,
     /// The latest timestamp in log and state; 0 without one.
     pub(crate) last_us: u64,
 }
@@ -78,7 +91,8 @@ impl StartTime {
             return clocks.wall_us; // No lifetime has begun.
         }
         let by_wall_us = clocks.wall_us.saturating_sub(self.stored.lag_us);
-        continued(&self.stored, clocks.boot, clocks.since_boot_us)
+        (self.stored.at_boot_us != 0)
+            .then_some(self.stored.at_boot_us.wrapping_add(clocks.since_boot_us))
             .filter(|by_boot_us| by_wall_us.saturating_sub(*by_boot_us) > PRECISION_US)
             .unwrap_or(by_wall_us)
     }
@@ -118,8 +132,9 @@ mod tests {
             (0, 600, 2, 600),
         ];
         for (before, after, boot, error) in cases {
+            let reading = clocks(1, 0, before).beside(LOG_US);
             let start = StartTime {
-                stored: clocks(1, 0, before).beside(LOG_US),
+                stored: Offsets::of(&reading, &clocks(boot, 5, after)),
                 last_us: LOG_US,
             };
             assert_eq!(
@@ -132,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_group_without_entries_begins_with_the_wall_clock() {
-        let stored = clocks(1, 0, 600).beside(LOG_US);
+        let stored = Offsets::of(&clocks(1, 0, 600).beside(LOG_US), &clocks(1, 5, 900));
         let (start, later) = (StartTime { stored, last_us: 0 }, clocks(1, 5, 900));
         assert_eq!(start.estimate_us(&later), later.wall_us);
     }
@@ -141,8 +156,9 @@ mod tests {
     fn only_a_boot_or_a_jump_outdates_a_reading() {
         let outdates = |boots: [u64; 2], ahead, log_seconds: u64| {
             let stored = clocks(boots[0], 0, 0).beside(LOG_US);
-            let present = clocks(boots[1], 5, ahead).beside(LOG_US + log_seconds * SECOND);
-            is_outdated(&stored, &present)
+            let now = clocks(boots[1], 5, ahead);
+            let present = now.beside(LOG_US + log_seconds * SECOND);
+            Offsets::of(&stored, &now).differ_from(Offsets::of(&present, &now))
         };
         assert!(!outdates([1, 1], 0, 5) && !outdates([1, 1], -9, 5) && !outdates([0, 0], 0, 5));
         assert!(outdates([1, 2], 0, 5) && outdates([1, 1], 1, 5) && outdates([1, 1], 0, 9));

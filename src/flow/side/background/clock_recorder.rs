@@ -4,53 +4,45 @@
 use storage::{ClockFile, ClockReading, Dir};
 
 use crate::flow::links::shared::Shared;
-use crate::flow::links::shared::start_time::{Clocks, is_outdated};
-
-/// The pause after a failed write.
-const RETRY_US: u64 = 1_000_000;
+use crate::flow::links::shared::start_time::{Clocks, Offsets};
 
 pub(super) struct ClockRecorder {
-    /// The latest reading: that of the file, unless it `is_unstored` or its write has failed.
-    reading: ClockReading,
-    is_unstored: bool,
-    /// After a failed write, the earliest time of the next one; otherwise 0.
-    retry_us: u64,
+    stored: Offsets,
+    /// After a failed write, the second of the node's clock from which on it is repeated;
+    /// otherwise 0.
+    retry_s: u32,
+    is_due: bool,
 }
 
 impl ClockRecorder {
     pub(super) fn new(shared: &Shared) -> Self {
         Self {
-            reading: shared.identity.start_time.stored,
-            is_unstored: false,
-            retry_us: 0,
+            stored: shared.identity.start_time.stored,
+            retry_s: 0,
+            is_due: false,
         }
     }
 
-    /// Compares log time with the clocks.
-    pub(super) fn measure(&mut self, shared: &Shared) {
-        let clocks = Clocks::read(&shared.clock);
-        let reading = clocks.beside(shared.log_time_us(&clocks));
-        let is_due = match self.retry_us {
-            0 => is_outdated(&self.reading, &reading),
-            retry_us => retry_us <= clocks.now_us,
-        };
-        if is_due {
-            (self.reading, self.is_unstored) = (reading, true);
-        }
+    /// Compares log time with the clocks. Returns whether a write is due that needs no flush.
+    pub(super) fn measure(&mut self, shared: &Shared) -> bool {
+        let (_, present) = read(shared);
+        self.is_due = self.stored.differ_from(present) && self.retry_s <= now_s(shared);
+        self.is_due && present.lag_us == 0
     }
 
-    pub(super) fn is_unstored(&self) -> bool {
-        self.is_unstored
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due
     }
 
-    /// Writes the latest reading, and may wait for a flush.
+    /// Writes a new reading. With a lag, it waits for the flush.
     pub(super) fn store<D: Dir>(&mut self, file: &ClockFile<D>, shared: &Shared) {
-        self.is_unstored = false;
-        let Err(error) = file.write(&self.reading) else {
-            self.retry_us = 0;
+        self.is_due = false;
+        let (reading, present) = read(shared);
+        let Err(error) = file.write(&reading) else {
+            (self.stored, self.retry_s) = (present, 0);
             return;
         };
-        if self.retry_us == 0 && self.reading.lag_us > 0 {
+        if self.retry_s == 0 && reading.lag_us > 0 {
             let (node, group) = shared.ids();
             tracing::warn!(
                 node,
@@ -58,6 +50,16 @@ impl ClockRecorder {
                 "lag of log time not stored, so a restart of all nodes may shorten lifetimes until a retry succeeds: {error}"
             );
         }
-        self.retry_us = shared.clock.now_us() + RETRY_US;
+        self.retry_s = now_s(shared) + 2;
     }
+}
+
+fn read(shared: &Shared) -> (ClockReading, Offsets) {
+    let clocks = Clocks::read(&shared.clock);
+    let reading = clocks.beside(shared.log_time_us(&clocks));
+    (reading, Offsets::of(&reading, &clocks))
+}
+
+fn now_s(shared: &Shared) -> u32 {
+    (shared.clock.now_us() / 1_000_000) as u32
 }

@@ -61,7 +61,7 @@ impl<D: Dir> BackgroundWorker<D> {
     /// Whether there is work that may take long: a flush, or a snapshot to write or read.
     pub(crate) fn has_job(&self, now_us: u64) -> bool {
         let handoff = &self.shared.handoff;
-        let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clocks.is_unstored();
+        let is_due = handoff.has_jobs() || handoff.has_suspects() || self.clocks.is_due();
         is_due || self.due_last_snapshot().is_some() || self.scrubber.reads_snapshot(now_us)
     }
 
@@ -86,9 +86,8 @@ impl<D: Dir> BackgroundWorker<D> {
 
     /// Does one such job.
     pub(crate) fn run_job(&mut self, now_us: u64) -> usize {
-        if self.clocks.is_unstored() {
-            self.clocks
-                .store(&self.space.snapshots.clock_file(), &self.shared);
+        if self.clocks.is_due() {
+            self.store_clocks();
         } else if let Some(job) = self.shared.handoff.next_job() {
             jobs::run(&self.space, job);
         } else if let Some(capture) = self.due_last_snapshot().and_then(InterimHandoff::close) {
@@ -172,14 +171,22 @@ impl<D: Dir> BackgroundWorker<D> {
     fn check(&mut self, now_us: u64) {
         self.check_due_us = now_us + CHECK_US;
         match self.space.snapshots.check_directory() {
-            Ok(()) => self.clocks.measure(&self.shared),
+            Ok(()) => self.compare_clocks(),
             Err(error) => self.shared.fail(Fault::DirectoryLost(error)),
         }
     }
 
-    /// For a shutdown, which often follows the correction of a clock at once.
+    /// Only a write with a flush becomes a job. A shutdown compares the clocks too, since it often
+    /// follows their correction at once.
     pub(crate) fn compare_clocks(&mut self) {
-        self.clocks.measure(&self.shared);
+        if self.clocks.measure(&self.shared) {
+            self.store_clocks();
+        }
+    }
+
+    fn store_clocks(&mut self) {
+        let file = self.space.snapshots.clock_file();
+        self.clocks.store(&file, &self.shared);
     }
 
     pub(crate) fn deadline_us(&self) -> u64 {
@@ -190,7 +197,7 @@ impl<D: Dir> BackgroundWorker<D> {
         self.shared.handoff.has_jobs()
             || self.shared.handoff.has_suspects()
             || self.scrubber.is_answered()
-            || self.clocks.is_unstored()
+            || self.clocks.is_due()
     }
 
     /// Removes the notes of the entries that the log has dropped.
