@@ -81,7 +81,7 @@ pub(crate) fn new_directory(refusal: &dyn Display) -> String {
 pub(crate) fn other_address(id: u64) -> String {
     format!(
         "node {id} is not at the address of its seat, so it does not count. If it is a copy or an old machine, stop it. If it has \
-         moved, run `ringraft admin move`. If a majority has, the members have to be reset. See {ADDRESS}"
+         moved, run `ringraft admin move`. Without a majority in place, the members have to be reset. See {ADDRESS}"
     )
 }
 

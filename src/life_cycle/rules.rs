@@ -178,11 +178,10 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     let is_as_met = [0, peer.incarnation].contains(&known.met);
     let (is_admitted, expected) = match known.seat {
         Seat::Open => (true, 0),
-        // Each quorum of a pair includes this node, so the peer's lost promises protected nothing.
-        Seat::Held(holder) => {
-            let is_declared = known.is_pair && peer.has_joined && peer.replaces;
-            (holder == peer.incarnation || is_declared, holder)
-        }
+        Seat::Held(holder) => (
+            holder == peer.incarnation || replaces_partner(known, peer),
+            holder,
+        ),
         // Empty directories elect a restored node, but never one of themselves.
         Seat::Founder if peer.has_joined => (known.is_restored, 0),
         Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
@@ -199,10 +198,17 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     }
 }
 
+/// Whether the peer is a new directory in place of the lost one of a pair. Each quorum of a pair
+/// includes this node, so the peer's lost promises protected nothing.
+fn replaces_partner(known: &Known, peer: &Directory) -> bool {
+    let is_new = known.seat != Seat::Held(peer.incarnation);
+    known.is_pair && is_new && peer.has_joined && peer.replaces
+}
+
 /// A node that has moved counts once its move is committed, so by a majority without it. Each
-/// quorum with its old machine then has a voter that refuses that machine. In a pair it has to
-/// count for its own move. A log that lacks the peer's seat is behind, so the peer's own log
-/// decides. Otherwise a copy would get this node's vote.
+/// quorum with its old machine then has a voter that refuses that machine. A log that lacks the
+/// peer's seat is behind, so the peer's own log decides. Otherwise a copy would get this node's
+/// vote.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let is_held = known.seat == Seat::Held(peer.incarnation);
@@ -210,7 +216,7 @@ fn is_in_place(known: &Known, peer: &Directory) -> bool {
     if place.address == 0 {
         true
     } else if place.has_moved() {
-        known.is_pair || is_held && is_at_seat && !known.is_moving
+        is_held && is_at_seat && !known.is_moving || replaces_partner(known, peer)
     } else {
         !is_held || is_at_seat
     }
@@ -603,7 +609,7 @@ mod tests {
             ("a copy", Some(old), false, false, (new, 0), false),
             ("being moved", Some(new), true, false, (new, 0), false),
             ("moved", Some(new), false, false, (new, 0), true),
-            ("moved in a pair", Some(old), false, true, (new, 0), true),
+            ("a copy in a pair", Some(old), false, true, (new, 0), false),
             ("left behind", Some(new), true, true, (old, old), false),
         ] {
             let known = Known {

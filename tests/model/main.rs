@@ -6,8 +6,7 @@
 //!
 //! Known limits of the product, which the model leaves out:
 //! - A voter returns from an earlier copy at its own address. So a clone has no data.
-//! - The only voter of a group needs no vote, so its copy or its leftover elects itself. In a pair
-//!   a copy counts, for its own move, so each node can form a group with a copy of the other.
+//! - The only voter of a group needs no vote, so its copy or its leftover elects itself.
 //! - A group begins twice with one backup. So a backup is restored once, on one machine for each
 //!   id.
 //! - A restored group does not stop for a leftover without a leader.
@@ -114,7 +113,7 @@ fn the_small_models_keep_the_promises() {
         model(3, 1, ALL),
         model(4, 0, ALL).with_faults(None),
         model(5, 0, ALL),
-        model(2, 1, COPIES),
+        model(2, 2, COPIES),
         model(3, 2, RESETS).connected(),
         model(4, 1, SKIPS).connected().with_learner(),
         model(3, 2, WIPES).connected().with_housekeeping(),

@@ -335,7 +335,6 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
         let is_sent_elsewhere =
             admission == Some(Admission::Elsewhere) && rules.replicates_elsewhere;
         let talks = (admission == Some(Admission::Admitted) || is_sent_elsewhere)
-            && !count_a_leftover(node, other)
             && hears(rules, world, peer, at)
             && have_connected(rules, world, at, peer);
         if talks {
@@ -366,16 +365,6 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
         counted,
         electors,
     })
-}
-
-/// The known limit of a pair: one of the two was left behind by a move, and the other has missed
-/// that move. If both were left behind, each has missed the other's move.
-fn count_a_leftover(a: &Disk, b: &Disk) -> bool {
-    let is_unnoticed = |disk: &Disk, by: &Disk| disk.twin != Twin::Leftover || by.log.locates(disk);
-    a.log.voter_count() == 2
-        && [a.twin, b.twin].contains(&Twin::Leftover)
-        && is_unnoticed(a, b)
-        && is_unnoticed(b, a)
 }
 
 fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {

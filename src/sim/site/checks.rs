@@ -32,7 +32,7 @@
 //! | avoided case | why |
 //! |---|---|
 //! | "copy at a listed address": the members follow lists, of which a majority has the copy's address for the original's id. The copy gets another address | the seat moves to the copy, which the operator then takes away |
-//! | a copy in a group of one or two voters; the old machine of an only voter | it elects itself, or votes |
+//! | a copy or the old machine of an only voter | it elects itself |
 //! | an old machine that boots before the new address is confirmed | no peer can tell it from the moved node |
 //! | a copy that announces another address than its own, or whose seat has no confirmed address | no peer can tell it from the original |
 //! | an empty clone of an only voter | it would found a group of its own |

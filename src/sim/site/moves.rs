@@ -113,8 +113,9 @@ impl Site<'_> {
         let backup = self.back_up(one);
         let is_beside_free = self.servers[OWN..].iter().all(|it| it.dir.host.is_none());
         let is_possible = match drawn {
-            Move::CopyBeside => count > 2 && one < BESIDE && is_beside_free && self.is_steady(),
-            Move::LeaveBehind => count > 1 && one < BESIDE && is_beside_free && self.is_steady(),
+            Move::CopyBeside | Move::LeaveBehind => {
+                count > 1 && one < BESIDE && is_beside_free && self.is_steady()
+            }
             Move::ReuseAddress => count > 2 && one < BESIDE && is_beside_free,
             Move::Reset => count > 2,
             Move::Skip => count < 5 && !self.has_skipped && self.is_steady(),
@@ -147,7 +148,8 @@ impl Site<'_> {
             Move::Relocate => {
                 self.stop(one)?;
                 self.servers[one].address = format!("s{one}:{}", self.rng.between(2, 60_000));
-                self.edit_lists(next)?
+                // One of two voters is no majority, and cannot commit the move.
+                self.edit_lists(next)? && count != 2
             }
             Move::Mistype => {
                 let list = self.mistyped(self.wanted_list());

@@ -99,6 +99,24 @@ fn a_copy_at_a_listed_address_gives_no_majority_until_it_is_moved() {
 }
 
 #[test]
+fn a_copy_gives_a_pair_no_majority() {
+    let mut site = Site::three(false);
+    site.change(&MemberChange::Remove(NodeId(3)));
+    site.stop(3);
+    site.until_members("1 2");
+    let (old_list, old_dir) = (site.list("1 2"), site.stop_and_copy(2));
+    site.new_address(2);
+    site.start(2, "1 2");
+    for id in [1, 2] {
+        until_refusal(site.node(id), "node 2 is not at the address of its seat");
+        assert_has_no_majority(site.node(id));
+    }
+    site.stop(2);
+    let _original = site.start_outsider(2, &old_dir, &old_list);
+    commit_at_least_once(site.node(1), b"second");
+}
+
+#[test]
 fn an_edited_list_moves_a_node_although_a_new_one_is_absent() {
     let mut site = Site::three(true);
     site.stop(3);
