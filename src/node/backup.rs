@@ -101,6 +101,8 @@ impl WeakNode {
             Stop::No => failed(io::Error::other("nothing was applied yet")),
             _ => SnapshotError::Stopped,
         })?;
+        let lag_us = shared.clock_reading().lag_us;
+        storage::back_up_lag(lag_us, to).map_err(failed)?;
         let (id, mut pace) = (export.id(), shared.host.budgets.sending.pace(&shared.clock));
         loop {
             if shared.stop() != Stop::No {

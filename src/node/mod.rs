@@ -29,7 +29,6 @@ use crate::error::{
 use crate::event::members_of;
 use crate::flow::links::handoff::Call;
 use crate::flow::links::rings::{Control, Ingress, ReadLevel};
-use crate::flow::links::shared::start_time::Clocks;
 use crate::flow::links::shared::{Shared, Stop};
 use crate::node::events::Events;
 use crate::node::watch::Watch;
@@ -674,8 +673,7 @@ impl Node {
     /// differs from the leader's by up to a round trip and the drift of the clocks. Until a peer
     /// has answered, it rests on this node's clocks and what it has stored. Takes no lock.
     pub fn log_time_us(&self) -> u64 {
-        let shared = &self.inner.shared;
-        shared.log_time_us(&Clocks::read(&shared.clock))
+        self.inner.shared.log_time_us()
     }
 
     /// Subscribes to changes of role, term, leader, health and shutdown.

@@ -247,6 +247,14 @@ impl Engine {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
                 let is_wanted = reference.is_none() || self.core.is_leader();
                 let is_voter = self.core.membership().1.is_voter(Id(peer));
+                // Only the restored directories have the backup's lag.
+                let lacks_lag = self.core.empty_voters().any(|it| it == Id(peer));
+                let lag_us = self.shared.identity.start_time.stored.lag_us;
+                let wall_us = if lacks_lag && reference.is_none() {
+                    wall_us.saturating_sub(lag_us)
+                } else {
+                    wall_us
+                };
                 if is_wanted && is_voter && round_trip_us <= now_us {
                     self.log_clock
                         .note_wall_clock(now_us, peer, wall_us, round_trip_us);

@@ -5,11 +5,14 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::backup::lag::back_up_lag;
 use crate::backup::part::{CHUNK_BYTES, PartWriter, first_part};
 use crate::error::StorageError;
+use crate::files::clock::ClockFile;
 use crate::files::identity::Identity;
 use crate::inspect::{self, Dumped, JournalView, Outcome, Replayed};
 use crate::medium::Dir;
+use crate::medium::disk::Disk;
 use crate::membership::Membership;
 use crate::record::{Header as RecordHeader, KIND_MEMBERSHIP};
 use crate::snapshot::format::{BASE_MAGIC, Header, RECORDS_MAGIC};
@@ -56,6 +59,11 @@ pub fn back_up(path: &Path, upto: Option<u64>, to: &mut dyn Write) -> Result<u64
         };
         return Err(StorageError::backup(path, detail));
     }
+    let clock = ClockFile {
+        dir: Disk::new(path),
+        sync: false,
+    };
+    back_up_lag(clock.read()?.lag_us, to).map_err(not_written)?;
     if let Some((id, _)) = base {
         copy_snapshot(&path.join(id.file("snap")), upto > after, to)?;
     }

@@ -16,6 +16,7 @@ use crate::backup::intact::Backup;
 use crate::backup::part::{Content, PartReader, Source, first_part};
 use crate::backup::records::Records;
 use crate::error::{Doing, StorageError};
+use crate::files::clock::ClockReading;
 use crate::files::host::HostDirectory;
 use crate::files::meta::Vote;
 use crate::log::Log;
@@ -117,6 +118,10 @@ impl Backup {
         }
         if group.ends_sessions {
             append_restored(&self.last, &mut log)?;
+        }
+        if self.lag_us > 0 {
+            let reading = ClockReading::of_lag(self.lag_us);
+            log.snapshots().clock_file().write(&reading)?;
         }
         log.save_vote(Vote {
             term: self.last.term.saturating_add(group.term_step),

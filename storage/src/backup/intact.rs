@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::backup::part::{Content, PartReader, Source, first_part};
+use crate::backup::part::{Content, PartReader, Source, first_part, lag_and_first_part};
 use crate::backup::records::Records;
 use crate::error::StorageError;
 use crate::files::machine_format::MachineFormat;
@@ -25,8 +25,10 @@ pub struct Backup {
     pub last: SnapshotMeta,
     /// The last entry in the snapshot; 0 if it has none.
     pub snapshot_index: u64,
-    /// Identifies the content: backups with the same one have the same bytes.
+    /// Identifies the content: backups with the same one have the same snapshot and records.
     pub digest: u64,
+    /// How far log time was behind the wall clock of the node that it is from, in microseconds.
+    pub(super) lag_us: u64,
     /// Length of the longest record, in bytes.
     pub(super) longest_record: usize,
 }
@@ -38,7 +40,7 @@ impl Backup {
     /// [`StorageError::Backup`] if the file is damaged, truncated, or no backup; or the disk
     /// failed.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
-        let mut next = first_part(path)?;
+        let (lag_us, mut next) = lag_and_first_part(path)?;
         let mut found: Option<Self> = None;
         while let Some(mut part) = next {
             let header = part.header().clone();
@@ -50,6 +52,7 @@ impl Backup {
                 last: SnapshotMeta::default(),
                 snapshot_index: 0,
                 digest: 0,
+                lag_us,
                 longest_record: 0,
             });
             match part.content() {

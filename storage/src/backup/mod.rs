@@ -10,6 +10,7 @@
 //! a backup of a directory has it ([`back_up`]), and one of a log that reaches back to its
 //! beginning may lack the first part.
 //!
+//! - `lag.rs`: the lag of log time, which precedes the parts if there is one.
 //! - `part.rs`: reads and verifies a part, and writes one; `records.rs`: the records in it.
 //! - `intact.rs`: a backup that was read to its end.
 //! - `export.rs`: the newest snapshot of a log in use.
@@ -22,6 +23,7 @@ mod export;
 mod found;
 mod import;
 mod intact;
+mod lag;
 mod part;
 mod records;
 
@@ -30,3 +32,4 @@ pub use export::SnapshotExport;
 pub use found::NewGroup;
 pub use import::back_up_state;
 pub use intact::Backup;
+pub use lag::back_up_lag;

@@ -11,7 +11,9 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::backup::lag;
 use crate::error::{Doing, StorageError};
+use crate::files::clock;
 use crate::record::{u32_at, u64_at};
 use crate::snapshot::format::{
     BASE_MAGIC, CHUNK_HEAD_LEN, FOOTER_LEN, FOOTER_MAGIC, Footer, HEAD_LEN, Header, MAGIC,
@@ -26,8 +28,18 @@ pub(super) type Source = BufReader<File>;
 
 /// The first part of a file, or `None` if the file is empty.
 pub(super) fn first_part(path: &Path) -> Result<Option<PartReader<Source>>, StorageError> {
+    lag_and_first_part(path).map(|(_, part)| part)
+}
+
+/// The same, and the lag of log time in microseconds.
+pub(super) fn lag_and_first_part(
+    path: &Path,
+) -> Result<(u64, Option<PartReader<Source>>), StorageError> {
     let file = File::open(path).doing("open", path)?;
-    PartReader::open(BufReader::with_capacity(BUFFER_BYTES, file), path, 0)
+    let mut from = BufReader::with_capacity(BUFFER_BYTES, file);
+    let lag_us = lag::read(&mut from, path)?;
+    let at = lag_us.map_or(0, |_| clock::LEN as u64);
+    Ok((lag_us.unwrap_or(0), PartReader::open(from, path, at)?))
 }
 
 /// The kind of payload in a part.
@@ -84,7 +96,11 @@ impl<R: Read> PartReader<R> {
             _ if RECORDS_MAGIC.to_le_bytes().starts_with(&piece[..taken]) => {
                 return Err(bad("the file is truncated"));
             }
-            _ => return Err(bad("something else follows the snapshot")),
+            _ => {
+                return Err(bad(
+                    "something else follows where a part or the end should be",
+                ));
+            }
         };
         let head = piece.first_chunk().expect("as long as that");
         let len = Header::len_of(head).map_err(|why| bad(why.0))?;

@@ -5,7 +5,8 @@
 //!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ lag_us ┼ log_us ┼ since_boot_us ┼ boot ┤
 //! ```
 //!
-//! It has one copy, and a damaged file counts as none: the other voters have their own.
+//! It has one copy, and a damaged file counts as none: the other voters have their own. A backup
+//! of a group whose log time lags begins with the same bytes (`backup/lag.rs`).
 
 use std::io::{Error, ErrorKind};
 
@@ -16,9 +17,9 @@ use crate::medium::{Dir, is_medium_error};
 use crate::record::u64_at;
 
 const NAME: &str = "clock";
-const LEN: usize = 56;
+pub(crate) const LEN: usize = 56;
 const VERSION: u16 = 1;
-const MAGIC: u64 = u64::from_le_bytes(*b"rr clck\n");
+pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"rr clck\n");
 
 /// Log time and a node's clocks at one moment. The default: nothing is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,36 @@ pub struct ClockReading {
     pub since_boot_us: u64,
     /// The id of that boot; zeros if the system has none.
     pub boot: [u64; 2],
+}
+
+impl ClockReading {
+    /// A reading that holds on any machine.
+    pub(crate) fn of_lag(lag_us: u64) -> Self {
+        Self {
+            lag_us,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn encode(&self) -> [u8; LEN] {
+        let [high, low] = self.boot;
+        let numbers = [self.lag_us, self.log_us, self.since_boot_us, high, low];
+        let mut bytes = [0; LEN];
+        bytes[16..].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        small_file::write_header(&mut bytes, MAGIC, VERSION);
+        bytes
+    }
+
+    /// `None` if the bytes are damaged, or of another version.
+    pub(crate) fn decode(bytes: &[u8; LEN]) -> Option<Self> {
+        let is_known = small_file::is_intact(bytes, MAGIC) && small_file::version(bytes) == VERSION;
+        is_known.then(|| Self {
+            lag_us: u64_at(bytes, 16),
+            log_us: u64_at(bytes, 24),
+            since_boot_us: u64_at(bytes, 32),
+            boot: [u64_at(bytes, 40), u64_at(bytes, 48)],
+        })
+    }
 }
 
 /// The file `clock` of a directory.
@@ -52,30 +83,14 @@ impl<D: Dir> ClockFile<D> {
         if !read.as_ref().is_err_and(is_lost) {
             read.doing("read", &self.dir.path(NAME))?;
         }
-        if !small_file::is_intact(&bytes, MAGIC) || small_file::version(&bytes) != VERSION {
-            return Ok(ClockReading::default());
-        }
-        Ok(ClockReading {
-            lag_us: u64_at(&bytes, 16),
-            log_us: u64_at(&bytes, 24),
-            since_boot_us: u64_at(&bytes, 32),
-            boot: [u64_at(&bytes, 40), u64_at(&bytes, 48)],
-        })
+        Ok(ClockReading::decode(&bytes).unwrap_or_default())
     }
 
     /// Replaces the file. Only a lag is of use after a power failure, so only a lag is flushed.
     pub fn write(&self, reading: &ClockReading) -> Result<(), StorageError> {
-        let [high, low] = reading.boot;
-        let numbers = [
-            reading.lag_us,
-            reading.log_us,
-            reading.since_boot_us,
-            high,
-            low,
-        ];
-        let mut bytes = [0; LEN];
-        bytes[16..].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
-        small_file::write_header(&mut bytes, MAGIC, VERSION);
+        // A shutdown writes too, and another directory may be at the path by then.
+        (self.dir.check_place()).doing("find", &self.dir.path(""))?;
+        let bytes = reading.encode();
         let sync = self.sync && reading.lag_us > 0;
         small_file::replace_file(&self.dir, NAME, LEN as u64, &bytes, &[0], sync)
     }

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::record::KIND_MEMBERSHIP;
-use crate::{Backup, Disk, HostDirectory, HostIdentity, NewGroup, back_up};
+use crate::{
+    Backup, ClockFile, ClockReading, Disk, HostDirectory, HostIdentity, NewGroup, back_up,
+};
 
 /// A directory with the records 1 to 60 of terms 1 and 2, record 30 of which changes the members,
 /// and snapshots of 20 and 40.
@@ -185,6 +187,37 @@ fn a_backup_that_lacks_its_end_is_refused() {
             .to_string();
         assert!(error.contains("truncated"), "{len}: {error}");
     }
+}
+
+#[test]
+fn the_lag_of_log_time_reaches_the_restored_directory() {
+    let fixture = Fixture::new();
+    let clock_of = |path: PathBuf| ClockFile {
+        dir: Disk::new(path),
+        sync: true,
+    };
+    let plain = fixture.back_up(None).expect("sound");
+    let reading = ClockReading {
+        boot: [4, 5],
+        ..ClockReading::of_lag(7)
+    };
+    clock_of(fixture.old()).write(&reading).expect("written");
+    let backup = fixture.back_up(None).expect("sound");
+    assert_eq!(backup.digest, plain.digest, "nodes may differ in their lag");
+    let host = fixture.host("new");
+    backup.found(&host, &group(&backup)).expect("restored");
+    let restored = clock_of(host.group_path(9)).read().expect("intact");
+    assert_eq!(restored, ClockReading::of_lag(7));
+
+    let mut bytes = std::fs::read(&backup.path).expect("read");
+    for len in [8, 55, 56, 57] {
+        std::fs::write(&backup.path, &bytes[..len]).expect("written");
+        Backup::open(&backup.path).expect_err("truncated");
+    }
+    bytes[16] ^= 1;
+    std::fs::write(&backup.path, &bytes).expect("written");
+    let error = Backup::open(&backup.path).expect_err("damaged").to_string();
+    assert!(error.contains("wrong checksum"), "{error}");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use redis::Value;
 use test_support::counters::{Cluster, ask_line};
+use test_support::programs::ringraft;
+use test_support::tools::run;
 use test_support::wall_clock::WallClock;
 
 use crate::monitoring::Monitored;
@@ -201,4 +203,26 @@ fn a_power_failure_after_a_correction_shortens_no_lifetime() {
             reboot(cluster, id);
         }
     });
+}
+
+/// One server gets the backup, and two begin empty. All clocks are right by then.
+#[test]
+fn a_restore_after_a_correction_shortens_no_lifetime() {
+    let Some(servers) = start_corrected(-600) else {
+        return;
+    };
+    let (old, mut new) = (&servers.cluster, Cluster::prepare(3));
+    let before = Instant::now();
+    old.ask::<()>(1, &["SET", "lock", "1", "EX", "500"]);
+    let [tool, backup, data] =
+        [ringraft(), old.path().join("backup"), new.data(1)].map(|it| it.display().to_string());
+    run(&[&tool, "backup", "--peers", &old.member(1).1, &backup]).expect("a backup");
+    let lines = new.ids().map(|id| format!("{id}={}", new.member(id).1));
+    let members = format!("--members={}", Vec::from_iter(lines).join(","));
+    run(&[&tool, "restore", &backup, &data, "--id", "1", &members]).expect("restored");
+    new.ids().for_each(|id| new.start_node(id));
+    new.incr(1, "started");
+    let left: i64 = new.ask(1, &["TTL", "lock"]);
+    let least = 498 - before.elapsed().as_secs() as i64;
+    assert!((least..=500).contains(&left), "{left} s are left");
 }

@@ -36,7 +36,7 @@ use std::time::Duration;
 use ringbuf::{Gauge, Waker};
 use storage::feed::FeedFlush;
 use storage::lock::Mutex;
-use storage::{Dir, Reader, StorageError};
+use storage::{ClockReading, Dir, Reader, StorageError};
 
 use crate::error::Fault;
 use crate::event::EventLog;
@@ -216,11 +216,17 @@ impl Shared {
         (self.identity.id.0, self.identity.group)
     }
 
-    /// The log time at that moment: as the node has learned it, or else by its estimate.
-    pub(crate) fn log_time_us(&self, clocks: &Clocks) -> u64 {
-        let start = &self.identity.start_time;
+    /// The present log time: as the node has learned it, or else by its estimate.
+    pub(crate) fn log_time_us(&self) -> u64 {
+        let learned_us = self.consensus.log_time_us(self.clock.now_us());
+        learned_us.unwrap_or_else(|| self.clock_reading().log_us)
+    }
+
+    /// That time, and the node's clocks at the same moment.
+    pub(crate) fn clock_reading(&self) -> ClockReading {
+        let (start, clocks) = (&self.identity.start_time, Clocks::read(&self.clock));
         let learned_us = self.consensus.log_time_us(clocks.now_us);
-        learned_us.unwrap_or_else(|| start.estimate_us(clocks).max(start.last_us))
+        clocks.beside(learned_us.unwrap_or_else(|| start.estimate_us(&clocks).max(start.last_us)))
     }
 
     /// Records the end of a state machine call that began at `begin_us`.

@@ -55,9 +55,8 @@ impl ClockRecorder {
 }
 
 fn read(shared: &Shared) -> (ClockReading, Offsets) {
-    let clocks = Clocks::read(&shared.clock);
-    let reading = clocks.beside(shared.log_time_us(&clocks));
-    (reading, Offsets::of(&reading, &clocks))
+    let reading = shared.clock_reading();
+    (reading, Offsets::of(&reading, &Clocks::read(&shared.clock)))
 }
 
 fn now_s(shared: &Shared) -> u32 {
