@@ -6,7 +6,7 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ringraft::machine::{
@@ -14,13 +14,13 @@ use ringraft::machine::{
 };
 use ringraft::{Batch, CapturedState, Index, StateMachine};
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::hooks::AuthContext;
+use rusqlite::hooks::{AuthContext, Authorization};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
 use super::bounds::Space;
-use super::clock;
-use super::executor::{Executor, authorize, code_of, select, with_large_stack};
+use super::executor::{Executor, code_of, select, with_large_stack};
 use super::quota::{self, Header, Usage};
+use super::{clock, rules};
 
 const FILE: &str = "state.db";
 /// Temporary copies of the database, for a snapshot and from one.
@@ -39,7 +39,7 @@ const SETUP: &str = "
     CREATE TABLE IF NOT EXISTS _ringraft_state (name TEXT PRIMARY KEY, value) WITHOUT ROWID;";
 
 /// The newest version of the commands.
-const VERSION: u16 = quota::VERSION;
+const VERSION: u16 = rules::VERSION;
 
 pub(crate) type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -230,7 +230,14 @@ impl DurableState for Database {
 pub(crate) fn read(dir: &Path, guard: ReadGuard, sql: &str, limit: Duration) -> Fallible<Vec<u8>> {
     let (guard, begin) = (Arc::new(guard), Instant::now()); // The guard outlives the connection.
     let (reader, asked) = (open_reader(dir)?, guard.clone());
-    reader.authorizer(Some(|context: AuthContext<'_>| authorize(context, VERSION)));
+    let refusal = Arc::new(OnceLock::new());
+    let noted = refusal.clone();
+    reader.authorizer(Some(move |context: AuthContext<'_>| {
+        rules::authorize_read(context.action).unwrap_or_else(|why| {
+            noted.get_or_init(|| why);
+            Authorization::Deny
+        })
+    }));
     let space = Space::new(dir, u64::MAX)?;
     let gives_up = move || asked.blocks_restore() || begin.elapsed() > limit || space.is_used_up();
     reader.progress_handler(1000, Some(gives_up));
@@ -241,7 +248,7 @@ pub(crate) fn read(dir: &Path, guard: ReadGuard, sql: &str, limit: Duration) -> 
         Some(ErrorCode::OperationInterrupted) if !guard.blocks_restore() => {
             "the read needs more than half of the free space: read fewer rows".into()
         }
-        _ => error,
+        _ => refusal.get().map_or(error, |why| why.as_str().into()),
     })
 }
 

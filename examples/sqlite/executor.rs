@@ -5,14 +5,16 @@
 //! 3. A command cannot use what only this node has: its clock and time zone, random numbers, the
 //!    state of its connection, and the layout of its file.
 //!
-//! Version 0 of the commands has no dates, returned rows, migrations or limits. It stays for the
-//! logs that have such commands: each of its replies is part of the digest.
+//! Earlier versions of the commands stay for the logs that have such commands: each of their
+//! replies is part of the digest. Version 0 has no dates, returned rows, migrations or limits, and
+//! [`rules::VERSION`] says what versions 1 and 2 lack.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::error::Error;
 use std::io::Write;
 use std::ops::RangeInclusive;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicPtr, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::{mem, thread};
 
@@ -24,16 +26,19 @@ use rusqlite::{Connection, ErrorCode, Statement, ffi};
 
 use super::bounds::Bounds;
 use super::database::Fallible;
-use super::{clock, json};
+use super::{clock, json, rules};
 
 /// The prefix of the library's tables. Their content differs between the nodes.
 const RESERVED: &str = "_ringraft_";
 
 /// Functions that can read random numbers, the connection or the build.
-const LOCAL_FUNCTIONS: &str = "random randomblob changes last_insert_rowid total_changes \
+const LOCAL_FUNCTIONS: &str = "random randomblob total_changes \
     sqlite_compileoption_get sqlite_compileoption_used sqlite_source_id sqlite_version";
 const DATE_FUNCTIONS: &str = "current_date current_time current_timestamp date datetime julianday \
     strftime time timediff unixepoch";
+
+/// The last inserted rowid at the start of a write. No row can have it.
+const NO_ROWID: i64 = i64::MAX;
 
 /// Ends an endless statement. Unlike a time, the steps of SQLite's virtual machine are the same on
 /// every node. To copy a row takes about twenty.
@@ -59,13 +64,17 @@ pub(crate) struct Executor {
     /// A hash of all replies and written rows so far. It is stored with them, so it costs no scan.
     /// Of a deletion or a table `WITHOUT ROWID`, it covers only the number of rows.
     pub(crate) digest: u32,
-    /// `Some` while the connection runs a client's statement, which [`authorize`] restricts.
+    /// `Some` while the connection runs a client's statement, which [`rules`] restricts.
     effects: Arc<Mutex<Option<Effects>>>,
 }
 
 /// What the hooks have seen of a statement.
 #[derive(Default)]
 struct Effects {
+    is_read: bool,
+    /// Why the authorizer has denied the statement.
+    refusal: Option<String>,
+    pragma: Option<String>,
     /// The tables and ids of the written rows, in order.
     written: Vec<(String, RangeInclusive<i64>)>,
     dropped_table: Option<String>,
@@ -86,6 +95,7 @@ impl Effects {
                 self.altered_table = Some(table_name.into());
                 self.extends_schema = true;
             }
+            Pragma { pragma_name, .. } => self.pragma = Some(pragma_name.into()),
             DropTable { table_name } => self.dropped_table = Some(table_name.into()),
             Insert { table_name } | Update { table_name, .. } | Delete { table_name } => {
                 let is_other = |it: &str| it != table_name && !table_name.starts_with("sqlite_");
@@ -101,6 +111,11 @@ impl Executor {
         let refused = [
             LOCAL_FUNCTIONS,
             if version == 0 { DATE_FUNCTIONS } else { "" },
+            if version < rules::VERSION {
+                rules::WRITE_FUNCTIONS
+            } else {
+                ""
+            },
         ];
         // The authorizer would miss a function in the `DEFAULT` of a column.
         for name in refused.into_iter().flat_map(str::split_whitespace) {
@@ -109,6 +124,9 @@ impl Executor {
                 Err::<i64, _>(rusqlite::Error::UserFunctionError(why.into()))
             })?;
         }
+        if version >= rules::VERSION {
+            refuse_rowid_before_insert(&connection)?;
+        }
         let effects = Arc::<Mutex<Option<Effects>>>::default();
         let [of_authorizer, of_updates] = [(); 2].map(|()| effects.clone());
         connection.authorizer(Some(move |context: AuthContext<'_>| {
@@ -116,7 +134,15 @@ impl Executor {
                 return Authorization::Allow;
             };
             effects.note(context.action);
-            authorize(context, version)
+            let verdict = if effects.is_read {
+                rules::authorize_read(context.action)
+            } else {
+                rules::authorize(context.action, version)
+            };
+            verdict.unwrap_or_else(|why| {
+                effects.refusal.get_or_insert(why);
+                Authorization::Deny
+            })
         }));
         connection.update_hook(Some(move |action, _: &str, table: &str, row: i64| {
             if let Some(Effects { written, .. }) = &mut *lock(&of_updates)
@@ -207,12 +233,19 @@ impl Executor {
         let sql = str::from_utf8(command)?;
         if sql.to_ascii_lowercase().contains(RESERVED) {
             return Err(format!("names with {RESERVED} are reserved").into());
-        } else if self.version > 0 && sql.contains('\0') {
-            return Err("SQLite would ignore the text after a NUL byte".into());
+        }
+        if self.version > 0 {
+            rules::refuse_nul(sql)?;
+        }
+        if self.version >= rules::VERSION {
+            rules::refuse_open_comment(sql)?;
         }
         let migration = after_foreign_keys_off(sql).filter(|_| self.version > 0);
         (self.connection).set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, migration.is_none())?;
         self.connection.execute_batch("BEGIN")?;
+        if self.version >= rules::VERSION {
+            self.forget_last_statement()?;
+        }
         let (before, mut digest) = (self.connection.total_changes(), self.digest);
         let mut statements = rusqlite::Batch::new(&self.connection, migration.unwrap_or(sql));
         let (mut returned, ticks) = (Vec::new(), Arc::default());
@@ -232,6 +265,18 @@ impl Executor {
         Ok(ticks.load(Relaxed))
     }
 
+    /// Resets `last_insert_rowid()` and `changes()`. Their values are not in the database, so they
+    /// would differ on a node that has restarted, or restored a snapshot.
+    fn forget_last_statement(&self) -> Fallible<()> {
+        let change_nothing = "DELETE FROM _ringraft_changes WHERE false";
+        self.connection
+            .prepare_cached(change_nothing)?
+            .execute([])?;
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), NO_ROWID) };
+        Ok(())
+    }
+
     /// Runs a statement, and hashes the rows that it has written. Returns false after the last one.
     fn run_next(
         &self,
@@ -246,6 +291,18 @@ impl Executor {
             return Ok(false);
         };
         refuse_parameters(&statement)?;
+        let returns_all_rows = self.version >= rules::VERSION;
+        let pragma = planned.pragma.filter(|_| self.version >= rules::VERSION);
+        // The rows of both have page numbers or addresses.
+        let is_explain = statement.is_explain() != 0;
+        if returns_all_rows && (is_explain || pragma.as_deref() == Some("quick_check")) {
+            let what = if is_explain {
+                "EXPLAIN"
+            } else {
+                "PRAGMA quick_check"
+            };
+            return Err(format!("{what} may differ between the nodes: send it as a read").into());
+        }
         // A new column changes what a string "name" means in an index, which is then corrupt.
         let mut reindexed = None;
         if let Some(table) = planned.altered_table.filter(|_| self.version > 0)
@@ -254,10 +311,9 @@ impl Executor {
             reindexed = Some(table);
         }
         let mut run = || {
-            // The rows of `EXPLAIN` have page numbers and addresses.
-            let returns = self.version > 0 && !statement.readonly() && statement.is_explain() == 0;
+            let may_have_returning = self.version > 0 && !statement.readonly() && !is_explain;
             let mut rows = statement.raw_query();
-            if returns {
+            if returns_all_rows || may_have_returning {
                 returned.push(b' ');
                 json::append(rows, returned)?;
                 returned.truncate(returned.strip_suffix(b" []").unwrap_or(returned).len());
@@ -279,6 +335,9 @@ impl Executor {
             return Err("after the highest rowid, SQLite would choose random ones".into());
         }
         outcome?;
+        if pragma.as_deref() == Some("foreign_keys") {
+            connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+        }
         // `changes` leaves out the rows that the actions of foreign keys have changed.
         let has_cascaded = connection.total_changes() - before > connection.changes();
         if self.version > 0 && planned.drop_reaches_others && has_cascaded {
@@ -300,39 +359,98 @@ impl Executor {
         }
         let dropped = planned.dropped_table.filter(|_| self.version > 0);
         let is_kept = |(table, _): &(String, _)| dropped.as_ref() != Some(table);
-        for (table, rows) in effects.written.into_iter().filter(is_kept) {
-            let table = quoted(&table);
-            for row in rows {
-                let sql = format!("SELECT _rowid_, * FROM {table} WHERE _rowid_ = {row}");
-                json::hash(connection.prepare(&sql)?.raw_query(), digest)?;
-            }
-        }
+        hash_rows(
+            connection,
+            effects.written.into_iter().filter(is_kept),
+            digest,
+        )?;
         Ok(true)
     }
 
     /// Runs a client's `SELECT` on the connection of the commands.
     pub(crate) fn query(&self, query: &[u8]) -> Fallible<Vec<u8>> {
-        self.restricted(|| select(&self.connection, str::from_utf8(query)?))
-            .0
+        let run = || select(&self.connection, str::from_utf8(query)?);
+        self.run_restricted(true, run).0
     }
 
     fn restricted<T>(&self, run: impl FnOnce() -> Fallible<T>) -> (Fallible<T>, Effects) {
-        *lock(&self.effects) = Some(Effects::default());
-        let outcome = run().map_err(|error| match code_of(&*error) {
-            Some(ErrorCode::OperationInterrupted) => {
+        self.run_restricted(false, run)
+    }
+
+    fn run_restricted<T>(
+        &self,
+        is_read: bool,
+        run: impl FnOnce() -> Fallible<T>,
+    ) -> (Fallible<T>, Effects) {
+        *lock(&self.effects) = Some(Effects {
+            is_read,
+            ..Effects::default()
+        });
+        let outcome = run();
+        let mut effects = mem::take(&mut *lock(&self.effects)).unwrap_or_default();
+        let names_cause = is_read || self.version >= rules::VERSION;
+        let refusal = effects.refusal.take().filter(|_| names_cause);
+        let outcome = outcome.map_err(|error| match (code_of(&*error), refusal) {
+            (Some(ErrorCode::OperationInterrupted), _) => {
                 format!("a statement takes more than {MAX_STEPS} steps: split its work").into()
+            }
+            (_, Some(why)) if !is_failure_of_node(&*error) => why.into(),
+            _ if names_cause && error.to_string() == "local time unavailable" => {
+                let what = "local time, which the modifiers 'localtime' and 'utc' need,";
+                format!("{what} may differ between the nodes: send the offset instead").into()
             }
             _ => error,
         });
-        (
-            outcome,
-            mem::take(&mut *lock(&self.effects)).unwrap_or_default(),
-        )
+        (outcome, effects)
     }
+}
+
+/// Adds the present values of these rows to the digest.
+fn hash_rows(
+    connection: &Connection,
+    written: impl Iterator<Item = (String, RangeInclusive<i64>)>,
+    digest: &mut u32,
+) -> Fallible<()> {
+    // A trigger can alternate between tables, so each table keeps its statement.
+    let mut statements = HashMap::new();
+    for (table, rows) in written {
+        let statement = match statements.entry(table) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let table = quoted(entry.key());
+                let sql = format!("SELECT _rowid_, * FROM {table} WHERE _rowid_ = ?");
+                entry.insert(connection.prepare(&sql)?)
+            }
+        };
+        for row in rows {
+            json::hash(statement.query([row])?, digest)?;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces `last_insert_rowid()`. A client that expects the rowid of its previous write would
+/// otherwise store a wrong key.
+fn refuse_rowid_before_insert(connection: &Connection) -> rusqlite::Result<()> {
+    // SAFETY: only the function below uses the handle. The pointer type makes it `Send`.
+    let handle = AtomicPtr::new(unsafe { connection.handle() });
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+    connection.create_scalar_function("last_insert_rowid", 0, flags, move |_| {
+        // SAFETY: the connection calls this function, so it is open.
+        let rowid = unsafe { ffi::sqlite3_last_insert_rowid(handle.load(Relaxed)) };
+        if rowid == NO_ROWID {
+            let why = "last_insert_rowid() has no value, since this write has not inserted a row \
+                with a rowid yet: send both statements as one write";
+            return Err(rusqlite::Error::UserFunctionError(why.into()));
+        }
+        Ok(rowid)
+    })
 }
 
 /// Returns the rows of a client's `SELECT` as JSON.
 pub(crate) fn select(connection: &Connection, sql: &str) -> Fallible<Vec<u8>> {
+    rules::refuse_nul(sql)?;
+    rules::refuse_open_comment(sql)?;
     let (mut statement, mut rows) = (connection.prepare(sql)?, Vec::new());
     if !statement.readonly() {
         return Err("a read cannot write".into());
@@ -372,49 +490,6 @@ fn refuse_parameters(statement: &Statement<'_>) -> Fallible<()> {
     Ok(())
 }
 
-/// Allows data and schema. Transactions, pragmas, other databases and temporary objects would
-/// change the connection. Page numbers differ between the nodes.
-pub(crate) fn authorize(context: AuthContext<'_>, version: u16) -> Authorization {
-    use AuthAction::*;
-    match context.action {
-        Read { table_name, .. } if table_name.eq_ignore_ascii_case("dbstat") => Authorization::Deny,
-        Read {
-            table_name: "sqlite_master",
-            column_name: "rootpage",
-        } => Authorization::Ignore,
-        Insert {
-            table_name: "sqlite_sequence",
-        }
-        | Update {
-            table_name: "sqlite_sequence",
-            column_name: "seq",
-        } => Authorization::Deny,
-        // `ADD COLUMN` runs this check by itself.
-        Pragma {
-            pragma_name: "quick_check",
-            ..
-        } if version > 0 => Authorization::Allow,
-        // Migrations end with it. The next command has foreign keys in any case.
-        Pragma {
-            pragma_name: "foreign_keys",
-            pragma_value: Some("ON" | "on" | "1"),
-        } if version > 0 => Authorization::Ignore,
-        // A command that leaves a row without its parent is refused in any case.
-        Pragma { pragma_name, .. }
-            if version > 0 && pragma_name.eq_ignore_ascii_case("foreign_key_check") =>
-        {
-            Authorization::Ignore
-        }
-        Select | Recursive | Read { .. } | Function { .. } => Authorization::Allow,
-        Insert { .. } | Update { .. } | Delete { .. } => Authorization::Allow,
-        CreateTable { .. } | AlterTable { .. } | DropTable { .. } => Authorization::Allow,
-        CreateIndex { .. } | Reindex { .. } | DropIndex { .. } => Authorization::Allow,
-        CreateView { .. } | DropView { .. } => Authorization::Allow,
-        CreateTrigger { .. } | DropTrigger { .. } => Authorization::Allow,
-        _ => Authorization::Deny,
-    }
-}
-
 /// Whether an error comes from this node, such as its disk. Every node gets the other errors.
 fn is_failure_of_node(error: &(dyn Error + 'static)) -> bool {
     use ErrorCode::*;
@@ -431,15 +506,16 @@ pub(crate) fn code_of(error: &(dyn Error + 'static)) -> Option<ErrorCode> {
     error.downcast_ref::<rusqlite::Error>()?.sqlite_error_code()
 }
 
-/// Whether a row lacks its parent. SQLite counts such rows, unless foreign keys were off.
+/// Whether a row lacks its parent. SQLite counts such rows while foreign keys are on.
 fn has_dangling_keys(connection: &Connection, were_off: bool) -> Fallible<bool> {
     if were_off {
         let check = connection.prepare("SELECT 1 FROM pragma_foreign_key_check");
-        return match check.and_then(|mut it| it.exists([])) {
-            // A key fits no index. Which one the text names may differ between the nodes.
-            Err(error) if !is_failure_of_node(&error) => Ok(true),
-            outcome => Ok(outcome?),
-        };
+        match check.and_then(|mut it| it.exists([])) {
+            Ok(false) => {} // They may be on again, and the commit follows the count.
+            Err(error) if is_failure_of_node(&error) => return Err(error.into()),
+            // Or a key fits no index. Which one the error names may differ between the nodes.
+            _ => return Ok(true),
+        }
     }
     let (mut count, mut highest) = (0, 0);
     // SAFETY: the connection is open, and the call writes only the two numbers.

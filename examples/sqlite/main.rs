@@ -1,5 +1,5 @@
-//! A replicated SQLite. `database.rs` is the state machine, `executor.rs` has its rules for SQL,
-//! `quota.rs` limits its size, and this file is a small server for it.
+//! A replicated SQLite. `database.rs` is the state machine, `executor.rs` runs the SQL that
+//! `rules.rs` allows, `quota.rs` limits its size, and this file is a small server for it.
 //!
 //! ```text
 //! cargo run --release --example sqlite -- --id 1 --dir /tmp/sqlite-1 --listen 127.0.0.1:8101 \
@@ -9,7 +9,7 @@
 //!
 //! | request | answer |
 //! |---|---|
-//! | `write SQL` | `ok COUNT` of the changed rows, then a JSON list for each `RETURNING` that has rows; or `refused WHY` if it has changed nothing |
+//! | `write SQL` | `ok COUNT` of the changed rows, then a JSON list for each `RETURNING` or `SELECT` that has rows; or `refused WHY` if it has changed nothing |
 //! | `read SQL` | the rows as JSON, with all writes that any node has answered before |
 //! | `stale SQL` | the rows that this node has, also during a long write or without a leader |
 //! | `status` | the first entry of the log, the last applied one, and the last with equal digests |
@@ -17,7 +17,15 @@
 //! After `error WHY` or a lost connection, a write may have been applied. Each write is a
 //! transaction. `BEGIN`, `PRAGMA`, `ANALYZE`, `ATTACH`, and temporary and virtual tables are
 //! "not authorized", since they could make the nodes differ. In a write, "now" is the log time, and
-//! random numbers and the modifiers `localtime` and `utc` are refused.
+//! random numbers and the modifiers `localtime` and `utc` are refused. A request is one line, so a
+//! `--` would hide all the rest, and is refused: write comments as `/* ... */`.
+//!
+//! `last_insert_rowid()` and `changes()` see only the earlier statements of the same write. Before
+//! its first inserted row, `last_insert_rowid()` is refused; `changes()` begins at 0.
+//!
+//! ```text
+//! write INSERT INTO orders (note) VALUES ('a'); INSERT INTO items (parent) VALUES (last_insert_rowid()); SELECT last_insert_rowid()
+//! ```
 //!
 //! `DROP TABLE` is refused if it would cascade to other tables. To rebuild a table, send the
 //! following as one write: on one line, and with nothing before the `PRAGMA`. All foreign keys are
@@ -29,7 +37,7 @@
 //!
 //! In the same write, drop the table's views first, and create its views, indexes and triggers
 //! again at the end. Keep the schema's version in a table, and read the schema from
-//! `sqlite_schema`.
+//! `sqlite_schema`, whose `rootpage` is NULL.
 //!
 //! The database has a quota: the lowest `--quota-mib` of all nodes, by default an eighth of the
 //! smallest volume. A write that would exceed it is refused; reads and deletions go on. A write of
@@ -47,6 +55,7 @@ mod database;
 mod executor;
 mod json;
 mod quota;
+mod rules;
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

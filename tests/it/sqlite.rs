@@ -7,12 +7,14 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use ringraft::StateMachine;
 use ringraft::machine::{DurableState, TestLog};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use tempfile::TempDir;
 use test_support::ports::Ports;
 use test_support::processes::Processes;
@@ -38,6 +40,8 @@ mod executor;
 mod json;
 #[path = "../../examples/sqlite/quota.rs"]
 mod quota;
+#[path = "../../examples/sqlite/rules.rs"]
+mod rules;
 
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS parents (id INTEGER PRIMARY KEY); \
     CREATE TABLE IF NOT EXISTS children \
@@ -138,15 +142,20 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
         ("SELECT zeroblob(2000000000)", "too big"),
         ("nonsense", "syntax"),
         ("INSERT INTO parents VALUES (random())", "may differ"),
-        ("SELECT last_insert_rowid()", "may differ"),
-        ("SELECT datetime('now', 'localtime')", "local time"),
-        ("SELECT datetime('2024-01-01', 'utc')", "local time"),
+        ("SELECT total_changes()", "total_changes() may differ"),
+        ("SELECT datetime('now', 'localtime')", "'localtime'"),
+        ("SELECT datetime('2024-01-01', 'utc')", "'utc'"),
         (
             "CREATE INDEX i ON parents (date('now'))",
             "non-deterministic",
         ),
         ("SELECT 1;\0 DELETE FROM children", "NUL"),
-        ("PRAGMA foreign_keys = OFF", "not authorized"),
+        ("SELECT 1 -- first; DELETE FROM children", "-- first; DEL"),
+        ("DELETE FROM parents /* WHERE id = 2", "/* WHERE"),
+        ("EXPLAIN DELETE FROM parents", "EXPLAIN"),
+        ("PRAGMA quick_check", "PRAGMA quick_check"),
+        ("SELECT * FROM pragma_foreign_key_check", "pragma_foreign"),
+        ("PRAGMA foreign_keys = OFF", "begin the write with"),
         (&format!("{ENDLESS} SELECT count(*) FROM c"), "steps"),
         (&format!("{ENDLESS} SELECT x FROM c"), "steps"),
         (
@@ -163,16 +172,27 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
             "INSERT INTO parents VALUES (9223372036854775807), (NULL), (1)",
             "random",
         ),
-        ("UPDATE SQLITE_SEQUENCE SET SEQ = 7", "not authorized"),
-        ("INSERT INTO sqlite_sequence VALUES ('a', 7)", "authorized"),
+        ("UPDATE SQLITE_SEQUENCE SET SEQ = 7", "sqlite_sequence"),
+        (
+            "INSERT INTO sqlite_sequence VALUES ('a', 7)",
+            "sqlite_sequence",
+        ),
         ("INSERT INTO parents VALUES (?)", "parameters"),
-        ("COMMIT", "not authorized"),
-        ("SAVEPOINT a", "not authorized"),
-        ("PRAGMA defer_foreign_keys = ON", "not authorized"),
-        ("SELECT * FROM pragma_page_count", "not authorized"),
-        ("SELECT pageno FROM dbstat", "prohibited"),
-        ("ATTACH ':memory:' AS other", "not authorized"),
-        ("CREATE TEMP TABLE t (x)", "not authorized"),
+        ("BEGIN", "not authorized: BEGIN"),
+        ("COMMIT", "not authorized: COMMIT"),
+        ("ROLLBACK", "not authorized: ROLLBACK"),
+        ("SAVEPOINT a", "not authorized: SAVEPOINT a"),
+        ("PRAGMA defer_foreign_keys = ON", "PRAGMA defer_foreign"),
+        ("SELECT * FROM pragma_page_count", "PRAGMA page_count"),
+        ("SELECT * FROM pragma_table_info('a')", "PRAGMA table_info"),
+        ("SELECT pageno FROM dbstat", "not authorized: dbstat"),
+        ("ATTACH ':memory:' AS other", "not authorized: ATTACH"),
+        ("ATTACH ':memory' || ':' AS a", "not authorized: ATTACH"),
+        ("DETACH other", "not authorized: DETACH"),
+        ("ANALYZE", "not authorized: ANALYZE"),
+        ("CREATE TEMP TABLE t (x)", "temporary object t"),
+        ("CREATE TEMP VIEW v AS SELECT 1", "temporary object v"),
+        ("CREATE VIRTUAL TABLE t USING fts5 (x)", "virtual table t"),
         (
             "CREATE TRIGGER temp.t AFTER INSERT ON parents BEGIN SELECT 1; END",
             "temporary",
@@ -184,6 +204,7 @@ fn a_command_that_fails_or_could_differ_between_nodes_changes_nothing() {
         assert_eq!(single.read(COUNTS), "[[1,0]]", "{sql}");
     }
     assert!(single.write(b"\xff").starts_with("refused"));
+    assert_eq!(single.read("PRAGMA quick_check"), r#"[["ok"]]"#);
     assert_eq!(single.read("SELECT 1e999"), r#"[["inf"]]"#);
     assert!(single.read("DELETE FROM children").starts_with("error"));
     assert_eq!(
@@ -217,7 +238,7 @@ fn deep_statements_and_a_column_that_changes_an_index_stop_no_node() {
     let mut single = Single::new();
     let text = "printf('%.*c', 24000, 'a')";
     let pattern = format!("SELECT {text} LIKE replace({text}, 'a', '%a')");
-    assert_eq!(single.write(pattern), "ok 0");
+    assert_eq!(single.write(pattern), "ok 0 [[1]]");
     for (at, (columns, key)) in [
         ("x", r#"("y")"#),
         ("x", r#"(x) WHERE x = "y""#),
@@ -320,18 +341,150 @@ fn a_write_returns_rows_and_has_the_log_time_as_now() {
         CREATE INDEX by_day ON t (date(at))",
         "INSERT INTO t DEFAULT VALUES RETURNING *; DELETE FROM t WHERE id = 7 RETURNING id; \
         UPDATE t SET at = date(at, '+1 day') RETURNING at, time('subsec'), unixepoch()",
-        "SELECT 1; EXPLAIN DELETE FROM t",
+        "SELECT 1; SELECT 2 WHERE false; SELECT id FROM t",
     ];
     let replies = single.log.apply(&mut single.database, commands);
     let rows = r#"ok 2 [[1,"2024-02-29 12:34:56"]] [["2024-03-01","12:34:56.789",1709210096]]"#;
-    let expected = ["ok 0", rows, "ok 0"].map(str::as_bytes);
+    let expected = ["ok 0", rows, "ok 0 [[1]] [[1]]"].map(str::as_bytes);
     assert_eq!(replies.expect("applied"), expected);
     let local = "SELECT datetime('now', 'localtime') > '2025'";
     assert_eq!(single.read(local), "[[1]]", "a read has the node's clock");
 
     let mut reopened = Database::open(single.dir.path()).expect("opened");
-    assert_eq!(reopened.version_in_force(), 2);
+    assert_eq!(reopened.version_in_force(), 3);
     TestLog::start(&mut reopened).expect_err("it is not empty");
+}
+
+#[test]
+fn last_insert_rowid_and_changes_see_only_their_own_write() {
+    let family = "INSERT INTO parents VALUES (NULL); \
+        INSERT INTO children (parent) VALUES (last_insert_rowid()) RETURNING parent; \
+        UPDATE children SET parent = parent; SELECT changes(), last_insert_rowid()";
+    let mut replicas = [(); 3].map(|()| Single::new());
+    for replica in &mut replicas {
+        let setup = "CREATE TABLE log (id DEFAULT (last_insert_rowid()), count); \
+            CREATE TRIGGER noted AFTER DELETE ON children BEGIN \
+            UPDATE log SET count = count + 1; INSERT INTO log SELECT 0, 1 WHERE changes() = 0; END; \
+            INSERT INTO parents VALUES (40), (41)";
+        assert_eq!(replica.write(setup), "ok 2");
+        assert_eq!(replica.write(family), "ok 3 [[42]] [[1,1]]");
+    }
+    // The second replica restarts, and the third restores a snapshot.
+    replicas[1].database = Database::open(replicas[1].dir.path()).expect("opened");
+    let (captured, mut bytes) = (replicas[0].database.snapshot(), Vec::new());
+    captured.expect("captured")(&mut bytes).expect("written");
+    (replicas[2].database.restore(&mut &bytes[..])).expect("restored");
+    let digests = replicas.each_mut().map(|replica| {
+        assert_eq!(replica.write("SELECT changes()"), "ok 0 [[0]]");
+        for sql in [
+            "INSERT INTO children (parent) VALUES (last_insert_rowid())",
+            "INSERT INTO log (count) VALUES (1)",
+            "INSERT OR IGNORE INTO parents VALUES (40); SELECT last_insert_rowid()",
+        ] {
+            replica.refuses(sql, "last_insert_rowid() has no value");
+        }
+        let tried = replica.write_within(1 << 30, family);
+        assert_eq!(tried, "ok 4 [[43]] [[2,2]]");
+        let deleted = replica.write("DELETE FROM children; SELECT changes(), * FROM log");
+        assert_eq!(deleted, "ok 4 [[2,0,2]]");
+        replica.database.digest().expect("it has one")
+    });
+    assert_eq!(digests, [digests[0]; 3]);
+    for function in ["last_insert_rowid()", "changes()", "total_changes()"] {
+        let answer = replicas[0].read(&format!("SELECT {}", function.to_uppercase()));
+        assert!(
+            answer.contains(&format!("{function} in a read")),
+            "{answer}"
+        );
+    }
+}
+
+#[test]
+fn only_a_comment_without_an_end_is_refused() {
+    let mut single = Single::new();
+    for (sql, rows) in [
+        ("SELECT 'a -- b', 'it''s /*'", r#"[["a -- b","it's /*"]]"#),
+        (r#"SELECT 1 AS "--", 2 AS [/*], 3 AS `--`"#, "[[1,2,3]]"),
+        ("SELECT 6 /* it's -- */ / 2 - -1 /**/", "[[4]]"),
+        ("SELECT 1 -- it's /*\n + 1", "[[2]]"),
+        ("SELECT '[7]' ->> 0, 'é'", r#"[[7,"é"]]"#),
+    ] {
+        assert_eq!(single.write(sql), format!("ok 0 {rows}"));
+        assert_eq!(single.read(sql), rows);
+    }
+    for sql in [
+        "SELECT 5--3",
+        "SELECT 1 -- a\r + 1",
+        "SELECT 1 /*/ + 1",
+        "SELECT '\\' -- '",
+        "SELECT 1 /* ' */ -- '",
+        "SELECT 1\0 + 1",
+    ] {
+        single.refuses(sql, "SQLite would ignore");
+        assert!(single.read(sql).contains("SQLite would ignore"), "{sql}");
+    }
+    single.refuses("SELECT 'a -- b", "unrecognized token");
+}
+
+#[test]
+fn foreign_keys_can_be_switched_on_again_within_a_write() {
+    let mut single = Single::new();
+    let setup = "CREATE TABLE tags (of REFERENCES parents ON DELETE CASCADE); \
+        INSERT INTO parents VALUES (1); INSERT INTO tags VALUES (1)";
+    assert_eq!(single.write(setup), "ok 2");
+    let on_again = |sql| format!("PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON; {sql}");
+    single.refuses(&on_again("INSERT INTO children VALUES (1, 7)"), "FOREIGN");
+    let replace = on_again("DELETE FROM parents; INSERT INTO parents VALUES (1)");
+    assert_eq!(single.write(replace), "ok 3");
+    assert_eq!(single.read("SELECT * FROM tags"), "[]");
+}
+
+#[test]
+fn the_digest_prepares_no_statement_for_each_row() {
+    let prepared_selects = |count| {
+        let connection = rusqlite::Connection::open_in_memory().expect("opened");
+        let setup = "CREATE TABLE a (x); CREATE TABLE b (x); \
+            CREATE TRIGGER t AFTER INSERT ON a BEGIN INSERT INTO b VALUES (new.x); END";
+        connection.execute_batch(setup).expect("created");
+        let mut executor = executor::Executor::new(connection, 1, 0).expect("it starts");
+        let selects = Arc::new(AtomicU64::new(0));
+        let counted = selects.clone();
+        (executor.connection).authorizer(Some(move |context: AuthContext<'_>| {
+            counted.fetch_add(u64::from(context.action == AuthAction::Select), SeqCst);
+            Authorization::Allow
+        }));
+        let (sql, mut reply) = (format!("INSERT INTO a {}", rows(count, "x")), Vec::new());
+        (executor.apply(sql.as_bytes(), None, 0, &mut reply)).expect("applied");
+        assert_eq!(reply, format!("ok {}", 2 * count).as_bytes());
+        selects.load(SeqCst)
+    };
+    assert_eq!(prepared_selects(1000), prepared_selects(1));
+}
+
+/// Applies the writes of a release, and compares the replies and the digest with its own.
+fn replay(database: &mut Database, log: &mut TestLog, recorded: &str) {
+    let recorded = Vec::from_iter(recorded.lines().filter(|line| !line.starts_with('#')));
+    let (digest, writes) = recorded.split_last().expect("it has lines");
+    for (index, write) in (1..).zip(writes.chunks(2)) {
+        let replies = log.apply(database, [write[0]]).expect("applied");
+        assert_eq!(String::from_utf8_lossy(&replies[0]), write[1]);
+        database.save_changes(index, b"").expect("committed");
+    }
+    let value = database.digest().expect("it has one").value;
+    assert_eq!(format!("digest {value}"), *digest);
+}
+
+/// Version 2 only adds headers.
+#[test]
+fn commands_of_versions_1_and_2_have_the_results_of_their_release() {
+    for version in 1..=2 {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut database = Database::open(dir.path()).expect("created");
+        database.upgrade(version, 0).expect("upgraded");
+        database.save_changes(0, b"").expect("committed");
+        let recorded = include_str!("sqlite_version_1.txt");
+        replay(&mut database, &mut TestLog::default(), recorded);
+    }
 }
 
 #[test]
@@ -339,16 +492,11 @@ fn commands_of_version_0_have_the_results_of_their_release() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut database = Database::open(dir.path()).expect("created");
     let mut log = TestLog::default();
-    let recorded = include_str!("sqlite_version_0.txt").lines();
-    let recorded = Vec::from_iter(recorded.filter(|line| !line.starts_with('#')));
-    let (digest, writes) = recorded.split_last().expect("it has lines");
-    for (index, write) in (1..).zip(writes.chunks(2)) {
-        let replies = log.apply(&mut database, [write[0]]).expect("applied");
-        assert_eq!(String::from_utf8_lossy(&replies[0]), write[1]);
-        database.save_changes(index, b"").expect("committed");
-    }
-    let value = database.digest().expect("it has one").value;
-    assert_eq!(format!("digest {value}"), *digest);
+    replay(
+        &mut database,
+        &mut log,
+        include_str!("sqlite_version_0.txt"),
+    );
 
     let header = Header::Small { ticks: 9 }.with_sql("SELECT 1");
     let replies = log.apply(&mut database, [header]).expect("applied");
@@ -377,7 +525,7 @@ fn a_snapshot_has_the_state_of_its_capture_and_the_digest_follows_the_rows() {
     target.database.restore(&mut &bytes[..]).expect("restored");
     assert_eq!(target.read("SELECT * FROM parents"), "[[1]]");
     assert_eq!(digest(&target), captured_digest);
-    assert_eq!(target.database.version_in_force(), 2);
+    assert_eq!(target.database.version_in_force(), 3);
     // Without this lock, another process that reads the file would delete its write-ahead log.
     #[cfg(target_os = "linux")]
     {
@@ -540,7 +688,7 @@ fn load(addrs: &[String; 3], next: &AtomicU64, done: &AtomicU64, is_over: &Atomi
         let [both, rollback, dangling] = round(next.fetch_add(1, SeqCst)).map(|sql| {
             until_some("a write is answered", || {
                 attempts += 1;
-                try_ask(addrs.next()?, &format!("write {sql} --{padding}"))
+                try_ask(addrs.next()?, &format!("write {sql} /*{padding}*/"))
             })
         });
         let is_repeated = attempts > 3 && both.contains("UNIQUE");
@@ -630,11 +778,18 @@ fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
     (1..=3).for_each(|id| assert_private(&processes.path(id)));
     (1..=2).for_each(|id| processes.kill(id));
     assert_eq!(ask(&processes, 3, &format!("stale {COUNTS}")), expected);
-    let mut socket = TcpStream::connect(&addrs[2]).expect("it listens");
-    socket.set_read_timeout(Some(DEADLINE)).expect("set");
-    writeln!(socket, "stale {ENDLESS} SELECT count(*) FROM c").expect("sent");
-    let answer = BufReader::new(socket).lines().next().expect("a line");
-    assert!(answer.expect("text").contains("takes more than 300ms"));
+    let endless = format!("{ENDLESS} SELECT count(*) FROM c");
+    for (sql, why) in [
+        (&*endless, "takes more than 300ms"),
+        ("SELECT * FROM pragma_table_info('a')", "PRAGMA table_info"),
+        ("SELECT last_insert_rowid()", "in a read"),
+    ] {
+        let mut socket = TcpStream::connect(&addrs[2]).expect("it listens");
+        socket.set_read_timeout(Some(DEADLINE)).expect("set");
+        writeln!(socket, "stale {sql}").expect("sent");
+        let answer = BufReader::new(socket).lines().next().expect("a line");
+        assert!(answer.expect("text").contains(why), "{sql}");
+    }
     let log = processes.log();
     assert!(
         log.contains("snapshot restored") && !log.contains("by a fault"),
