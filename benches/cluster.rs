@@ -1,83 +1,59 @@
 //! Three durable nodes in this process over loopback: the cost of a command, by payload and number
-//! in flight, by threads, by the call that proposes, from tasks, and in many groups.
+//! in flight, by threads, by the call that proposes, from tasks, through a client, and in many
+//! groups; and the cost of a linearizable read.
 //!
-//! Each sample keeps `inflight` commands of `payload` bytes in flight on the leader, with flushes.
-//! Set `BENCH_DATA` to put the data directories on another disk.
+//! The name of a case says whether its figure is a latency or a rate. Set `BENCH_DATA` to put the
+//! data directories on another disk.
 
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use benches::{Clients, Cluster, Count, Load, Shape, TaskLoad, temp_dir};
-use criterion::{Bencher, BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group};
+use benches::{Clients, Count, RemoteLoad, Shape, TaskLoad, WarmCluster, temp_dir};
+use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group};
 use ringraft::options::{Flush, Threads};
 use ringraft::queue::CompletionQueue;
-use ringraft::{Driver, Member, Node, NodeId};
+use ringraft::{Consistency, Driver, Member, Node, NodeId, ServeOptions};
 use tempfile::TempDir;
 
-/// A cluster under load. It starts when its benchmark runs, so one that is filtered out costs
-/// nothing.
-struct Running {
-    load: Load,
-    cluster: Cluster,
-    _dir: TempDir,
-}
-
-impl Running {
-    fn start(shape: &Shape, payload: usize, inflight: usize) -> Self {
-        let dir = data_dir();
-        let mut cluster = shape.start(dir.path());
-        let load = cluster.load(Clients::writers(inflight, payload));
-        Self {
-            load,
-            cluster,
-            _dir: dir,
-        }
+/// Runs a case in which one iteration is one request. Its time is a latency only with a single
+/// request in flight. `start` runs when the case does, so one that is filtered out costs nothing.
+fn bench<T>(
+    c: &mut Criterion,
+    [subject, variant]: [&str; 2],
+    in_flight: usize,
+    start: impl Fn() -> T,
+    time: impl Fn(&mut T, u64) -> Duration,
+) {
+    let figure = if in_flight == 1 { "latency" } else { "rate" };
+    let mut group = c.benchmark_group(format!("{subject}_{figure}"));
+    group.sample_size(10);
+    if in_flight > 1 {
+        group.throughput(Throughput::Elements(1));
     }
-
-    /// One iteration is one commit.
-    fn measure(&mut self, bencher: &mut Bencher<'_>) {
-        bencher.iter_custom(|iterations| {
-            let (start, before) = (Instant::now(), self.load.writes.count());
-            while self.load.writes.count() < before + iterations {
-                self.load.poll();
-            }
-            // Replies come in batches, so there may be more than were asked for.
-            let share = iterations as f64 / (self.load.writes.count() - before) as f64;
-            start.elapsed().mul_f64(share)
-        });
-    }
-
-    fn end(mut self) {
-        self.load.finish();
-        drop(self.load);
-        self.cluster.shutdown().expect("the nodes stop in order");
-    }
-}
-
-fn data_dir() -> TempDir {
-    let parent = std::env::var_os("BENCH_DATA").map(PathBuf::from);
-    temp_dir(parent.as_deref()).expect("BENCH_DATA names a directory")
-}
-
-fn bench(c: &mut Criterion, group: &str, id: BenchmarkId, start: impl Fn() -> Running) {
-    let mut group = c.benchmark_group(group);
-    group.sample_size(10).throughput(Throughput::Elements(1));
     let mut running = None;
-    group.bench_function(id, |b| running.get_or_insert_with(&start).measure(b));
-    if let Some(running) = running {
-        running.end();
-    }
-    group.finish();
+    group.bench_function(BenchmarkId::new(variant, in_flight), |b| {
+        let running = running.get_or_insert_with(&start);
+        b.iter_custom(|count| time(running, count));
+    });
+}
+
+fn time_load(cluster: &mut WarmCluster, count: u64) -> Duration {
+    cluster.load.time(count)
 }
 
 fn commit(c: &mut Criterion) {
     for payload in [16, 256, 4096] {
-        for inflight in [1, 64, 1024] {
-            let id = BenchmarkId::new(format!("{payload}B"), inflight);
-            let start = || Running::start(&Shape::default(), payload, inflight);
-            bench(c, "cluster_3_durable", id, start);
+        for in_flight in [1, 64, 1024] {
+            let clients = Clients::writers(in_flight, payload);
+            let start = || WarmCluster::new(&Shape::default(), clients);
+            bench(
+                c,
+                ["commit", &format!("{payload}B")],
+                in_flight,
+                start,
+                time_load,
+            );
         }
     }
 }
@@ -93,57 +69,81 @@ fn one_in_flight(c: &mut Criterion) {
             driven,
             ..Shape::default()
         };
-        let id = BenchmarkId::from_parameter(name);
-        bench(c, "one_in_flight", id, || Running::start(&shape, 16, 1));
+        let start = || WarmCluster::new(&shape, Clients::writers(1, 16));
+        bench(c, ["one_in_flight", name], 1, start, time_load);
     }
 }
 
 fn batches(c: &mut Criterion) {
     const IN_FLIGHT: usize = 16_384;
     for (name, single_calls) in [("propose_many_to", false), ("propose_to", true)] {
-        bench(c, "batches", BenchmarkId::new(name, IN_FLIGHT), || {
-            let mut running = Running::start(&Shape::default(), 16, IN_FLIGHT);
-            running.load.single_calls = single_calls;
-            running
-        });
+        let start = || {
+            let mut cluster = WarmCluster::new(&Shape::default(), Clients::writers(IN_FLIGHT, 16));
+            cluster.load.single_calls = single_calls;
+            cluster
+        };
+        bench(c, ["batches", name], IN_FLIGHT, start, time_load);
     }
 }
 
-/// Tokio tasks that each await one command. One iteration is one commit.
+/// Reads on the leader, which has no lease: a quorum confirms each batch of them.
+fn reads(c: &mut Criterion) {
+    for in_flight in [1, 1024] {
+        let clients = Clients::readers(in_flight, Consistency::Linearizable);
+        let start = || WarmCluster::new(&Shape::default(), clients);
+        bench(c, ["read", "linearizable"], in_flight, start, time_load);
+    }
+}
+
+fn start_without_clients(sessions: bool) -> WarmCluster {
+    let shape = Shape {
+        sessions,
+        ..Shape::default()
+    };
+    WarmCluster::new(&shape, Clients::writers(0, 0))
+}
+
+/// Commands in a session of `ringraft-client`, through the leader's port.
+fn client(c: &mut Criterion) {
+    for in_flight in [1, 1024] {
+        let start = || {
+            let warm = start_without_clients(true);
+            let options = ServeOptions::new().max_in_flight(in_flight);
+            let serve = |node: &Node| node.serve("127.0.0.1:0", &options).expect("a free port");
+            let ports = Vec::from_iter(warm.cluster.all().into_iter().map(serve));
+            let addresses = Vec::from_iter(ports.iter().map(|it| it.local_addr().to_string()));
+            let mut load = RemoteLoad::new(&addresses, 16, in_flight, false);
+            load.time(1); // It connects, and opens its session.
+            (load, ports, warm)
+        };
+        bench(
+            c,
+            ["client", "pipeline"],
+            in_flight,
+            start,
+            |(load, ..), count| load.time(count),
+        );
+    }
+}
+
+/// Tokio tasks that each await one command.
 fn tasks(c: &mut Criterion) {
-    let mut group = c.benchmark_group("tasks");
-    group.sample_size(10).throughput(Throughput::Elements(1));
     for (name, sessions) in [("propose", false), ("shared_session", true)] {
         for tasks in [1, 4096] {
             let start = || {
-                let dir = data_dir();
-                let shape = Shape {
-                    sessions,
-                    ..Shape::default()
-                };
-                let cluster = shape.start(dir.path());
+                let warm = start_without_clients(sessions);
                 let load = if sessions {
-                    TaskLoad::in_session(cluster.leader(), tasks, 16)
+                    TaskLoad::in_session(warm.cluster.leader(), tasks, 16)
                 } else {
-                    TaskLoad::new(cluster.leader(), tasks, 16)
+                    TaskLoad::new(warm.cluster.leader(), tasks, 16)
                 };
-                (load, cluster, dir)
+                (load, warm)
             };
-            let mut running = None;
-            group.bench_function(BenchmarkId::new(name, tasks), |b| {
-                let (load, ..) = running.get_or_insert_with(start);
-                b.iter_custom(|iterations| {
-                    let stats = load.run_commands(iterations);
-                    Duration::from_secs_f64(iterations as f64 / stats.writes_per_s())
-                });
+            bench(c, ["tasks", name], tasks, start, |(load, _), count| {
+                Duration::from_secs_f64(count as f64 / load.run_commands(count).writes_per_s())
             });
-            if let Some((load, cluster, _dir)) = running {
-                drop(load);
-                cluster.shutdown().expect("the nodes stop in order");
-            }
         }
     }
-    group.finish();
 }
 
 /// The calls of one round of `calls_alone`. They fit into the rings, so no stage runs meanwhile.
@@ -208,7 +208,7 @@ impl Proposers {
 }
 
 fn calls_alone(c: &mut Criterion) {
-    let mut group = c.benchmark_group("calls_without_peers_or_flush");
+    let mut group = c.benchmark_group("calls_without_peers_or_flush_rate");
     group
         .sample_size(10)
         .throughput(Throughput::Elements(ROUND_CALLS as u64));
@@ -222,24 +222,24 @@ fn calls_alone(c: &mut Criterion) {
     group.finish();
 }
 
-fn start_64_groups(inflight: usize) -> Running {
+fn start_64_groups(inflight: usize) -> WarmCluster {
     let shape = Shape {
         groups: 64,
         max_pending: 256,
         ..Shape::default()
     };
-    Running::start(&shape, 16, inflight)
+    WarmCluster::new(&shape, Clients::writers(inflight, 16))
 }
 
 fn many_groups(c: &mut Criterion) {
-    let id = BenchmarkId::from_parameter("64x64");
-    bench(c, "many_groups", id, || start_64_groups(64));
+    let start = || start_64_groups(64);
+    bench(c, ["many_groups", "64_groups"], 64 * 64, start, time_load);
 }
 
 /// The time of an iteration is the median latency in an open loop.
 fn many_groups_at_a_rate(c: &mut Criterion) {
     const RATE: u64 = 100_000;
-    let mut group = c.benchmark_group("many_groups_p50");
+    let mut group = c.benchmark_group("many_groups_p50_latency");
     group.sample_size(10).sampling_mode(SamplingMode::Flat);
     let mut running = None;
     group.bench_function(BenchmarkId::new("64_groups", RATE), |b| {
@@ -252,9 +252,6 @@ fn many_groups_at_a_rate(c: &mut Criterion) {
             Duration::from_secs_f64(load.writes.us(0.5) / 1e6 * iterations as f64)
         });
     });
-    if let Some(running) = running {
-        running.end();
-    }
     group.finish();
 }
 
@@ -263,6 +260,8 @@ criterion_group!(
     commit,
     one_in_flight,
     batches,
+    reads,
+    client,
     tasks,
     calls_alone,
     many_groups,

@@ -1,12 +1,11 @@
-//! Three durable nodes in this process: the time of one commit, undisturbed and while the leader
+//! Three durable nodes in this process: the latency of one commit, undisturbed and while the leader
 //! takes one snapshot after the other. Set `BENCH_DATA` to put the data directories on another
 //! disk.
 
 use std::io::{self, Read};
-use std::path::PathBuf;
 use std::time::Duration;
 
-use benches::{Cluster, temp_dir};
+use benches::{Shape, WarmCluster};
 use criterion::{Criterion, criterion_group};
 use ringraft::{Batch, CapturedState, StateMachine};
 
@@ -36,19 +35,13 @@ impl StateMachine for Large {
 }
 
 fn commit_beside(c: &mut Criterion) {
-    let mut group = c.benchmark_group("commit_beside");
+    let mut group = c.benchmark_group("commit_latency_beside");
     group.sample_size(10);
     for (name, takes_snapshots) in [("nothing", false), ("snapshot", true)] {
-        let parent = std::env::var_os("BENCH_DATA").map(PathBuf::from);
-        let dir = temp_dir(parent.as_deref()).expect("BENCH_DATA names a directory");
-        let start = || {
-            Cluster::new(dir.path(), 3)
-                .start_all(|| Large)
-                .expect("the nodes start")
-        };
+        let start = || WarmCluster::with_any_commands(&Shape::default(), || Large);
         let (mut cluster, mut snapshot) = (None, None);
         group.bench_function(name, |bencher| {
-            let leader = cluster.get_or_insert_with(start).leader();
+            let leader = cluster.get_or_insert_with(start).cluster.leader();
             bencher.iter(|| {
                 if takes_snapshots {
                     let begin = || leader.snapshot().expect("the node runs");
@@ -59,9 +52,6 @@ fn commit_beside(c: &mut Criterion) {
                 pending.wait().expect("committed")
             });
         });
-        if let Some(cluster) = cluster {
-            cluster.shutdown().expect("the nodes stop in order");
-        }
     }
     group.finish();
 }

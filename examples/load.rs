@@ -2,7 +2,10 @@
 //!
 //! `cargo run --release --example load -- --nodes 3 --payload 16 --inflight 1024 --seconds 10
 //! --json`
+//!
+//! With `--peers` and `--id`, each node has a process of its own, on any server.
 
+use std::collections::HashSet;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -10,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use benches::process::{cpu_seconds, own_kib};
 use benches::{
-    ApplyLag, Clients, Cluster, Count, IntervalStats, Load, RemoteLoad, RequestStats, Shape,
-    TaskLoad, floor, temp_dir,
+    ApplyLag, Clients, Cluster, Count, IntervalStats, Load, Peers, Placement, RemoteLoad,
+    RequestStats, Shape, TaskLoad, floor, temp_dir,
 };
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
@@ -41,11 +44,24 @@ fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 #[derive(Parser)]
-#[command(about = "Puts a durable cluster in this process under load and prints the results")]
+#[command(about = "Puts a durable cluster under load and prints the results")]
 struct Args {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
+    /// Run only one node in this process, of a cluster with these addresses, separated by commas.
+    /// Start the same command for each --id, within five minutes. Node 1 leads, runs the load and
+    /// prints the results; then all end. The ports admit only these machines, without encryption.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "id",
+        conflicts_with_all = ["nodes", "groups", "driven", "apply_lag", "disks", "follower",
+        "client"])]
+    peers: Vec<String>,
+    /// With --peers: the position of this node in that list, from 1.
+    #[arg(long, requires = "peers", value_parser = within(1..=9))]
+    id: Option<usize>,
+    /// With --peers: the address to bind, if this server does not have its address in that list.
+    #[arg(long, value_name = "HOST:PORT", requires = "peers")]
+    listen: Option<String>,
     /// Size of a command in bytes: up to 1 MiB, or 64 KiB with several groups.
     #[arg(long, default_value_t = 16, value_parser = within(0..=1 << 20))]
     payload: usize,
@@ -169,7 +185,23 @@ enum FlushArg {
 impl Args {
     /// Describes a conflict between the options, if there is one.
     fn problem(&self) -> Option<String> {
+        let has_port = |addr: &String| {
+            let port = addr.rsplit_once(':').and_then(|it| it.1.parse().ok());
+            port.is_some_and(|port: u16| port > 0)
+        };
         let problems = [
+            (
+                self.peers.len() > 9 || !self.peers.iter().all(has_port),
+                "--peers needs up to 9 addresses, each as HOST:PORT",
+            ),
+            (
+                HashSet::<_>::from_iter(&self.peers).len() < self.peers.len(),
+                "--peers has an address twice",
+            ),
+            (
+                self.id.is_some_and(|id| id > self.peers.len()),
+                "--id must be a position in --peers",
+            ),
             (
                 ![0, self.nodes as usize].contains(&self.disks.len()),
                 "--disks needs one directory for each node",
@@ -244,6 +276,11 @@ impl Args {
                 .unwrap_or_else(|| inflight.next_power_of_two().max(least_pending)),
             snapshot_every_bytes: self.snapshot_every_bytes,
             sessions: self.sessions || self.client,
+            placement: self.id.map(|id| Placement {
+                at: id - 1,
+                addresses: self.peers.clone(),
+                listen: self.listen.clone(),
+            }),
             ..Shape::default()
         }
     }
@@ -277,10 +314,11 @@ impl Args {
 
     fn prepare_with(&self, load: &mut Load, cluster: &Cluster) {
         if self.until_direct {
-            load.run_until_flushes_are_direct(&cluster.all());
+            cluster.run_until_flushes_are_direct(load);
         }
         if self.until_reused {
-            load.run_until_segments_are_reused(cluster.all())
+            cluster
+                .run_until_segments_are_reused(load)
                 .expect("the logs reach --snapshot-every-bytes twice");
         }
     }
@@ -289,7 +327,7 @@ impl Args {
 /// The disk's own p50 for a flush.
 struct FlushFloor {
     alone: Duration,
-    /// With as many flushes at the same time as there are nodes.
+    /// With as many flushes at the same time as this process has nodes.
     of_all: Duration,
 }
 
@@ -312,7 +350,11 @@ impl Counters {
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let mut args = Args::parse();
+    let own_nodes = if args.id.is_some() { 1 } else { args.nodes };
+    if args.id.is_some() {
+        args.nodes = args.peers.len() as u32;
+    }
     if let Some(problem) = args.problem() {
         refuse(problem);
     }
@@ -334,7 +376,7 @@ fn main() -> ExitCode {
     };
     let floor = FlushFloor {
         alone: storage::flush_floor(dir.path(), 500).expect("the disk's own flush can be measured"),
-        of_all: floor::of_concurrent_flushes(dir.path(), args.nodes)
+        of_all: floor::of_concurrent_flushes(dir.path(), own_nodes)
             .expect("the disk's own flush can be measured"),
     };
     let lag = ApplyLag::default();
@@ -349,6 +391,14 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if let Some(peers) = cluster.peers.as_ref().filter(|_| args.id != Some(1)) {
+        let followed = peers.follow();
+        print(
+            &args,
+            &report_of_follower(&cluster.all()[0].status(), &floor),
+        );
+        return stop(cluster, followed);
+    }
     if args.client {
         serve_clients(&args, &cluster);
     } else if args.tasks {
@@ -360,8 +410,28 @@ fn main() -> ExitCode {
             None => measure(&args, &mut load, dir.path(), &floor),
         });
     }
-    cluster.shutdown().expect("the nodes stop in order");
-    ExitCode::SUCCESS
+    let ended = cluster.peers.as_ref().map_or(Ok(()), Peers::end);
+    stop(cluster, ended)
+}
+
+fn stop(cluster: Cluster, outcome: Result<(), String>) -> ExitCode {
+    match outcome.and(cluster.shutdown()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("load: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The results of a process that only takes part: those of its disk.
+fn report_of_follower(status: &Status, floor: &FlushFloor) -> serde_json::Value {
+    serde_json::json!({
+        "id": status.id.0,
+        "applied": status.applied,
+        "flush_backend": status.flush_backend,
+        "flush_floor_us": round(floor.alone.as_nanos() as f64 / 1e3),
+    })
 }
 
 /// Measures once, or once for each line of the input.
@@ -458,6 +528,7 @@ fn report(
         "flush_backend": after.flush_backend,
         "ops_per_s": round(done as f64 / seconds),
         "p50_us": round(us(0.5)),
+        "p90_us": round(us(0.9)),
         "p99_us": round(us(0.99)),
         "p999_us": round(us(0.999)),
         "flushes_per_s": round(flushes / seconds),

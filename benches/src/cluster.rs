@@ -1,6 +1,6 @@
 //! A durable cluster in this process, with real files and with sockets on loopback. Each node is a
 //! host with a member of every group, and can be stopped and started by itself. Nodes are named by
-//! their position, from 0.
+//! their position, from 0. With a [`Placement`], other processes run all nodes but one.
 
 use std::fmt::Display;
 use std::net::TcpListener;
@@ -16,6 +16,8 @@ use ringraft::{Builder, Driver, Host, Member, Node, NodeId, StateMachine};
 use tempfile::TempDir;
 
 use crate::load::{Clients, Load};
+use crate::peers::{Peers, Placement};
+use crate::progress::Progress;
 use crate::wait::leader_of;
 
 /// Threads that open groups: each waits for the disk most of the time.
@@ -31,11 +33,15 @@ pub struct Cluster {
     pub founders: usize,
     /// Whether a thread for each node polls its `Driver`.
     pub(crate) driven: bool,
+    /// The other processes, if this one runs only one of the nodes.
+    pub peers: Option<Peers>,
 }
 
 /// A node, running or not.
 struct Slot {
-    listener: TcpListener,
+    addr: String,
+    /// `None`: another process runs the node.
+    listener: Option<TcpListener>,
     parent_dir: PathBuf,
     /// The cores of its stages. If there are any, it has a pinned thread for each stage.
     cores: Vec<usize>,
@@ -48,8 +54,38 @@ struct Slot {
 impl Cluster {
     /// Creates nodes that have addresses but are not running.
     pub fn new(dir: &Path, count: usize) -> Self {
-        let slot = |_| Slot {
-            listener: TcpListener::bind("127.0.0.1:0").expect("a free port"),
+        let on_loopback = |_| {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+            let addr = listener.local_addr().expect("it is bound");
+            (addr.to_string(), Some(listener))
+        };
+        Self::with_ports(dir, (0..count).map(on_loopback).collect())
+    }
+
+    /// Like [`new`](Self::new), for a process that runs only one of the nodes.
+    pub(crate) fn placed(dir: &Path, placement: &Placement) -> Result<Self, String> {
+        let Placement {
+            at,
+            addresses,
+            listen,
+        } = placement;
+        let listen = listen.as_ref().unwrap_or(&addresses[*at]);
+        let listener = TcpListener::bind(listen).map_err(|error| {
+            failed_to_start(
+                *at,
+                format_args!("cannot listen on {listen}: {error}. Check --id, or set --listen"),
+            )
+        })?;
+        let mut ports = Vec::from_iter(addresses.iter().map(|addr| (addr.clone(), None)));
+        ports[*at].1 = Some(listener);
+        Ok(Self::with_ports(dir, ports))
+    }
+
+    fn with_ports(dir: &Path, ports: Vec<(String, Option<TcpListener>)>) -> Self {
+        let count = ports.len();
+        let slot = |(addr, listener)| Slot {
+            addr,
+            listener,
             parent_dir: dir.to_owned(),
             cores: Vec::new(),
             host: None,
@@ -57,11 +93,12 @@ impl Cluster {
             polling: None,
         };
         Self {
-            slots: (0..count).map(slot).collect(),
+            slots: ports.into_iter().map(slot).collect(),
             host_options: Box::new(|host| host),
             group_options: Box::new(|group| group),
             founders: count,
             driven: false,
+            peers: None,
         }
     }
 
@@ -104,8 +141,7 @@ impl Cluster {
     }
 
     pub fn addr(&self, at: usize) -> String {
-        let addr = self.slots[at].listener.local_addr();
-        addr.expect("a bound listener has an address").to_string()
+        self.slots[at].addr.clone()
     }
 
     /// Starts a node with a single group.
@@ -119,13 +155,13 @@ impl Cluster {
 
     /// Starts all nodes with a single group.
     pub fn start_all<M: StateMachine>(mut self, machine: impl Fn() -> M) -> Result<Self, String> {
-        (0..self.slots.len()).try_for_each(|at| self.start(at, machine()))?;
+        (self.local().into_iter()).try_for_each(|at| self.start(at, machine()))?;
         Ok(self)
     }
 
     /// Starts all nodes without a group.
     pub fn start_hosts(mut self) -> Result<Self, String> {
-        (0..self.slots.len()).try_for_each(|at| self.start_host(at))?;
+        (self.local().into_iter()).try_for_each(|at| self.start_host(at))?;
         Ok(self)
     }
 
@@ -137,8 +173,11 @@ impl Cluster {
         set: impl Fn(Builder<Group>) -> Builder<Group> + Sync,
         machine: impl Fn() -> M + Sync,
     ) -> Result<Vec<Vec<Node>>, String> {
+        let local = self.local();
         let open_group = |&id: &u32| {
-            let members = (0..self.slots.len()).map(|at| set(self.group(at, id)).start(machine()));
+            let members = local
+                .iter()
+                .map(|&at| set(self.group(at, id)).start(machine()));
             let members: Result<Vec<Node>, _> = members.collect();
             members.map_err(|error| format!("group {id} failed to open: {error}"))
         };
@@ -153,8 +192,9 @@ impl Cluster {
                 .flat_map(|it| it.join().expect("no panic"));
             opened.collect::<Result<_, _>>()
         })?;
-        for (at, slot) in self.slots.iter_mut().enumerate() {
-            slot.members.extend(groups.iter().map(|it| it[at].clone()));
+        for (position, at) in local.into_iter().enumerate() {
+            let members = groups.iter().map(|it| it[position].clone());
+            self.slots[at].members.extend(members);
         }
         Ok(groups)
     }
@@ -196,6 +236,17 @@ impl Cluster {
         load
     }
 
+    /// [`Load::run_until_flushes_are_direct`] for the nodes of all processes. Returns false if it
+    /// has given up.
+    pub fn run_until_flushes_are_direct(&self, load: &mut Load) -> bool {
+        load.fill_journals(|| self.progress())
+    }
+
+    /// [`Load::run_until_segments_are_reused`] for the nodes of all processes.
+    pub fn run_until_segments_are_reused(&self, load: &mut Load) -> Result<(), String> {
+        load.fill_logs(|| self.progress())
+    }
+
     pub fn stop(&mut self, at: usize) -> Result<(), String> {
         let slot = &mut self.slots[at];
         let stopped = slot.host.take().map_or(Ok(()), |host| host.shutdown());
@@ -205,13 +256,30 @@ impl Cluster {
     }
 
     pub fn shutdown(mut self) -> Result<(), String> {
+        self.stop_all()
+    }
+
+    pub(crate) fn stop_all(&mut self) -> Result<(), String> {
         (0..self.slots.len()).try_for_each(|at| self.stop(at))
+    }
+
+    /// The positions of the nodes that this process runs.
+    fn local(&self) -> Vec<usize> {
+        let all = 0..self.slots.len();
+        all.filter(|at| self.slots[*at].listener.is_some())
+            .collect()
+    }
+
+    fn progress(&self) -> Vec<Progress> {
+        let mut progress = Progress::of_all(&self.all());
+        progress.extend(self.peers.iter().flat_map(Peers::progress));
+        progress
     }
 
     fn start_host(&mut self, at: usize) -> Result<(), String> {
         let host = Host::builder(id(at), self.node_dir(at), self.addr(at), "benches");
         let slot = &mut self.slots[at];
-        let listener = slot.listener.try_clone();
+        let listener = slot.listener.as_ref().expect("a local node").try_clone();
         let listener = listener.map_err(|error| failed_to_start(at, error))?;
         let mut host = (self.host_options)(host).listener(listener);
         if !slot.cores.is_empty() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringraft_client::{Client, Cluster, ClusterPipeline, Error, Options, Pending, Pipeline};
 
-use crate::stats::RequestStats;
+use crate::stats::{RequestStats, time_requests};
 
 pub struct RemoteLoad {
     way: Way,
@@ -63,6 +63,11 @@ impl RemoteLoad {
             epoch: Instant::now(),
             writes: RequestStats::default(),
         }
+    }
+
+    /// The time for this many commands, as `Bencher::iter_custom` wants it.
+    pub fn time(&mut self, count: u64) -> Duration {
+        time_requests(self, count, Self::poll, |it| &it.writes)
     }
 
     /// Proposes as many commands as there is room for, then waits for replies.

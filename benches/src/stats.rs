@@ -1,5 +1,7 @@
 //! Counts and latencies of requests.
 
+use std::time::{Duration, Instant};
+
 use hdrhistogram::Histogram;
 
 /// Results of one kind of request.
@@ -39,6 +41,25 @@ impl RequestStats {
     pub fn us(&self, quantile: f64) -> f64 {
         self.latency.value_at_quantile(quantile) as f64 / 1e3
     }
+}
+
+/// Polls a load until `count` more requests have ended, and returns the time for that many
+/// successes.
+pub(crate) fn time_requests<L>(
+    load: &mut L,
+    count: u64,
+    poll: fn(&mut L),
+    stats: fn(&L) -> &RequestStats,
+) -> Duration {
+    let ended = |load: &L| stats(load).count() + stats(load).failed;
+    let (begin, before, end) = (Instant::now(), stats(load).count(), ended(load) + count);
+    while ended(load) < end {
+        poll(load);
+    }
+    // Replies come in batches, so there may be more than were asked for.
+    let succeeded = stats(load).count() - before;
+    assert!(succeeded > 0, "all requests of a sample have failed");
+    begin.elapsed().mul_f64(count as f64 / succeeded as f64)
 }
 
 /// Results of one interval.

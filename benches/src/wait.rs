@@ -6,7 +6,7 @@ use ringraft::Node;
 use ringraft::status::Role;
 
 /// Time limit of every wait, far longer than any of them should take.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The leader among the members of a group. Waits until there is one.
 pub fn leader_of<'a>(group: impl IntoIterator<Item = &'a Node> + Clone) -> &'a Node {
@@ -20,11 +20,19 @@ pub fn leader_of<'a>(group: impl IntoIterator<Item = &'a Node> + Clone) -> &'a N
 }
 
 /// Waits until a condition holds. An error names what did not happen in time.
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+pub fn until(what: &str, holds: impl FnMut() -> bool) -> Result<(), String> {
+    until_within(WAIT_TIMEOUT, what, holds)
+}
+
+pub(crate) fn until_within(
+    limit: Duration,
+    what: &str,
+    mut holds: impl FnMut() -> bool,
+) -> Result<(), String> {
+    let deadline = Instant::now() + limit;
     while !holds() {
         if Instant::now() >= deadline {
-            return Err(format!("no {what} within {WAIT_TIMEOUT:?}"));
+            return Err(format!("no {what} within {limit:?}"));
         }
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -1,10 +1,18 @@
 //! The load generator of the benchmarks, and the tables of the comparisons.
 
+use std::io::{self, Write};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use benches::{Clients, Cluster, Count, Load, Shape, TaskLoad};
+use benches::{Clients, Cluster, Count, Load, Shape, TaskLoad, WarmCluster};
 use ringraft::session::Session;
-use ringraft::{Consistency, Member, Node, NodeId};
+use ringraft::{Batch, Consistency, Member, Node, NodeId, StateMachine};
+use serde_json::Value;
+use test_support::network::{self, Network};
+use test_support::processes::Processes;
+use test_support::programs::example;
+use test_support::sandbox::repeat_test_inside;
 
 use crate::until;
 
@@ -95,6 +103,167 @@ fn tasks_count_each_command_once() {
     }
 }
 
+/// Keeps all its commands.
+struct Recorder(Arc<Mutex<Vec<Vec<u8>>>>);
+
+impl StateMachine for Recorder {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            self.0.lock().expect("no panic").push(entry.command.into());
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+}
+
+#[test]
+fn a_users_machine_gets_each_generated_command_once_and_no_other() {
+    for sessions in [false, true] {
+        let shape = Shape {
+            nodes: 1,
+            segment_bytes: 4 << 20,
+            // Fewer than are to be in flight, so that some are refused.
+            max_pending: 64,
+            sessions,
+            ..Shape::default()
+        };
+        let (applied, mut calls) = (Arc::default(), 0);
+        let generate = move |number: u64, command: &mut Vec<u8>| {
+            assert_eq!(number, calls);
+            calls += 1;
+            command.extend(number.to_string().bytes());
+        };
+        let machine = || Recorder(Arc::clone(&applied));
+        let mut warm = WarmCluster::with_machine(&shape, machine, generate);
+        for (in_flight, count) in [(200, 1000), (1, 3), (2000, 1000)] {
+            warm.set_in_flight(in_flight);
+            warm.load.time(count);
+        }
+        warm.load.finish();
+        assert!(warm.load.writes.busy > 0 && warm.load.writes.count() >= 2003);
+        let expected = (0..warm.load.writes.count()).map(|it| it.to_string().into_bytes());
+        assert_eq!(*applied.lock().expect("no panic"), Vec::from_iter(expected));
+    }
+}
+
+/// The command for a node of `load` on a host of its own.
+fn load_on(processes: &Processes, port: u16, id: usize, options: &str) -> Command {
+    let peers = [1, 2, 3].map(|host| format!("{}:{port}", network::addr(host)));
+    let mut command = network::on(id);
+    command.arg(example("load")).args(options.split(' '));
+    command.args(["--id", &id.to_string(), "--peers", &peers.join(",")]);
+    command.arg("--json").arg("--data").arg(processes.path("."));
+    command
+}
+
+fn start_load(processes: &mut Processes, port: u16, id: usize, options: &str) {
+    let mut command = load_on(processes, port, id, options);
+    processes.start_with_own_log(id, &mut command);
+}
+
+/// The JSON object in the output of a process, if it has printed one.
+fn report_of(processes: &Processes, id: usize) -> Option<Value> {
+    let output = processes.log_of(id);
+    let mut lines = output.lines();
+    lines.find_map(|line| line.parse().ok())
+}
+
+#[test]
+fn load_measures_three_servers_with_one_command_on_each() {
+    example("load");
+    if !repeat_test_inside() {
+        return;
+    }
+    let _network = Network::create(3).expect("the hosts are created");
+    let brief = "--warm-up 0.1 --seconds 0.5 --inflight 16";
+    for (port, mode) in [(7100, "--rate 500"), (7101, "--tasks --sessions")] {
+        let (mut processes, options) = (Processes::new(), format!("{brief} {mode}"));
+        // Nodes may begin in any order, and wait for the last one.
+        start_load(&mut processes, port, 3, &options);
+        let listen = format!("{options} --listen 0.0.0.0:{port}");
+        start_load(&mut processes, port, 1, &listen);
+        let waiting = format!("waiting for node 2 at 10.99.0.2:{port}\n");
+        processes.until(&waiting, || processes.log_of(1).find(&waiting));
+        start_load(&mut processes, port, 2, &options);
+        let [first, second, third] = [1, 2, 3].map(|id| {
+            assert!(processes.until_exit(id).success(), "node {id}");
+            report_of(&processes, id).expect("a report")
+        });
+        let number = |name: &str| first[name].as_f64().expect("a number");
+        let percentiles = ["p50_us", "p90_us", "p99_us", "p999_us"].map(number);
+        assert!(percentiles[0] > 0.0 && percentiles.is_sorted(), "{first}");
+        assert_eq!(first["nodes"], 3);
+        for other in [second, third] {
+            let applied = other["applied"].as_f64().expect("a number");
+            assert!(applied >= number("applied"), "{other} beside {first}");
+        }
+        let files = std::fs::read_dir(processes.path(".")).expect("it exists");
+        assert_eq!(files.count(), 3, "only the three outputs remain");
+    }
+}
+
+#[test]
+fn load_names_a_server_that_is_lost_or_has_other_options() {
+    example("load");
+    if !repeat_test_inside() {
+        return;
+    }
+    let _network = Network::create(3).expect("the hosts are created");
+    let fails_with = |processes: &mut Processes, id, error: &str| {
+        assert_eq!(processes.until_exit(id).code(), Some(1), "node {id}");
+        assert!(processes.log_of(id).contains(error), "node {id}");
+    };
+    // Node 1 does not end while its input is open.
+    let options = "--on-request --warm-up 0 --seconds 0.1 --inflight 1";
+    let mut clusters = [(7100, 1), (7101, 3)].map(|(port, lost)| {
+        let mut processes = Processes::new();
+        let mut first = load_on(&processes, port, 1, options);
+        first.stdin(Stdio::piped()).stderr(processes.own_log(1));
+        let first = first.stdout(processes.own_log(1)).spawn();
+        processes.running.insert(1, first.expect("it starts"));
+        (2..=3).for_each(|id| start_load(&mut processes, port, id, options));
+        let first = processes.running.get_mut(&1).expect("it runs");
+        let mut input = first.stdin.take().expect("a pipe");
+        writeln!(input).expect("written");
+        processes.until("node 1 has measured", || report_of(&processes, 1));
+        processes.kill(lost);
+        processes
+    });
+
+    let mut processes = Processes::new();
+    start_load(&mut processes, 7102, 1, "--sessions");
+    start_load(&mut processes, 7102, 2, "--inflight 1");
+    processes.until("node 1 names the refusal", || {
+        let output = processes.log_of(1);
+        let (_, reason) = output.split_once("node 2 at 10.99.0.2:7102 (refused: ")?;
+        reason.find("Sessions")
+    });
+
+    for id in 2..=3 {
+        fails_with(&mut clusters[0], id, "node 1 at 10.99.0.1:7100");
+    }
+    fails_with(&mut clusters[1], 1, "node 3 at 10.99.0.3:7101");
+    assert!(clusters[1].until_exit(2).success());
+}
+
+#[test]
+fn load_refuses_a_wrong_place_among_its_peers() {
+    for (options, error) in [
+        ("--id 2 --peers 127.0.0.1:1", "a position in --peers"),
+        ("--id 1 --peers 127.0.0.1", "HOST:PORT"),
+        ("--id 1 --peers 127.0.0.1:1,127.0.0.1:1", "twice"),
+        ("--peers 127.0.0.1:1", "--id"),
+    ] {
+        let output = Command::new(example("load"))
+            .args(options.split(' '))
+            .output();
+        let output = output.expect("it starts");
+        assert_eq!(output.status.code(), Some(2), "{options}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(error));
+    }
+}
+
 #[test]
 fn an_open_loop_does_not_wake_for_each_command() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -119,9 +288,9 @@ fn an_open_loop_does_not_wake_for_each_command() {
 
 #[test]
 fn load_says_why_its_cluster_cannot_start() {
-    let output = std::process::Command::new("sh")
+    let output = Command::new("sh")
         .args(["-c", r#"ulimit -n 24 && exec "$0" --nodes 5 --seconds 1"#])
-        .arg(test_support::programs::example("load"))
+        .arg(example("load"))
         .output()
         .expect("a shell");
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -149,7 +318,7 @@ fn only_an_open_loop_sleeps_without_timer_slack() {
 #[test]
 #[cfg(target_os = "linux")]
 fn the_tables_of_the_comparisons_keep_their_rules() {
-    let output = std::process::Command::new("python3")
+    let output = Command::new("python3")
         .args(["-B", "-m", "unittest", "harness.test_page"])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/peers"))
         .output();

@@ -117,10 +117,11 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "benches/src",
         order: &[
-            "announce count floor process stats timer_slack wait",
-            "load remote tasks",
+            "announce count floor process progress stats timer_slack wait",
+            "load peers remote tasks",
             "apply_lag cluster constant_rate",
             "shape",
+            "warm",
         ],
         exceptions: &[],
     },
