@@ -2,6 +2,7 @@
 
 mod addresses;
 pub(crate) mod beats;
+mod checked;
 pub(crate) mod connection_registrations;
 pub(crate) mod connections;
 pub(crate) mod cost;

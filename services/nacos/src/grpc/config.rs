@@ -16,9 +16,10 @@ use crate::error::Refusal;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
+use crate::store::config::description::Description;
 use crate::store::config::key::Key;
 use crate::store::config::source::Source;
-use crate::store::config::state::{Answer, Change, Description, Policy, Publish, Selected, Target};
+use crate::store::config::state::{Answer, Change, Policy, Publish, Selected, Target};
 
 /// The `errorCode` for a configuration that does not exist. Clients then delete their copy.
 const NOT_FOUND: u32 = 300;

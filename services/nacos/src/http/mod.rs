@@ -3,6 +3,7 @@
 
 pub(crate) mod charset;
 pub(crate) mod connection;
+pub(crate) mod console;
 pub(crate) mod envelope;
 mod limits;
 pub(crate) mod parameters;

@@ -5,6 +5,7 @@ use common::quota;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::checked::{ConfigIf, NamingIf};
 use super::conditional::PublishIf;
 use super::version::Version;
 use super::{access, config, locks, login_scopes, naming, raftcore, servers};
@@ -20,10 +21,12 @@ pub(crate) enum Change {
     Version(Version),
     PublishIf(PublishIf),
     Lock(locks::Change),
-    /// Needs version 1 of the commands, like the next change.
+    /// Needs version 1 of the commands, like all that follow.
     LoginScope(login_scopes::Change),
     /// An encoded [`quota::Change`].
     Quota(Vec<u8>),
+    ConfigIf(ConfigIf),
+    NamingIf(NamingIf),
 }
 
 impl Change {
@@ -109,6 +112,26 @@ impl From<PublishIf> for Change {
 
 impl Proposal for PublishIf {
     type Answer = config::Answer;
+}
+
+impl From<ConfigIf> for Change {
+    fn from(change: ConfigIf) -> Self {
+        Self::ConfigIf(change)
+    }
+}
+
+impl Proposal for ConfigIf {
+    type Answer = config::Answer;
+}
+
+impl From<NamingIf> for Change {
+    fn from(change: NamingIf) -> Self {
+        Self::NamingIf(change)
+    }
+}
+
+impl Proposal for NamingIf {
+    type Answer = naming::Answer;
 }
 
 impl From<locks::Change> for Change {

@@ -46,6 +46,17 @@ impl From<DataKeys> for Keys {
 }
 
 impl PublishIf {
+    /// A publication that replaces only the content that `seen` has.
+    pub(crate) fn over(seen: &State, publish: Box<Publish>, data_key: Option<Arc<str>>) -> Self {
+        let old = (seen.get(&publish.key)).and_then(|it| content_for(it, &publish.target));
+        Self {
+            publish,
+            // No content has the empty digest.
+            md5: Some(old.map(|old| old.md5.to_string()).unwrap_or_default()),
+            data_key,
+        }
+    }
+
     /// Answers `Refused` if the condition does not hold.
     pub(super) fn apply(
         self,

@@ -2,7 +2,7 @@
 //! wait for them.
 
 use std::io;
-use std::sync::{Arc, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard};
 
 use common::lock::RwLock;
 use common::quota::{self, Quota, Usage};
@@ -13,7 +13,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::command::Change;
 use super::conditional::DataKeys;
 use super::config::interning::with_interning;
+use super::config::state::News;
 use super::feed::Feed;
+use super::naming::service::ServiceKey;
 use super::version::{SHARED_SETTINGS, Version};
 use super::{access, config, locks, login_scopes, naming, raftcore, servers};
 use crate::digest;
@@ -35,7 +37,7 @@ pub(crate) struct State {
     pub(crate) data_keys: DataKeys,
     pub(crate) locks: locks::State,
     /// `Some` from the version [`SHARED_SETTINGS`] of the commands on. A snapshot then ends with
-    /// it.
+    /// it, and with the details in the history if there are any.
     #[serde(skip)]
     pub(crate) settings: Option<Settings>,
 }
@@ -92,7 +94,10 @@ impl State {
                 generations: self.access.generations.clone(),
             };
             match &self.settings {
-                Some(settings) => postcard::to_io(&(self, added, settings), to),
+                Some(settings) => match &*self.config.history().details() {
+                    [] => postcard::to_io(&(self, added, settings), to),
+                    details => postcard::to_io(&(self, added, settings, details), to),
+                },
                 None => postcard::to_io(&(self, added), to),
             }
         };
@@ -106,7 +111,13 @@ impl State {
         };
         let ((mut state, added), rest) = postcard::take_from_bytes::<(Self, Version3)>(bytes)?;
         if !rest.is_empty() {
-            state.settings = Some(postcard::from_bytes(rest)?);
+            let (settings, rest) = postcard::take_from_bytes(rest)?;
+            state.settings = Some(settings);
+            let details = match rest {
+                [] => Vec::new(),
+                rest => postcard::from_bytes(rest)?,
+            };
+            state.config.keep_details(details);
         }
         state.naming.restore_version3(added.naming);
         state.access.generations = added.generations;
@@ -197,30 +208,22 @@ impl Machine {
             state.version = state.version.max(Version::OVERRIDES);
         }
         match change {
+            // An earlier release cannot read these changes, and gives no answer either.
+            Change::ConfigIf(_) | Change::NamingIf(_) if state.settings.is_none() => Ok(()),
             Change::Config(change) => {
-                let (answer, news) = state.config.apply(change, time_ms);
-                state.data_keys.follow(&news);
-                state.limit_history();
-                drop(state);
-                self.tell(&news);
-                write(&answer, reply)
+                self.change_configs(state, reply, |configs, _| configs.apply(change, time_ms))
             }
-            Change::PublishIf(change) => {
-                let State {
-                    config, data_keys, ..
-                } = &mut *state;
-                let (answer, news) = change.apply(config, data_keys, time_ms);
-                data_keys.follow(&news);
-                state.limit_history();
-                drop(state);
-                self.tell(&news);
-                write(&answer, reply)
-            }
-            Change::Naming(change) => {
-                let (answer, services) = state.naming.apply_and_list(change, time_ms);
-                drop(state);
-                self.shared.feed.add(|all| all.services.extend(services));
-                write(&answer, reply)
+            Change::PublishIf(change) => self.change_configs(state, reply, |configs, data_keys| {
+                change.apply(configs, data_keys, time_ms)
+            }),
+            Change::ConfigIf(change) => self.change_configs(state, reply, |configs, data_keys| {
+                change.apply(configs, data_keys, time_ms)
+            }),
+            Change::Naming(change) => self.change_naming(state, reply, |naming| {
+                naming.apply_and_list(change, time_ms)
+            }),
+            Change::NamingIf(change) => {
+                self.change_naming(state, reply, |naming| change.apply(naming, time_ms))
             }
             Change::Datum(change) => {
                 let answer = state.data.apply(change);
@@ -256,10 +259,35 @@ impl Machine {
         }
     }
 
-    fn tell(&self, news: &config::state::News) {
-        self.shared.listeners.tell(news);
+    fn change_configs(
+        &self,
+        mut state: RwLockWriteGuard<'_, State>,
+        reply: &mut Vec<u8>,
+        apply: impl FnOnce(&mut config::State, &mut DataKeys) -> (config::Answer, News),
+    ) -> io::Result<()> {
+        let State {
+            config, data_keys, ..
+        } = &mut *state;
+        let (answer, news) = apply(config, data_keys);
+        data_keys.follow(&news);
+        state.limit_history();
+        drop(state);
+        self.shared.listeners.tell(&news);
         let keys = news.iter().map(|(key, _)| key.clone());
         self.shared.feed.add(|all| all.configs.extend(keys));
+        write(&answer, reply)
+    }
+
+    fn change_naming(
+        &self,
+        mut state: RwLockWriteGuard<'_, State>,
+        reply: &mut Vec<u8>,
+        apply: impl FnOnce(&mut naming::State) -> (naming::Answer, Vec<ServiceKey>),
+    ) -> io::Result<()> {
+        let (answer, services) = apply(&mut state.naming);
+        drop(state);
+        self.shared.feed.add(|all| all.services.extend(services));
+        write(&answer, reply)
     }
 
     fn replace(&self, state: State) {
@@ -320,6 +348,7 @@ impl StateMachine for Machine {
         // Only a snapshot of this version has the settings.
         state.version = state.version.max(Version::OVERRIDES);
         state.settings = Some(Settings::default());
+        state.config.keep_details(Vec::new());
         Ok(())
     }
 
@@ -367,6 +396,46 @@ impl StateMachine for Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_has_the_details_of_the_removals_since_the_upgrade() {
+        use crate::store::config::content::{Content, Kind};
+        use crate::store::config::key::Key;
+        use crate::store::config::state::{Change, Policy, Publish, Target};
+
+        let publish_and_remove = |configs: &mut config::State| {
+            let publish = Publish {
+                key: Key::new("", "g", "a"),
+                target: Target::Everybody,
+                content: Content::new("1"),
+                kind: Kind::Yaml,
+                description: Default::default(),
+                source: Default::default(),
+                policy: Policy::Abort,
+            };
+            let remove = Change::Remove {
+                key: publish.key.clone(),
+                target: Target::Everybody,
+                source: Default::default(),
+            };
+            configs.apply(Change::Publish(Box::new(publish)), 0);
+            configs.apply(remove, 0);
+        };
+        let mut machine = Machine::default();
+        publish_and_remove(&mut machine.shared.state.write().config);
+        machine
+            .upgrade(1, Index::default())
+            .expect("it cannot fail");
+        for expected in [&[][..], &[(4, Kind::Yaml)]] {
+            let mut bytes = Vec::new();
+            machine.state().write_to(&mut bytes).expect("in memory");
+            machine.restore(&mut &*bytes).expect("it was written");
+            let details = machine.state().config.history().details();
+            let kinds = Vec::from_iter(details.iter().map(|(number, it)| (*number, it.kind)));
+            assert_eq!(kinds, expected);
+            publish_and_remove(&mut machine.shared.state.write().config);
+        }
+    }
 
     #[test]
     fn equal_contents_of_a_snapshot_share_their_memory() {

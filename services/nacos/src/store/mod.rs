@@ -1,6 +1,7 @@
 //! The replicated state, and the changes of it that the log contains. It knows nothing of HTTP.
 
 pub(crate) mod access;
+pub(crate) mod checked;
 pub(crate) mod command;
 pub(crate) mod conditional;
 pub(crate) mod config;

@@ -5,6 +5,7 @@
 
 use common::quota::Exceeded;
 
+use super::checked::NamingIf;
 use super::command::Change;
 use super::machine::State;
 use super::{access, config, locks, naming, raftcore};
@@ -84,6 +85,11 @@ impl State {
                 let (_, news) = change.apply(&mut self.config, &mut self.data_keys, time_ms);
                 self.data_keys.follow(&news);
             }
+            Change::ConfigIf(change) => {
+                let (_, news) = change.apply(&mut self.config, &mut self.data_keys, time_ms);
+                self.data_keys.follow(&news);
+            }
+            Change::NamingIf(change) => _ = change.apply(&mut self.naming, time_ms),
             Change::Naming(change) => _ = self.naming.apply_and_list(change, time_ms),
             Change::Datum(change) => _ = self.data.apply(change),
             Change::Access(change) => _ = self.access.apply(change),
@@ -99,7 +105,7 @@ impl State {
 fn room(change: &Change) -> Room {
     use naming::Change as Naming;
     match change {
-        Change::Naming(change) => match change {
+        Change::Naming(change) | Change::NamingIf(NamingIf { change, .. }) => match change {
             Naming::Deregister { .. }
             | Naming::DeregisterAddress { .. }
             | Naming::Expire(_)

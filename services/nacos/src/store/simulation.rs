@@ -5,8 +5,10 @@ use std::sync::Arc;
 use common::quota::{self, Limit};
 use ringraft::sim::{Cluster, Rng};
 
+use super::checked::{ABSENT, Condition, ConfigIf};
 use super::command::Change;
 use super::conditional::PublishIf;
+use super::config::key::Key;
 use super::machine::{Machine, Shared, State};
 use super::version::Version;
 use super::{config, locks, login_scopes, naming, raftcore};
@@ -42,8 +44,22 @@ fn conditional(random: &mut Rng) -> Change {
     }
 }
 
+fn checked(random: &mut Rng) -> ConfigIf {
+    let key = Key::new("", "g", "a");
+    let condition = match random.below(3) {
+        0 => Condition::Config(key, ABSENT),
+        1 => Condition::Beta(key, ABSENT),
+        _ => Condition::UnchangedSince(key, random.below(50)),
+    };
+    ConfigIf {
+        stops_beta: random.below(2) == 0,
+        ..ConfigIf::new(vec![condition], config::simulation::change(random))
+    }
+}
+
 fn command(random: &mut Rng) -> Vec<u8> {
-    let change: Change = match random.below(12) {
+    let change: Change = match random.below(13) {
+        12 => checked(random).into(),
         // Some of these limits are reached.
         11 => Change::from(quota::Change {
             node: random.below(2) as u32,
@@ -82,6 +98,11 @@ fn all_servers_have_the_same_state_whatever_fails() {
             if restored.bytes() != state.bytes() {
                 return Err("the size differs from that of a snapshot".into());
             }
+            let details = |state: &State| format!("{:?}", state.config.history().details());
+            if details(&restored) != details(&state) {
+                return Err("the history's details differ from those of a snapshot".into());
+            }
+            restored.config.check()?;
             state.config.check().and_then(|()| state.naming.check())
         })
         .check(0..5);

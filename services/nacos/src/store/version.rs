@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the commands from which the servers share settings.
 pub(crate) const SHARED_SETTINGS: u16 = 1;
+/// The version of the commands that has checked changes (`checked.rs`). From this version on, the
+/// history keeps the type and the description of a removed configuration.
+pub(crate) const CHECKED_CHANGES: u16 = SHARED_SETTINGS;
 
 /// As a change, it raises the version of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

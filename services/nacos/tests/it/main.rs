@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod budgets;
+mod checked;
 mod cluster;
 mod config;
 mod console;

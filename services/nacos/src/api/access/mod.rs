@@ -3,7 +3,7 @@
 
 mod lists;
 mod middleware;
-mod rights;
+pub(super) mod rights;
 mod routes;
 
 pub(crate) use middleware::{guard, guard_for_admins};

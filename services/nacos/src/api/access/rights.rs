@@ -10,7 +10,16 @@ use crate::error::Refusal;
 use crate::http::parameters::{Interface, Parameters};
 use crate::http::user::User;
 use crate::options::LoginScope;
-use crate::store::access::permission::{Action, Resource};
+use crate::store::access::permission::{Action, Resource, covers};
+
+/// The part of a list that a user may read, as the resources of its permissions.
+pub(crate) struct Readable(Vec<String>);
+
+impl Readable {
+    pub(crate) fn includes(&self, resource: &Resource) -> bool {
+        self.0.iter().any(|pattern| covers(pattern, resource))
+    }
+}
 
 impl Parameters {
     /// The user, if permissions limit it: clients have to log in, and it is no administrator.
@@ -30,6 +39,21 @@ impl Parameters {
                 Err(Refusal::denied())
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that the sender may read all that a list can have. Nacos refuses the list otherwise.
+    /// The console gets a part of it, which is returned.
+    pub(crate) fn authorize_list(
+        &self,
+        all: impl FnOnce() -> Resource,
+    ) -> Result<Option<Readable>, Refusal> {
+        match (self.authorize(Action::Read, all), &self.user) {
+            (Err(_), Some(user)) if self.is_of_console() => {
+                let patterns = user.access.permitted(&user.name, Action::Read);
+                Ok(Some(Readable(patterns.map(str::to_owned).collect())))
+            }
+            (checked, _) => checked.map(|()| None),
         }
     }
 
@@ -86,8 +110,7 @@ pub(super) fn is_of_client(
     let is_of_operator =
         parameters.is_of_operator && !(is_default && parameters.interface == Interface::V2);
     // The console says so, because its user's permissions are to count.
-    let is_of_console = parameters.header("request-source") == Some("console");
-    if scope == LoginScope::Everybody || is_of_operator || is_of_console {
+    if scope == LoginScope::Everybody || is_of_operator || parameters.is_of_console() {
         return false;
     }
     match path {

@@ -19,12 +19,11 @@ use crate::http::envelope::{Style, enveloped};
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
-use crate::store::conditional::PublishIf;
+use crate::store::checked::{Condition, ConfigIf};
 use crate::store::config::content::{Content, Kind};
+use crate::store::config::description::{Description, unless_erased};
 use crate::store::config::key::Key;
-use crate::store::config::state::{
-    Answer, Change, Config, Description, Policy, Publish, Target, unless_erased,
-};
+use crate::store::config::state::{Answer, Change, Config, Policy, Publish, Target};
 
 /// The memory of a configuration on its way to the log or into an archive, without its content.
 const ITEM_BYTES: usize = 4 << 10;
@@ -143,6 +142,12 @@ struct Outcome {
     fail_data: Vec<Named>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     skip_data: Vec<Named>,
+    /// Only for the console, like the next field: skipped because of `unchangedSince`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changed_data: Vec<Named>,
+    /// Published, while some clients keep a beta.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    beta_data: Vec<Named>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unrecognized_count: Option<usize>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -180,7 +185,8 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
 
 /// Publishes all together, or one after the other if the order matters: the first that exists may
 /// end it, or a key occurs twice. Nothing is published unless the sender may write all. `data_keys`
-/// has the keys of the encrypted items, by position.
+/// has the keys of the encrypted items, by position. With the console's `unchangedSince`, the
+/// number of a change in the history, a configuration with a later change is not replaced.
 async fn publish(
     app: &App,
     parameters: &Parameters,
@@ -200,15 +206,19 @@ async fn publish(
     }
     let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
     let is_ordered = policy == Policy::Abort || keys.len() < checked.len() || !data_keys.is_empty();
+    let since = parameters.number("unchangedSince")?;
+    let since: Option<u64> = since.filter(|_| policy == Policy::Overwrite);
     let mut names = Vec::new();
     let mut changes = Vec::new();
-    for (key, item) in checked {
+    for (at, (key, item)) in checked.into_iter().enumerate() {
         let named = Named {
             data_id: item.data_id,
             group: item.group,
         };
         let kind = item.kind.as_deref().filter(|kind| !kind.trim().is_empty());
         let kind = kind.map_or_else(|| Kind::of_file(key.data_id()), |it| Kind::new(Some(it)));
+        let condition = since.map(|since| Condition::UnchangedSince(key.clone(), since));
+        names.push((key.clone(), named));
         let change = Publish {
             kind,
             key,
@@ -224,34 +234,36 @@ async fn publish(
             source: source.clone(),
             policy,
         };
-        names.push(named);
-        changes.push(Change::Publish(Box::new(change)));
+        changes.push(ConfigIf {
+            data_key: data_keys.remove(&at),
+            ..ConfigIf::new(Vec::from_iter(condition), Change::Publish(Box::new(change)))
+        });
     }
     let mut answers = Vec::new();
-    if is_ordered {
-        for (at, change) in changes.into_iter().enumerate() {
-            answers.push(match (change, data_keys.remove(&at)) {
-                (Change::Publish(publish), data_key @ Some(_)) => {
-                    let change = PublishIf {
-                        publish,
-                        md5: None,
-                        data_key,
-                    };
-                    app.propose(change).await?
-                }
-                (change, _) => app.propose(change).await?,
-            });
+    if is_ordered || (since.is_some() && !app.has_checked_changes()) {
+        for change in changes {
+            answers.push(app.propose_config_if(change).await?);
             if policy == Policy::Abort && answers.last() == Some(&Answer::Refused) {
                 break;
             }
         }
-    } else {
+    } else if since.is_some() {
         answers = app.propose_all(changes).await?;
+    } else {
+        let changes = changes.into_iter().map(|it| it.change);
+        answers = app.propose_all(changes.collect()).await?;
     }
+    let configs = app.shared.state().config.clone();
     let (mut outcome, mut names) = (Outcome::default(), names.into_iter());
-    for (answer, named) in answers.into_iter().zip(&mut names) {
+    for (answer, (key, named)) in answers.into_iter().zip(&mut names) {
         match (answer, policy) {
-            (Answer::Done, _) => outcome.succ_count += 1,
+            (Answer::Done, _) => {
+                outcome.succ_count += 1;
+                if parameters.is_of_console() && configs.beta(&key).is_some() {
+                    outcome.beta_data.push(named);
+                }
+            }
+            (Answer::Conflict(_), _) => outcome.changed_data.push(named),
             (Answer::Refused, Policy::Abort) => outcome.fail_data.push(named),
             (Answer::Refused, _) => {
                 outcome.skip_count += 1;
@@ -259,7 +271,7 @@ async fn publish(
             }
         }
     }
-    outcome.skip_data.extend(names);
+    outcome.skip_data.extend(names.map(|(_, named)| named));
     Ok(outcome)
 }
 

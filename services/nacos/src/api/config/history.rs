@@ -15,7 +15,8 @@ use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::json_date;
 use crate::store::access::permission::Action;
-use crate::store::config::history::{Operation, Record};
+use crate::store::config::description::unless_erased;
+use crate::store::config::history::{Details, Operation, Record};
 
 #[derive(Serialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
@@ -97,6 +98,39 @@ impl<'a> Shown<'a> {
     }
 }
 
+/// A record, with the details of a removal for the console.
+#[derive(Serialize)]
+struct Detailed<'a> {
+    #[serde(flatten)]
+    record: Shown<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    details: Option<ShownDetails<'a>>,
+}
+
+/// With the names of the parameters that restore them.
+#[derive(Serialize)]
+struct ShownDetails<'a> {
+    r#type: &'static str,
+    desc: Option<&'a str>,
+    r#use: Option<&'a str>,
+    effect: Option<&'a str>,
+    schema: Option<&'a str>,
+    config_tags: Option<&'a str>,
+}
+
+impl<'a> ShownDetails<'a> {
+    fn new(Details { kind, description }: &'a Details) -> Self {
+        Self {
+            r#type: kind.name(),
+            desc: unless_erased(&description.desc),
+            r#use: unless_erased(&description.usage),
+            effect: unless_erased(&description.effect),
+            schema: unless_erased(&description.schema),
+            config_tags: description.tags.as_deref(),
+        }
+    }
+}
+
 pub(super) async fn read(
     State(app): State<Arc<App>>,
     parameters: Parameters,
@@ -122,9 +156,11 @@ pub(super) async fn read(
     match record {
         None => no_record(&parameters),
         Some(record) if record.key == key => {
-            parameters
-                .style
-                .json(&Shown::new(parameters.interface, number, &record, true))
+            let details = record.details.as_deref();
+            parameters.style.json(&Detailed {
+                record: Shown::new(parameters.interface, number, &record, true),
+                details: (details.filter(|_| parameters.is_of_console())).map(ShownDetails::new),
+            })
         }
         Some(_) => {
             let text = "Please check dataId and group.";

@@ -28,13 +28,13 @@ use crate::http::envelope::Style;
 use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::{RestResult, http_date, text};
 use crate::store::access::permission::Action;
+use crate::store::checked::{ABSENT, Condition, ConfigIf};
 use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
+use crate::store::config::description::Description;
 use crate::store::config::key::Key;
 use crate::store::config::source::Source;
-use crate::store::config::state::{
-    Answer, Change, Description, Policy, Publish, Published, Selected, Target,
-};
+use crate::store::config::state::{Answer, Change, Policy, Publish, Published, Selected, Target};
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let namespaces = get(namespaces::list)
@@ -60,6 +60,21 @@ impl App {
         let answer = self.propose(change).await?;
         style.json(&(answer == Answer::Done))
     }
+}
+
+/// A change of the configuration `key`, with the console's conditions: the fingerprints `seen` of
+/// the configuration and `seenBeta` of its beta.
+fn checked(parameters: &Parameters, key: &Key, change: Change) -> Result<ConfigIf, Refusal> {
+    let config = parameters.number("seen")?;
+    let beta = parameters.number("seenBeta")?;
+    let conditions = [
+        config.map(|seen| Condition::Config(key.clone(), seen)),
+        beta.map(|seen| Condition::Beta(key.clone(), seen)),
+    ];
+    Ok(ConfigIf {
+        stops_beta: beta.is_some() && parameters.is("stopBeta", "true"),
+        ..ConfigIf::new(conditions.into_iter().flatten().collect(), change)
+    })
 }
 
 /// Returns the address and the user that a change comes from.
@@ -117,8 +132,18 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     let md5 = md5.map(str::to_ascii_lowercase);
     let data_key = described("encryptedDataKey", 1_024)?.filter(|key| !key.is_empty());
     let style = parameters.style;
-    drop(parameters); // The memory of a long content.
     let publish = Box::new(publish);
+    if parameters.first("seen").is_some() && md5.is_none() {
+        let change = ConfigIf {
+            data_key: data_key.map(Arc::from),
+            ..checked(&parameters, &publish.key.clone(), Change::Publish(publish))?
+        };
+        drop(parameters);
+        // Boxed, so that the future of a plain publication stays small.
+        let answer = Box::pin(app.change_config_if(change)).await?;
+        return style.json(&(answer == Answer::Done));
+    }
+    drop(parameters); // The memory of a long content.
     if md5.is_none() && data_key.is_none() {
         return app.change(style, Change::Publish(publish)).await;
     }
@@ -272,18 +297,21 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
     if parameters.is("delType", "ids") {
         let ids = ids(&parameters.required("ids")?)?;
         let ids = removable(&app, &parameters, ids).await?;
-        app.propose(Change::RemoveIds { ids, source }).await?;
+        let conditions = without_betas(&app, &parameters, &ids);
+        let change = ConfigIf::new(conditions, Change::RemoveIds { ids, source });
+        app.change_config_if(change).await?;
         return parameters.style.result(&RestResult::success(true));
     }
     let key = checks::key(&parameters, Action::Write)?;
     if parameters.is("beta", "true") {
         let target = Target::Beta(String::new());
         let change = Change::Remove {
-            key,
+            key: key.clone(),
             target,
             source,
         };
-        app.propose(change).await?;
+        app.change_config_if(checked(&parameters, &key, change)?)
+            .await?;
         return parameters
             .style
             .result(&RestResult::new(200, Some("stop beta ok"), Some(true)));
@@ -293,11 +321,27 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
         None => Target::Everybody,
     };
     let change = Change::Remove {
-        key,
+        key: key.clone(),
         target,
         source,
     };
-    app.change(parameters.style, change).await
+    let answer = app
+        .change_config_if(checked(&parameters, &key, change)?)
+        .await?;
+    parameters.style.json(&(answer == Answer::Done))
+}
+
+/// The console's conditions for a removal by ids. Its list shows no betas, and a beta outlasts its
+/// configuration.
+fn without_betas(app: &App, parameters: &Parameters, ids: &[u64]) -> Vec<Condition> {
+    if !parameters.is_of_console() {
+        return Vec::new();
+    }
+    let state = app.shared.state().config.clone();
+    let found = ids.iter().filter_map(|id| state.by_id(*id));
+    found
+        .map(|(key, _)| Condition::Beta(key.clone(), ABSENT))
+        .collect()
 }
 
 /// The ids that go into the log, if the sender may remove all of them.

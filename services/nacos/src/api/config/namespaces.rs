@@ -12,6 +12,7 @@ use crate::error::{Code, Refusal};
 use crate::http::envelope::Style;
 use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::RestResult;
+use crate::store::checked::{Condition, ConfigIf};
 use crate::store::config::index::Index;
 use crate::store::config::key::normal_tenant;
 use crate::store::config::state::{Answer, Change, Namespace};
@@ -83,7 +84,9 @@ pub(super) async fn list(
             }
         };
         let shown = Shown::new(parameters.interface, state.index(), &id, &namespace);
-        return parameters.style.json(&shown);
+        return parameters
+            .style
+            .json(&parameters.fingerprinted(shown, &namespace));
     }
     let index = state.index();
     let mut shown = vec![Shown::new(
@@ -112,6 +115,18 @@ fn namespace(parameters: &Parameters, name: &str) -> Result<Namespace, Refusal> 
     Ok(Namespace { name, description })
 }
 
+/// The console's condition for a name. Nacos's own requests may give two namespaces one name.
+fn name_is_free(
+    parameters: &Parameters,
+    id: &Arc<str>,
+    namespace: &Namespace,
+) -> Option<Condition> {
+    parameters.is_of_console().then(|| Condition::NameIsFree {
+        id: id.clone(),
+        name: namespace.name.clone(),
+    })
+}
+
 pub(super) async fn add(
     State(app): State<Arc<App>>,
     parameters: Parameters,
@@ -129,9 +144,11 @@ pub(super) async fn add(
         id if normal_tenant(id).is_empty() => return in_use(&parameters),
         id => id.into(),
     };
-    match app.propose(Change::AddNamespace { id, namespace }).await? {
+    let conditions = Vec::from_iter(name_is_free(&parameters, &id, &namespace));
+    let change = ConfigIf::new(conditions, Change::AddNamespace { id, namespace });
+    match app.change_config_if(change).await? {
         Answer::Done => parameters.style.json(&true),
-        Answer::Refused => in_use(&parameters),
+        Answer::Refused | Answer::Conflict(_) => in_use(&parameters),
     }
 }
 
@@ -166,9 +183,18 @@ pub(super) async fn edit(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
-    let id = parameters.required("namespace")?.trim().into();
+    let id: Arc<str> = parameters.required("namespace")?.trim().into();
     let namespace = namespace(&parameters, "namespaceShowName")?;
-    app.propose(Change::EditNamespace { id, namespace }).await?;
+    let seen = parameters.number("seen")?;
+    let is_same = seen.map(|seen| Condition::Namespace(id.clone(), seen));
+    let conditions = is_same
+        .into_iter()
+        .chain(name_is_free(&parameters, &id, &namespace));
+    let change = ConfigIf::new(
+        conditions.collect(),
+        Change::EditNamespace { id, namespace },
+    );
+    app.change_config_if(change).await?;
     parameters.style.json(&true) // Also if there is none, as in Nacos.
 }
 

@@ -9,6 +9,7 @@ use axum::response::Response;
 use serde::Serialize;
 
 use super::{checks, v3};
+use crate::api::access::rights::Readable;
 use crate::app::App;
 use crate::app::cost;
 use crate::app::turns::{Deadline, WORK_LIMIT};
@@ -18,9 +19,10 @@ use crate::http::responses::RestResult;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::conditional::DataKeys;
 use crate::store::config::content::{Content, Kind};
+use crate::store::config::description::unless_erased;
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::config::source::Source;
-use crate::store::config::state::{Config, unless_erased};
+use crate::store::config::state::{Beta, Config};
 use crate::store::pattern::Like;
 
 /// The contents on a page together.
@@ -208,6 +210,8 @@ pub(super) struct Filter<'a> {
     /// `None`: all types.
     kinds: Option<Vec<Kind>>,
     content: Term,
+    /// `None`: the sender may read all results.
+    readable: Option<Readable>,
     deadline: Deadline,
     all: &'a crate::store::config::State,
 }
@@ -226,7 +230,7 @@ impl<'a> Filter<'a> {
         };
         let tags = text("config_tags");
         let tags = tags.split(',').filter(|tag| !tag.is_empty());
-        let filter = Self {
+        let mut filter = Self {
             tenant: Term::new(normal_tenant(&text("tenant")).into(), has_stars),
             data_id: Term::new(text("dataId"), has_stars),
             group: Term::new(text("group"), has_stars),
@@ -234,6 +238,7 @@ impl<'a> Filter<'a> {
             tags: tags.map(str::to_owned).collect(),
             kinds: parameters.given("types").map(|names| Kind::listed(&names)),
             content: Term::new(text("content"), has_stars),
+            readable: None,
             deadline: Deadline::after(WORK_LIMIT, "the search"),
             all,
         };
@@ -244,7 +249,7 @@ impl<'a> Filter<'a> {
                 &filter.data_id.text,
             )
         };
-        parameters.authorize(Action::Read, matched)?;
+        filter.readable = parameters.authorize_list(matched)?;
         Ok(filter)
     }
 
@@ -313,12 +318,15 @@ impl<'a> Filter<'a> {
             && self.app_name.is_none()
             && self.tags.is_empty()
             && self.kinds.is_none()
+            && self.readable.is_none()
             && self.tenant.like.is_none();
         is_all.then(|| self.all.index().count(&self.tenant.text))
     }
 
     fn matches_name(&self, key: &Key) -> bool {
-        self.data_id.admits(key.data_id()) && self.group.admits(key.group())
+        self.data_id.admits(key.data_id())
+            && self.group.admits(key.group())
+            && (self.readable.as_ref()).is_none_or(|it| it.includes(&key.into()))
     }
 
     fn matches(&self, config: &Config) -> bool {
@@ -457,10 +465,11 @@ pub(super) async fn detail(app: &App, parameters: &Parameters) -> Result<Respons
             .style
             .json(&v3::Detail::new(&key, config, publisher, data_key));
     }
-    app.json(&Detail {
+    let detail = Detail {
         item: Item::new(&key, config, &data_keys),
         advanced: Advanced::new(config, publisher),
-    })
+    };
+    app.json(&parameters.fingerprinted(detail, config))
 }
 
 pub(super) async fn catalog(
@@ -494,7 +503,7 @@ pub(super) async fn beta(app: &App, parameters: &Parameters) -> Result<Response,
     }
     let key = checks::key(parameters, Action::Read)?;
     let (configs, data_keys) = copy_state(app);
-    let beta = configs.get(&key).and_then(|it| it.beta.as_ref());
+    let beta = configs.beta(&key);
     cost::prepare(beta.map_or(0, |it| 4 * it.variant.content.text.len())).await?;
     if parameters.interface == Interface::V3 {
         let missing = || Refusal::new(StatusCode::NOT_FOUND, "the configuration has no beta");
@@ -504,7 +513,7 @@ pub(super) async fn beta(app: &App, parameters: &Parameters) -> Result<Response,
             .style
             .json(&v3::Detail::of_beta(&key, beta, data_key));
     }
-    let shown = beta.map(|beta| Shown {
+    let show = |beta: &Beta| Shown {
         item: Item {
             id: "0".into(),
             data_id: key.data_id().into(),
@@ -518,7 +527,8 @@ pub(super) async fn beta(app: &App, parameters: &Parameters) -> Result<Response,
         },
         beta_ips: beta.ips.clone(),
         modify_time: beta.variant.modified_ms,
-    });
+    };
+    let shown = beta.map(|beta| parameters.fingerprinted(show(beta), beta));
     app.json(&RestResult::new(200, Some("query beta ok"), shown))
 }
 

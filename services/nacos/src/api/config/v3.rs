@@ -5,10 +5,11 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 use crate::store::config::content::Kind;
+use crate::store::config::description::unless_erased;
 use crate::store::config::history::Record;
 use crate::store::config::key::Key;
 use crate::store::config::source::Source;
-use crate::store::config::state::{Beta, Config, Selected, unless_erased};
+use crate::store::config::state::{Beta, Config, Selected};
 use crate::store::naming::names::DEFAULT_NAMESPACE;
 
 /// The fields that a configuration, its beta and its changes have in common.

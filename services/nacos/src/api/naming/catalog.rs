@@ -13,6 +13,7 @@ use super::services::{find, page, search};
 use crate::api::config::search::Page;
 use crate::app::App;
 use crate::error::{Code, Refusal};
+use crate::http::console::Fingerprinted;
 use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{Rejection, group_name, short_name};
@@ -28,7 +29,7 @@ pub(super) async fn service(
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     struct Detail<'a> {
-        service: ServiceView<'a>,
+        service: Fingerprinted<ServiceView<'a>>,
         clusters: Vec<ClusterView<'a>>,
     }
 
@@ -45,7 +46,7 @@ pub(super) async fn service(
     let clusters = service.clusters.iter();
     let clusters = clusters.map(|(name, cluster)| ClusterView::new(&key.name, name, cluster));
     json(&Detail {
-        service: ServiceView::new(&key.name, &service),
+        service: parameters.fingerprinted(ServiceView::new(&key.name, &service), &*service),
         clusters: clusters.collect(),
     })
 }
@@ -92,9 +93,9 @@ pub(super) async fn instances(
     let mut all = service.of_clusters(cluster.as_slice());
     all.retain(|(_, it)| healthy != Some(!it.is_healthy) && enabled != Some(!it.is_enabled));
     let page = &all[fields.page(all.len())?];
-    let list = page
-        .iter()
-        .map(|(instance, of)| InstanceView::new(&key.name, instance, of));
+    let list = page.iter().map(|(instance, of)| {
+        parameters.fingerprinted(InstanceView::new(&key.name, instance, of), *of)
+    });
     let list: Vec<_> = list.collect();
     let count = all.len();
     parameters.style.json(&match parameters.interface {
@@ -140,7 +141,7 @@ pub(super) async fn services(
     let (page, count) = page(&state, fields, None, is_filtered.then_some(is_wanted))?;
     let page = page.iter();
     if !fields.is_on("withInstances")? {
-        let service_list = page.map(|it| Line::new(it, fields.is_v1())).collect();
+        let service_list = page.map(|it| Line::new(it, fields)).collect();
         if !fields.is_v1() {
             return parameters
                 .style
@@ -151,7 +152,7 @@ pub(super) async fn services(
             count,
         });
     }
-    let namespace = fields.listed_namespace()?;
+    let (namespace, _) = fields.listed_namespace()?;
     let described =
         page.map(|it| Described::new(&state, namespace, *it, fields.is_v1()).with_hosts(*it));
     let service_list: Vec<_> = described.collect();
@@ -267,20 +268,28 @@ struct Line<'a> {
     cluster_count: usize,
     ip_count: usize,
     healthy_instance_count: usize,
+    /// The instances that are healthy and enabled. Only the console gets this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    serving_count: Option<usize>,
     /// Whether the protect threshold is reached, as text. As in Nacos, that includes a threshold
     /// of 0.
     trigger_flag: String,
 }
 
 impl<'a> Line<'a> {
-    fn new((name, service): &(&'a str, &'a Service), is_v1: bool) -> Self {
+    fn new((name, service): &(&'a str, &'a Service), fields: Fields<'_>) -> Self {
+        let serving = service
+            .instances
+            .values()
+            .filter(|it| it.is_healthy && it.is_enabled);
         let (healthy, all) = (service.healthy(), service.instances.len());
         Self {
             name: short_name(name),
             group_name: group_name(name),
-            cluster_count: shown_clusters(service, is_v1).count(),
+            cluster_count: shown_clusters(service, fields.is_v1()).count(),
             ip_count: all,
             healthy_instance_count: healthy,
+            serving_count: fields.0.is_of_console().then(|| serving.count()),
             trigger_flag: (healthy as f32 / all as f32 <= service.protect_threshold).to_string(),
         }
     }

@@ -1,6 +1,7 @@
 //! The parameters of a naming request. Nacos takes the first value of each, and treats an empty one
 //! like none.
 
+use crate::api::access::rights::Readable;
 use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::{Action, Resource};
@@ -95,12 +96,11 @@ impl<'a> Fields<'a> {
         Ok(key)
     }
 
-    /// The namespace that the request names, if the sender may read all its services.
-    pub(super) fn listed_namespace(self) -> Result<&'a str, Refusal> {
+    /// The namespace that the request names, and the part of its services that a list may have.
+    pub(super) fn listed_namespace(self) -> Result<(&'a str, Option<Readable>), Refusal> {
         let namespace = self.namespace()?;
-        self.0
-            .authorize(Action::Read, || Resource::service(namespace, "", ""))?;
-        Ok(namespace)
+        let all = || Resource::service(namespace, "", "");
+        Ok((namespace, self.0.authorize_list(all)?))
     }
 
     pub(super) fn cluster(self) -> Result<&'a str, Rejection> {

@@ -130,9 +130,10 @@ pub(super) async fn patch(
     } else {
         Merge::Replace
     };
+    let (service, instance) = (fields.service(Action::Write)?, key(&app, fields)?);
     let change = Change::Edit {
-        service: fields.service(Action::Write)?,
-        of: Selection::EitherKind(key(&app, fields)?),
+        service: service.clone(),
+        of: Selection::EitherKind(instance.clone()),
         edit: Edit {
             weight,
             is_enabled: fields.flag("enabled")?.or(fields.flag("enable")?),
@@ -144,7 +145,8 @@ pub(super) async fn patch(
                 .map(|it| (merge, it)),
         },
     };
-    app.change_naming(parameters.style, change).await
+    app.edit_naming(&parameters, service, Some(instance), change)
+        .await
 }
 
 pub(super) async fn deregister(

@@ -19,8 +19,11 @@ use axum::routing::{any, get, put};
 use crate::app::App;
 use crate::error::Refusal;
 use crate::http::envelope::Style;
+use crate::http::parameters::Parameters;
 use crate::http::responses::json;
+use crate::store::checked::NamingIf;
 use crate::store::naming::names::Rejection;
+use crate::store::naming::service::{InstanceKey, ServiceKey};
 use crate::store::naming::state::{Answer, Change};
 
 pub(crate) fn routes() -> Router<Arc<App>> {
@@ -86,6 +89,30 @@ impl App {
     async fn change_naming(&self, style: Style, change: Change) -> Result<Response, Refusal> {
         self.propose_naming(change).await?;
         style.text("ok")
+    }
+
+    /// Makes an operator's change of a service or of one of its instances. The console adds the
+    /// fingerprint `seen` of that item as a condition.
+    async fn edit_naming(
+        &self,
+        parameters: &Parameters,
+        service: ServiceKey,
+        instance: Option<InstanceKey>,
+        change: Change,
+    ) -> Result<Response, Refusal> {
+        let Some(seen) = parameters.number("seen")? else {
+            return self.change_naming(parameters.style, change).await;
+        };
+        let checked = NamingIf {
+            service,
+            instance,
+            seen,
+            change,
+        };
+        match self.propose_naming_if(checked).await? {
+            Answer::Rejected(rejection) => Err(rejection.into()),
+            _ => parameters.style.text("ok"),
+        }
     }
 
     /// Makes a change, and turns its rejection into a refusal.

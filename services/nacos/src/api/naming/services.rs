@@ -47,11 +47,11 @@ pub(super) async fn update(
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let settings = settings(fields, fields.required("protectThreshold")?)?;
-    app.change_naming(
-        parameters.style,
-        Change::UpdateService { service, settings },
-    )
-    .await
+    let change = Change::UpdateService {
+        service: service.clone(),
+        settings,
+    };
+    app.edit_naming(&parameters, service, None, change).await
 }
 
 fn settings(fields: Fields<'_>, protect_threshold: &str) -> Result<Settings, Rejection> {
@@ -153,15 +153,19 @@ pub(super) fn page<'a>(
     group: Option<&str>,
     filter: Option<impl Fn(&str, &Service) -> bool>,
 ) -> Result<(Listed<'a>, usize), Refusal> {
-    let (keys, count) = state.listed(fields.listed_namespace()?, group);
+    let (namespace, readable) = fields.listed_namespace()?;
+    let (keys, count) = state.listed(namespace, group);
     let with_service = |key: &'a ServiceKey| Some((&*key.name, &**state.services.get(key)?));
-    let Some(is_wanted) = filter else {
+    if filter.is_none() && readable.is_none() {
         let page = fields.page(count)?;
         let keys = keys.take(page.end).skip(page.start);
         return Ok((keys.filter_map(with_service).collect(), count));
-    };
-    let all = keys.filter_map(with_service);
-    let all: Listed<'a> = all.filter(|(name, it)| is_wanted(name, it)).collect();
+    }
+    let all = keys
+        .filter(|key| (readable.as_ref()).is_none_or(|it| it.includes(&(*key).into())))
+        .filter_map(with_service)
+        .filter(|(name, it)| filter.as_ref().is_none_or(|is_wanted| is_wanted(name, it)));
+    let all: Listed<'a> = all.collect();
     Ok((all[fields.page(all.len())?].into(), all.len()))
 }
 

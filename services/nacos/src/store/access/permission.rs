@@ -65,7 +65,7 @@ impl From<&ServiceKey> for Resource {
 
 /// Whether a permission for `pattern` is one for this resource, too. Each part is compared by
 /// itself: no name reaches into the next.
-pub(super) fn covers(pattern: &str, resource: &Resource) -> bool {
+pub(crate) fn covers(pattern: &str, resource: &Resource) -> bool {
     let mut parts = pattern.splitn(3, ':');
     match (parts.next(), parts.next(), parts.next()) {
         (Some(namespace), Some(group), Some(name)) => {
@@ -75,6 +75,21 @@ pub(super) fn covers(pattern: &str, resource: &Resource) -> bool {
         }
         _ => pattern == "*",
     }
+}
+
+/// Whether a permission for `pattern` covers any resource of a kind, such as `config/`, in a
+/// namespace.
+pub(crate) fn covers_some(pattern: &str, namespace: &str, kind: &str) -> bool {
+    let name = pattern.splitn(3, ':').nth(2).unwrap_or(pattern);
+    let is_of_kind = name.starts_with(kind)
+        || (name.split_once('*')).is_some_and(|(start, _)| kind.starts_with(start));
+    // A pattern matches itself.
+    let resource = Resource {
+        namespace: namespace.into(),
+        group: pattern.split(':').nth(1).unwrap_or_default().into(),
+        name: name.into(),
+    };
+    is_of_kind && covers(pattern, &resource)
 }
 
 #[cfg(test)]
@@ -103,5 +118,25 @@ mod tests {
         assert!(covers("public:*:*", &Resource::config("", "g", "x")));
         // One that lists everything needs a permission for everything.
         assert!(!covers("dev:g:*", &Resource::config("dev", "", "")));
+    }
+
+    #[test]
+    fn a_permission_for_one_group_or_name_covers_some_configurations() {
+        for (pattern, expected) in [
+            ("*", true),
+            ("d*:g:*", true),
+            ("dev:g*h:config/a", true),
+            ("dev:g:c*", true),
+            ("dev:g:naming/*", false),
+            ("dev:g:a", false),
+            ("prod:*:*", false),
+            ("dev:*", false),
+        ] {
+            assert_eq!(
+                covers_some(pattern, "dev", "config/"),
+                expected,
+                "{pattern}"
+            );
+        }
     }
 }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use imbl::{HashMap, Vector};
 use serde::{Deserialize, Serialize};
 
-use super::content::Content;
+use super::content::{Content, Kind};
+use super::description::Description;
 use super::key::Key;
 use super::source::{Source, in_order};
+use crate::digest::Sum;
 
 /// How long a change is remembered, as in Nacos.
 const RETENTION_MS: u64 = 30 * 24 * 3600 * 1000;
@@ -36,7 +38,20 @@ pub(crate) struct Record {
     pub(crate) time_ms: u64,
     /// The number of the change before this one of the same configuration; 0 without one.
     pub(super) before: u64,
+    /// Only a removal has them. A snapshot stores them apart ([`History::details`]).
+    #[serde(skip)]
+    pub(crate) details: Option<Arc<Details>>,
 }
+
+/// The fields of a removed configuration that a restore needs beside its content.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) kind: Kind,
+    pub(crate) description: Description,
+}
+
+/// Details with the numbers of their changes.
+pub(crate) type NumberedDetails = Vec<(u64, Arc<Details>)>;
 
 /// All remembered changes. They are numbered, and the last one is the last of `records`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -50,6 +65,9 @@ pub(crate) struct History {
     last_of_removed: HashMap<Key, u64>,
     #[serde(skip)]
     bytes: u64,
+    /// False until every member's snapshots store details.
+    #[serde(skip)]
+    keeps_details: bool,
 }
 
 /// The history as a snapshot stores it.
@@ -72,13 +90,15 @@ impl From<Stored> for History {
             records,
             last,
             last_of_removed,
+            keeps_details: false,
         }
     }
 }
 
 impl History {
     /// Adds a change, and returns its number.
-    pub(super) fn add(&mut self, record: Record) -> u64 {
+    pub(super) fn add(&mut self, mut record: Record) -> u64 {
+        record.details.take_if(|_| !self.keeps_details);
         let now = record.time_ms;
         self.last += 1;
         self.bytes += record.size();
@@ -90,6 +110,26 @@ impl History {
             self.forget_oldest();
         }
         self.last
+    }
+
+    /// The details of all changes, for a snapshot.
+    pub(crate) fn details(&self) -> NumberedDetails {
+        let numbered = (self.first()..).zip(&self.records);
+        numbered
+            .filter_map(|(number, record)| Some((number, record.details.clone()?)))
+            .collect()
+    }
+
+    /// Keeps the details of removals from now on, and takes those that a snapshot has stored.
+    pub(super) fn keep_details(&mut self, stored: NumberedDetails) {
+        self.keeps_details = true;
+        for (number, details) in stored {
+            let at = number.checked_sub(self.first());
+            if let Some(record) = at.and_then(|at| self.records.get_mut(at as usize)) {
+                self.bytes += details.size();
+                Arc::make_mut(record).details = Some(details);
+            }
+        }
     }
 
     /// Forgets the oldest changes until the others fit.
@@ -175,7 +215,14 @@ impl History {
 impl Record {
     /// In memory, about.
     fn size(&self) -> u64 {
-        self.content.text.len() as u64 + 512
+        self.content.text.len() as u64 + 512 + self.details.as_ref().map_or(0, |it| it.size())
+    }
+}
+
+impl Details {
+    /// In memory, about.
+    fn size(&self) -> u64 {
+        Sum::of(iter::once(self)).bytes()
     }
 }
 
@@ -193,6 +240,7 @@ mod tests {
             source: Source::default(),
             time_ms,
             before,
+            details: None,
         }
     }
 

@@ -2,6 +2,7 @@
 //! changes.
 
 pub(crate) mod content;
+pub(crate) mod description;
 pub(crate) mod history;
 pub(crate) mod index;
 pub(super) mod interning;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use ringraft::sim::Rng;
 
 use super::content::{Content, Kind};
+use super::description::Description;
 use super::key::Key;
 use super::source::Source;
-use super::state::{Change, Description, Namespace, Policy, Publish, State, Target};
+use super::state::{Change, Namespace, Policy, Publish, State, Target};
 
 fn pick<T: Clone>(random: &mut Rng, from: &[T]) -> T {
     from[random.below(from.len() as u64) as usize].clone()

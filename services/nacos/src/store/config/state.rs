@@ -8,44 +8,12 @@ use imbl::{HashMap, OrdMap};
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Kind};
-use super::history::{History, Operation, Record};
+use super::description::Description;
+use super::history::{Details, History, NumberedDetails, Operation, Record};
 use super::index::Index;
 use super::key::Key;
 use super::source::{Source, in_order};
 use crate::digest::{Sum, hash};
-
-/// The metadata of a configuration. A field that is `None` keeps its earlier value.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) app_name: Option<Arc<str>>,
-    pub(crate) desc: Option<String>,
-    pub(crate) usage: Option<String>,
-    pub(crate) effect: Option<String>,
-    pub(crate) schema: Option<String>,
-    /// Separated by commas.
-    pub(crate) tags: Option<String>,
-}
-
-impl Description {
-    /// Makes a publication erase the description, use, effect and schema that it leaves out, as in
-    /// Nacos. `None` cannot mean that, because stored logs rely on its keeping the value.
-    pub(crate) fn erasing(mut self) -> Self {
-        for text in [
-            &mut self.desc,
-            &mut self.usage,
-            &mut self.effect,
-            &mut self.schema,
-        ] {
-            text.get_or_insert_default();
-        }
-        self
-    }
-}
-
-/// The value of a field that [`Description::erasing`] erases. An empty text stands for none.
-pub(crate) fn unless_erased(text: &Option<String>) -> Option<&str> {
-    text.as_deref().filter(|text| !text.is_empty())
-}
 
 /// A configuration with its content for everybody.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -213,6 +181,7 @@ impl Published {
                     source,
                     time_ms,
                     before: self.last_change,
+                    details: None,
                 });
             }
             Target::Tag(tag) => {
@@ -288,6 +257,8 @@ pub(crate) enum Answer {
     Done,
     /// The target of the change exists already, or does not exist.
     Refused,
+    /// The condition at this position of a checked change does not hold.
+    Conflict(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -367,6 +338,10 @@ impl State {
         self.get(key)?.main.as_ref()
     }
 
+    pub(crate) fn beta(&self, key: &Key) -> Option<&Beta> {
+        self.get(key)?.beta.as_deref()
+    }
+
     #[cfg(test)]
     pub(super) fn id_count(&self) -> usize {
         self.ids.keys.len()
@@ -409,17 +384,26 @@ impl State {
         self.history.limit(max_bytes);
     }
 
+    /// See [`History::keep_details`].
+    pub(crate) fn keep_details(&mut self, stored: NumberedDetails) {
+        self.history.keep_details(stored);
+    }
+
     pub(crate) fn history(&self) -> &History {
         &self.history
     }
 
     /// The changes of a configuration, the newest first.
     pub(crate) fn changes_of(&self, key: &Key) -> impl Iterator<Item = (u64, &Arc<Record>)> {
-        let last = match self.get(key) {
+        self.history.back_from(self.last_change(key))
+    }
+
+    /// The number of the last change of a configuration in the history; 0 without one.
+    pub(crate) fn last_change(&self, key: &Key) -> u64 {
+        match self.get(key) {
             Some(published) => published.last_change,
             None => self.history.last_of_removed(key),
-        };
-        self.history.back_from(last)
+        }
     }
 
     /// The source of the last publication of a configuration. `None` if the history has forgotten
@@ -526,11 +510,15 @@ impl State {
                         key: key.clone(),
                         config: config.id,
                         operation: Operation::Delete,
-                        app_name: config.description.app_name,
+                        app_name: config.description.app_name.clone(),
                         content: config.content,
                         source,
                         time_ms,
                         before: published.last_change,
+                        details: Some(Arc::new(Details {
+                            kind: config.kind,
+                            description: config.description,
+                        })),
                     });
                 }
             }
@@ -552,6 +540,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use super::super::description::unless_erased;
     use super::*;
 
     fn key(name: &str) -> Key {
