@@ -5,6 +5,15 @@ import { ofServer, t } from "./language.js";
 const BASE = new URL("v1/", document.baseURI);
 const REFRESH_MS = 2000;
 const TOKEN = "nacos.accessToken";
+/** The time limit of a request. The server gives up a change after 5 s by default. */
+const LIMIT_MS = 20_000;
+/** The limit grows with the size of the request and of its answer, as on a link of 400 kbit/s. */
+const BYTES_PER_MS = 50;
+
+/** The status of a change whose item is no longer as the console has seen it. */
+export const CONFLICT = 412;
+/** The fingerprint by which a change names the state of its item, also of a missing one. */
+export const fingerprint = (item) => item?.fingerprint ?? "0";
 
 /** An answer other than success. `status` is 0 if there was none. */
 export class Failure extends Error {
@@ -26,7 +35,7 @@ export const token = {
   },
 };
 
-/** Sends a request and returns the text of its answer. `more` may have `headers`, a `body`, and `save`, which takes the answer as a file. */
+/** Sends a request and returns the text of its answer. `more` may have `headers`, a `body`, `limitMs`, and `save`, which takes the answer as a file. */
 export async function send(method, path, parameters = {}, signal, more = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
   const form = new URLSearchParams(given);
@@ -36,16 +45,27 @@ export async function send(method, path, parameters = {}, signal, more = {}) {
   // With this header, the user's permissions also count for requests that clients may send without a login.
   const headers = { "Request-Source": "console", ...more.headers };
   if (token.get()) headers.Authorization = `Bearer ${token.get()}`;
-  let answer, text;
+  const limit = new AbortController();
+  let answer, text, timer;
+  const allow = (bytes) => {
+    clearTimeout(timer);
+    timer = setTimeout(() => limit.abort(), (more.limitMs ?? LIMIT_MS) + bytes / BYTES_PER_MS);
+  };
   try {
-    answer = await fetch(url, { method, headers, body: inBody ? form : more.body, signal, cache: "no-store" });
+    allow(form.toString().length);
+    const either = AbortSignal.any([limit.signal, signal].filter(Boolean));
+    answer = await fetch(url, { method, headers, body: inBody ? form : more.body, signal: either, cache: "no-store" });
+    if ([502, 504].includes(answer.status)) throw new Error("only a proxy answers");
+    allow(Number(answer.headers.get("Content-Length")));
     const isFile = more.save && answer.ok;
     if (isFile) more.save(await answer.blob());
     text = isFile ? "" : await answer.text();
   } catch (error) {
     if (signal?.aborted) throw error;
     connection.isLost = true;
-    throw new Failure(0, t`The server does not answer.`);
+    throw new Failure(0, method === "GET" ? t`The server does not answer.` : t`The server does not answer. It may or may not have made this change.`);
+  } finally {
+    clearTimeout(timer);
   }
   connection.isLost = false;
   connection.lastAnswer = Date.now();
@@ -70,8 +90,8 @@ function readable(status, text) {
 }
 
 /** The value in JSON that a request returns; `null` if the answer is empty. */
-export async function read(path, parameters, signal) {
-  const text = await send("GET", path, parameters, signal);
+export async function read(path, parameters, signal, more = {}) {
+  const text = await send("GET", path, parameters, signal, more);
   return text ? JSON.parse(text) : null;
 }
 
@@ -89,20 +109,27 @@ export function start(show) {
 
 /**
  * The newest data from `load`, for one place of the page. While that place is shown, it is loaded again and again. With another `key`
- * it begins anew; if `keeps`, the earlier data stays until the new is there.
+ * it begins anew; if `keeps`, the earlier data stays until the new is there. If `once`, it is loaded again only by `refresh`, and if
+ * `fixed`, never.
  */
-export function live(place, key, load, { keeps = false, once = false } = {}) {
+export function live(place, key, load, { keeps = false, once = false, fixed = false } = {}) {
   let source = sources.get(place);
   if (!source || source.key !== key) {
     source?.stop();
     const data = keeps ? source?.data : undefined;
-    source = { key, load, once, data, failure: null, isCurrent: false, stop() {} };
+    source = { place, key, load, once: once || fixed, fixed, data, failure: null, stop() {} };
     sources.set(place, source);
-    queueMicrotask(() => update(source));
+    source.loading = Promise.resolve().then(() => fill(source));
   }
   source.load = load;
   source.isUsed = true;
   return source;
+}
+
+/** Whether a value has changed since a place began to show it. */
+export function hasChanged(place, key, value) {
+  const first = live(place, key, async () => value, { fixed: true }).data;
+  return first !== undefined && first !== value;
 }
 
 /** Ends the loading of what the last rendering has not asked for. */
@@ -116,12 +143,16 @@ export function sweep() {
   }
 }
 
-/** Loads all that is shown now: after a change, or when the page is seen again. */
+/** Loads all that is shown now, and ends when each place has data from after the call, or a failure. */
 export function refresh() {
-  return Promise.all([...sources.values()].filter((source) => !source.once || source.failure).map(update));
+  return Promise.all([...sources.values()].filter((source) => !source.fixed || source.failure).map(update));
 }
 
-async function update(source) {
+const update = (source) => (source.loading = fill(source));
+
+async function fill(source) {
+  const successor = () => sources.get(source.place)?.loading;
+  if (sources.get(source.place) !== source) return successor();
   source.stop();
   const abort = new AbortController();
   let timer;
@@ -129,17 +160,16 @@ async function update(source) {
     abort.abort();
     clearTimeout(timer);
   };
-  if (document.hidden && source.isCurrent) return; // It goes on when the page is seen.
+  let outcome;
   try {
-    source.data = await source.load(abort.signal);
-    source.failure = null;
-  } catch (error) {
-    if (abort.signal.aborted) return;
-    source.failure = error;
+    outcome = { data: await source.load(abort.signal), failure: null };
+  } catch (failure) {
+    outcome = { failure };
   }
-  if (abort.signal.aborted) return;
-  source.isCurrent = true;
-  if (!source.once || source.failure) timer = setTimeout(() => update(source), REFRESH_MS);
+  if (abort.signal.aborted) return successor();
+  Object.assign(source, outcome);
+  // A hidden page goes on when it is seen.
+  if (!source.once || source.failure) timer = setTimeout(() => document.hidden || update(source), REFRESH_MS);
   changed();
 }
 

@@ -5,10 +5,14 @@ import { connections } from "./audience.js";
 import { cluster, summary } from "./cluster.js";
 import { configurations } from "./configurations.js";
 import { h, render } from "./dom.js";
+import { addresses } from "./drafts.js";
+import { followUser } from "./identity.js";
 import { LANGUAGE, t } from "./language.js";
 import { login } from "./login.js";
 import { namespaces } from "./namespaces.js";
-import { address, adjust, duration, notFound, pending, route } from "./parts.js";
+import { address, duration, notFound, pending, route } from "./parts.js";
+import { ignoreRepeats } from "./repeats.js";
+import { limitTo } from "./rights.js";
 import { services } from "./services.js";
 import { users } from "./users.js";
 
@@ -23,22 +27,29 @@ const VIEWS = [
 /** Those that show one namespace. */
 const IN_NAMESPACE = ["services", "configurations"];
 const FOR_ADMINS = ["connections", "namespaces", "users"];
+/** The time limit for the state of the cluster, which shows whether the server answers. The server waits 1 s for the others. */
+const PROBE_MS = 5000;
 
 function draw() {
+  if (!followUser()) return;
   const shown = route();
-  const ask = (path) => (connection.needsLogin ? {} : live(path, "", (signal) => read(path, {}, signal)));
-  const state = ask("console/cluster");
-  const all = ask("console/namespaces");
+  const ask = (path, more) => (connection.needsLogin ? {} : live(path, "", (signal) => read(path, {}, signal, more)));
+  const state = ask("console/cluster", { limitMs: PROBE_MS });
   const session = ask("console/session");
   const permitted = session.data?.namespaces;
-  const listed = visible(all.data?.data ?? [], permitted);
+  limitTo(permitted);
+  const all = permitted ? {} : ask("console/namespaces");
+  const listed = session.data ? visible(all.data?.data ?? [], permitted) : [];
   if (land(shown, permitted)) return;
   const revision = state.data?.configurationChanges;
   const view = () => {
     if (connection.needsLogin) return login();
     if (shown.view === "cluster") return cluster(state);
-    if (!session.data) return h("main", { key: "waiting", class: "single" }, pending(session));
-    if (permitted?.length === 0) return h("main", { key: "waiting", class: "single" }, notFound(t`This user may read nothing yet. Ask an administrator for a role.`));
+    const only = (text) => h("main", { key: "waiting", class: "single" }, text);
+    if (!session.data) return only(pending(session));
+    if (!permitted && !all.data) return only(pending(all));
+    if (permitted?.length === 0) return only(notFound(t`This user may read nothing yet. Ask an administrator for a role.`));
+    if (permitted && FOR_ADMINS.includes(shown.view)) return only(notFound(t`This view is for administrators.`));
     if (shown.view === "configurations") return configurations(shown, revision, listed);
     if (shown.view === "connections") return connections(shown);
     if (shown.view === "namespaces") return namespaces(shown, all);
@@ -56,6 +67,8 @@ function draw() {
           "p",
           { key: "lost", class: "lost", role: "alert" },
           t`The server does not answer. You see its state of ${duration(Date.now() - connection.lastAnswer)} ago.`,
+          // No list may lead to them now.
+          addresses().map((href) => [" ", h("a", { href }, route(href).item ? t`Your edit of ${route(href).item}` : t`New configuration`)]),
         ),
       view(),
     ].filter(Boolean),
@@ -63,10 +76,12 @@ function draw() {
   sweep();
 }
 
-/** The namespaces in which the user may read. */
+/** The namespaces in which the user may read. Nacos's API can give two of them one name, and their ids then tell them apart. */
 function visible(all, permitted) {
-  const named = ({ id }) => all.find((one) => one.namespace === id) ?? { namespace: id, namespaceShowName: id };
-  return permitted?.map(named) ?? all;
+  const list = permitted?.map(({ id, name }) => ({ namespace: id, namespaceShowName: name })) ?? all;
+  const byName = Map.groupBy(list, (one) => one.namespaceShowName);
+  const label = ({ namespace, namespaceShowName: name }) => (namespace && byName.get(name).length > 1 ? `${name} (${namespace})` : name);
+  return list.map((one) => ({ namespace: one.namespace, namespaceShowName: label(one) }));
 }
 
 /** Leads a user from a namespace in which it may read nothing to one of its own. Returns whether it has. */
@@ -109,7 +124,7 @@ function bar(shown, namespaces, { state, text }, isLimited) {
       h(
         "select",
         { "aria-label": t`Namespace`, value: shown.get("namespace"), onchange: choose },
-        namespaces.map((one) => h("option", { value: one.namespace }, one.namespaceShowName)),
+        namespaces.map((one) => h("option", { key: one.namespace, value: one.namespace }, one.namespaceShowName)),
       ),
     !connection.needsLogin && h("a", { class: `state ${state} summary`, href: href("cluster"), title: t`The cluster` }, text),
     token.get() &&
@@ -120,7 +135,7 @@ function bar(shown, namespaces, { state, text }, isLimited) {
           class: "out",
           onclick: () => {
             token.set(null);
-            adjust({ namespace: null }); // The next user may have another one.
+            draw();
           },
         },
         t`Log out`,
@@ -150,6 +165,13 @@ function press(event) {
 
 document.documentElement.lang = LANGUAGE;
 addEventListener("hashchange", draw);
+addEventListener("pageshow", draw);
+// Another tab has logged in or out.
+addEventListener("storage", () => {
+  if (token.get()) connection.needsLogin = false;
+  draw();
+});
 addEventListener("keydown", press);
+ignoreRepeats();
 start(draw);
 draw();

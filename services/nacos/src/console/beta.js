@@ -1,6 +1,6 @@
 // The beta version of a configuration: a content that only clients at some addresses get.
 
-import { described, live, read, send } from "./api.js";
+import { described, fingerprint, hasChanged, live, read, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
@@ -19,46 +19,54 @@ export function betaOf(key) {
 }
 
 /**
- * @param {Key} key
- * @param {string} content
+ * @param {Key & { content: string, seen: string, seenBeta: string }} publication
  * @param {string} typed addresses with commas or spaces between them
  */
-export async function publishBeta(key, content, typed) {
+export async function publishBeta(publication, typed) {
   const addresses = typed.split(/[\s,，;；]+/).filter(Boolean);
   // Without an address, the server would publish it for all.
   if (addresses.length === 0 || addresses.some((address) => !/^[\da-f]*[.:][\da-f.:]+$/i.test(address))) {
     throw new Error(t`Name the IP addresses of the clients, with commas between them.`);
   }
-  await send("POST", "cs/configs", { ...key, content }, undefined, { headers: { betaIps: addresses.join(",") } });
+  await send("POST", "cs/configs", publication, undefined, { headers: { betaIps: addresses.join(",") } });
 }
 
 /**
  * @param {Key} key
- * @param {{ content: string, type: string } | null} current
+ * @param {{ content: string, type: string, modifyTime: number } | null} current
  * @param {ReturnType<typeof betaOf>} source
+ * @param {boolean} mayWrite
  */
-export function beta(key, current, source) {
+export function beta(key, current, source, mayWrite) {
   if (source.data === undefined) return pending(source);
   if (!source.data) return notFound(t`There is no beta. To start one, change the content, and name some clients in the review.`);
-  const { content, betaIps } = source.data;
+  const { content, betaIps, modifyTime } = source.data;
   const name = `beta ${JSON.stringify(key)}`;
-  const stop = () => send("DELETE", "cs/configs", { ...key, beta: true });
-  const promote = async () => {
-    await send("POST", "cs/configs", { ...key, ...described(current), content, type: current?.type });
-    await stop();
-  };
+  const seen = { seen: fingerprint(current), seenBeta: fingerprint(source.data) };
+  const asked = `${name} ${JSON.stringify(seen)}`;
+  const stop = () => change(name, () => send("DELETE", "cs/configs", { ...key, beta: true, seenBeta: seen.seenBeta }));
+  const publication = { ...key, ...described(current), content, type: current?.type, ...seen, stopBeta: true };
+  const promote = () => change(name, () => send("POST", "cs/configs", publication));
+  const isReplaced = hasChanged("seen beta", name, asked) && t`Somebody else has changed the beta or the content since you opened this view.`;
+  const isOvertaken = current && current.modifyTime > modifyTime && t`The content for all was published after this beta, and the beta would replace it.`;
+  const warning = !isUnderWay(name) && (isOvertaken || isReplaced);
   const compared = compare(current?.content ?? "", content);
   return [
     failure(source.failure),
     h(
       "div",
-      { class: "tools" },
+      { key: "beta", class: "tools" },
       facts([[t`Clients`, h("span", { class: "mono" }, betaIps.replaceAll(",", ", "))]]),
       counted(count(compared)),
       h("span", { class: "grow" }),
-      careful(name, t`Stop the beta`, t`Stop it now?`, () => change(name, stop)),
-      h("button", { class: "primary", disabled: isUnderWay(name), onclick: () => change(name, promote) }, t`Publish for all`),
+      mayWrite && [
+        careful(`stop ${asked}`, t`Stop the beta`, t`Stop it now?`, stop),
+        warning
+          ? careful(`promote ${asked}`, t`Publish for all`, t`Replace it now?`, promote)
+          : h("button", { class: "primary", disabled: isUnderWay(name), onclick: promote }, t`Publish for all`),
+      ],
     ),
+    warning && h("p", { class: "notice", role: "alert" }, warning),
     problem(name),
     view(compared),
   ];

@@ -1,13 +1,14 @@
 // Changes that an operator makes: those under way, and those that have failed.
 
-import { refresh } from "./api.js";
+import { CONFLICT, refresh } from "./api.js";
 import { h } from "./dom.js";
 import { adjust, failure } from "./parts.js";
 
 const changes = new Map();
 
-/** Makes a change, and tells whether it was made. Its failure is shown where `problem` has the same key. */
-export async function change(key, run) {
+/** Makes a change, unless it is under way. `done` runs once the page has its result. A failure is shown where `problem` has the same key. */
+export async function change(key, run, done = () => {}) {
+  if (isUnderWay(key)) return;
   changes.set(key, { isUnderWay: true });
   adjust({});
   try {
@@ -15,26 +16,33 @@ export async function change(key, run) {
     adjust({}); // What the change has closed or removed is not loaded again.
     await refresh();
     changes.delete(key);
+    done();
   } catch (error) {
+    if (error.status === CONFLICT) await refresh();
     changes.set(key, { error });
   }
   adjust({});
-  return !changes.has(key);
 }
 
 export const isUnderWay = (key) => changes.get(key)?.isUnderWay ?? false;
 
-export const problem = (key) => failure(changes.get(key)?.error);
+/** `showsConflict`: the caller shows a conflict by itself. */
+export function problem(key, showsConflict = false) {
+  const error = changes.get(key)?.error;
+  return !(showsConflict && error?.status === CONFLICT) && failure(error);
+}
 
-export const forget = (key) => changes.delete(key);
+export const forget = (key) => isUnderWay(key) || changes.delete(key);
 
-/** A form whose fields are the parameters of a change. Once that is made, they have their first values again. */
+/** A form whose fields are the parameters of a change. Once that is made, they have their first values again, unless one was edited since. */
 export function form(key, run, properties, ...children) {
-  const submit = async (event) => {
+  const submit = (event) => {
     event.preventDefault();
     const form = event.target;
-    const given = Object.fromEntries(new FormData(form));
-    if (await change(key, () => run(given))) form.reset();
+    const values = () => Object.fromEntries(new FormData(form));
+    const given = values();
+    const reset = () => JSON.stringify(values()) === JSON.stringify(given) && form.reset();
+    change(key, () => run(given), reset);
   };
   return [h("form", { key, onsubmit: submit, ...properties }, children), problem(key)];
 }

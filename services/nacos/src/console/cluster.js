@@ -8,6 +8,7 @@ const ROLES = { leader: t`Leader`, follower: t`Follower`, candidate: t`Candidate
 
 /** What a cluster can do now: it needs a leader for changes, and all servers to survive as many failures as it should. */
 export function summary(source) {
+  if (source.failure) return { servers: source.data?.servers ?? [], state: "bad", text: t`No answer` };
   const servers = source.data?.servers ?? [];
   const up = servers.filter((server) => server.isUp).length;
   const leader = servers.find((server) => server.role === "leader");
@@ -33,9 +34,10 @@ function rates() {
 }
 
 export function cluster(source) {
+  if (source.data && source.failure) return unreachable(source);
   const { servers, up, leader, state } = summary(source);
   const last = Math.max(0, ...servers.map((server) => server.committed ?? 0));
-  if (source.data && !source.failure) sample(last);
+  if (source.data) sample(last);
   const lost = servers.length - up;
   const needed = Math.floor(servers.filter((server) => server.votes).length / 2) + 1;
   const verdict = {
@@ -48,7 +50,6 @@ export function cluster(source) {
     { key: "cluster", class: "single" },
     source.data
       ? [
-          failure(source.failure),
           h("p", { class: `verdict ${state}`, role: "status" }, source.data.notMember ?? verdict[state]),
           facts([
             [t`Leader`, leader?.address ?? t`none`],
@@ -71,6 +72,28 @@ export function cluster(source) {
   );
 }
 
+/** The last list of the servers, when the one that knows their state does not answer. */
+function unreachable(source) {
+  const row = (server) =>
+    h(
+      "div",
+      { class: "row", key: server.id },
+      addressOf(server),
+      server.isAsked ? h("span", { class: "state bad" }, t`No answer`) : h("span", { class: "state none" }, t`Unknown`),
+    );
+  return h(
+    "main",
+    { key: "cluster", class: "single" },
+    h("p", { class: "verdict bad", role: "status" }, t`The server that has sent this page does not answer. Open the console of another one.`),
+    source.failure.status !== 0 && failure(source.failure),
+    h("div", { class: "list servers" }, source.data.servers.map(row)),
+  );
+}
+
+function addressOf({ address, isAsked }) {
+  return h("span", { class: "name mono" }, address, isAsked && h("span", { class: "chip", title: t`The server that has sent this page` }, t`this one`));
+}
+
 function rate() {
   const values = rates();
   if (values.length === 0) return "–";
@@ -85,14 +108,9 @@ function rate() {
 }
 
 function line(server, last) {
-  const { id, address, role, isAsked, problem } = server;
+  const { id, role, problem } = server;
   const cell = (name, ...value) => h("span", { class: "cell", "data-name": name }, value);
-  const name = h(
-    "span",
-    { class: "name mono" },
-    address,
-    isAsked && h("span", { class: "chip", title: t`The server that has sent this page` }, t`this one`),
-  );
+  const name = addressOf(server);
   if (!role) {
     return h(
       "div",

@@ -63,7 +63,7 @@ export function syntaxOf({ type, content }) {
     // By text and not by number, so that the other lines keep their colours while one is typed.
     return { problem, spans: new Map(text.split("\n").map((line, at) => [line, lines[at]])) };
   };
-  return live(`syntax ${type}`, content, load, { keeps: true, once: true }).data;
+  return live(`syntax ${type}`, content, load, { keeps: true, fixed: true }).data;
 }
 
 /**
@@ -95,7 +95,7 @@ function coloured(line, spans) {
  * The field is transparent, and lies over the same text in colours.
  * @param {string} content
  * @param {Syntax | undefined} syntax
- * @param {(content: string) => void} edit
+ * @param {((content: string) => void) | null} edit `null` for a reader
  */
 export function field(content, syntax, edit) {
   const text = plain(content);
@@ -119,11 +119,12 @@ export function field(content, syntax, edit) {
         "aria-label": t`Content`,
         value: text,
         rows: isShort ? Math.max(lines.length + 1, 12) : 40,
+        readonly: !edit,
         wrap: "off",
         spellcheck: "false",
         autocapitalize: "off",
         onscroll: follow,
-        oninput: (/** @type {{ target: HTMLTextAreaElement }} */ event) => edit(withLineEnds(content, event.target.value)),
+        oninput: (/** @type {{ target: HTMLTextAreaElement }} */ event) => edit?.(withLineEnds(content, event.target.value)),
       }),
     ),
   );

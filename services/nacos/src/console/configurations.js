@@ -1,14 +1,15 @@
 // Configurations: the list, and one with its editor and its history.
 
-import { live, read, send } from "./api.js";
+import { fingerprint, live, read, send } from "./api.js";
 import { listeners } from "./audience.js";
 import { beta, betaOf } from "./beta.js";
 import { change, problem } from "./changes.js";
 import { h } from "./dom.js";
-import { editor, hasDraft } from "./editor.js";
+import { creator, editor, hasDraft, viewer } from "./editor.js";
 import { versions } from "./history.js";
 import { t } from "./language.js";
 import { address, adjust, ago, careful, facts, failure, limit, more, notFound, number, pending, search } from "./parts.js";
+import { mayWrite, writesConfigs } from "./rights.js";
 import { checkbox, select, selected, selectIn } from "./selection.js";
 import { cloner, closeTools, exporter, importer, remover } from "./transfer.js";
 
@@ -35,11 +36,14 @@ export function configurations(shown, revision, namespaces) {
   if (text) parameters[field] = isPart ? `*${text}*` : text;
   const load = (signal) => read("cs/configs", parameters, signal);
   const source = live(`configurations ${tenant}`, JSON.stringify([parameters, revision]), load, { keeps: true, once: true });
-  const tool = Object.keys(TOOLS).find((name) => name === shown.get("tool"));
+  const writes = writesConfigs(tenant);
+  const targets = namespaces.filter((one) => writesConfigs(one.namespace));
+  const isOffered = (tool) => ({ export: true, clone: targets.length > 0 })[tool] ?? writes;
+  const tool = Object.keys(TOOLS).find((name) => name === shown.get("tool") && isOffered(name));
   if (!tool) closeTools();
-  const isOpen = shown.item || shown.get("new") || tool;
+  const isOpen = shown.item || (shown.get("new") && writes) || tool;
   const opener = (changes, label) => h("a", { class: "button", href: address("configurations", null, { ...CLOSED, ...changes }) }, label);
-  const toolOpener = (tool) => opener({ tool }, TOOLS[tool]);
+  const toolOpener = (tool) => isOffered(tool) && opener({ tool }, TOOLS[tool]);
   const count = selected().length;
   return h(
     "main",
@@ -66,7 +70,7 @@ export function configurations(shown, revision, namespaces) {
           { class: "joined" },
           ["import", "export", "clone"].map(toolOpener),
         ),
-        opener({ new: "yes" }, t`New`),
+        writes && opener({ new: "yes" }, t`New`),
       ),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
       count > 0 &&
@@ -78,7 +82,7 @@ export function configurations(shown, revision, namespaces) {
           h("button", { onclick: () => select(selected(), false) }, t`Select none`),
         ),
     ),
-    shown.item ? detail(shown, tenant, revision) : tool ? transfer(tool, parameters, namespaces) : isOpen && create(shown, tenant),
+    shown.item ? detail(shown, tenant, revision) : tool ? transfer(tool, parameters, targets, revision) : isOpen && create(tenant),
   );
 }
 
@@ -126,22 +130,22 @@ function title(name, ...more) {
   );
 }
 
-function transfer(tool, search, namespaces) {
+function transfer(tool, search, targets, revision) {
   const panes = {
-    import: () => importer(search.tenant),
+    import: () => importer(search.tenant, revision),
     export: () => exporter(search),
-    clone: () => cloner(search, namespaces),
+    clone: () => cloner(search, targets, revision),
     delete: () => remover(closed()),
   };
   return h("section", { class: "pane detail", key: tool, "aria-label": TOOLS[tool] }, title(TOOLS[tool]), panes[tool]());
 }
 
-function create(shown, tenant) {
+function create(tenant) {
   return h(
     "section",
     { class: "pane detail", key: "new", "aria-label": t`New configuration` },
     title(t`New configuration`),
-    editor({ dataId: "", group: "DEFAULT_GROUP", tenant }, null),
+    creator(tenant),
   );
 }
 
@@ -152,10 +156,12 @@ function detail(shown, tenant, revision) {
   const source = live(`configuration ${name}`, revision, load, { keeps: true, once: true });
   const current = source.data;
   const ofBeta = betaOf(key);
+  const running = ofBeta.data;
+  const writes = mayWrite(key);
   const views = {
     history: () => versions(shown, key, current, revision),
-    beta: () => beta(key, current, ofBeta),
-    listeners: () => listeners(shown, key, current?.md5, ofBeta.data?.md5),
+    beta: () => beta(key, current, ofBeta, writes),
+    listeners: () => listeners(shown, key, current?.md5, running?.md5),
   };
   const open = Object.keys(views).find((name) => name === shown.get("show")) ?? null;
   const tab = (label, show) =>
@@ -168,14 +174,22 @@ function detail(shown, tenant, revision) {
       label,
     );
   const removal = `remove ${name}`;
-  const remove = () => change(removal, () => send("DELETE", "cs/configs", key).then(() => select([current], false)));
+  const seen = { seen: fingerprint(current), seenBeta: fingerprint(running) };
+  const remove = () => change(removal, () => send("DELETE", "cs/configs", { ...key, ...seen, stopBeta: true }).then(() => select([current], false)));
+  const question = running ? t`Delete it and stop its beta?` : t`Delete it now?`;
+  const isLoaded = current !== undefined && writes !== undefined;
+  const content = () => {
+    if (hasDraft(key) || (current && writes)) return editor(key, current, running);
+    if (current) return viewer(current);
+    return h("div", { class: "pad" }, h("p", { class: "quiet" }, t`This configuration does not exist. If it was deleted, its history has the earlier contents.`));
+  };
   return h(
     "section",
     { class: "pane detail", key: name, "aria-label": shown.item },
-    title(shown.item, current && careful(removal, t`Delete`, t`Delete it now?`, remove)),
+    title(shown.item, current && writes && careful(`${removal} ${JSON.stringify(seen)}`, t`Delete`, question, remove)),
     problem(removal),
-    current === undefined
-      ? pending(source)
+    !isLoaded
+      ? [pending(source), hasDraft(key) && content()]
       : [
           failure(source.failure),
           current &&
@@ -189,18 +203,13 @@ function detail(shown, tenant, revision) {
             { class: "tabs", "aria-label": t`Views of this configuration` },
             tab(t`Content`, null),
             tab(t`History`, "history"),
-            tab([t`Beta`, ofBeta.data && h("span", { class: "draft", title: t`Some clients get a beta` })], "beta"),
+            tab([t`Beta`, running && h("span", { class: "draft", title: t`Some clients get a beta` })], "beta"),
             tab(t`Listeners`, "listeners"),
           ),
-          open
-            ? views[open]()
-            : current || hasDraft(key)
-              ? editor(key, current)
-              : h(
-                  "div",
-                  { class: "pad" },
-                  h("p", { class: "quiet" }, t`This configuration does not exist. If it was deleted, its history has the earlier contents.`),
-                ),
+          running &&
+            open !== "beta" &&
+            h("p", { key: "running", class: "notice" }, t`A beta is running for ${running.betaIps.replaceAll(",", ", ")}. These clients keep it until it is stopped.`),
+          open ? views[open]() : content(),
         ],
   );
 }

@@ -29,6 +29,12 @@ export function render(parent, wanted) {
     if (!fits(node, one)) {
       node = create(one);
     }
+    // So do those without a key that stand in its way.
+    while (node.parentNode === parent && next && next !== node && next.given?.key == null) {
+      const rest = next.nextSibling;
+      next.remove();
+      next = rest;
+    }
     if (node === next) {
       next = next.nextSibling;
     } else {

@@ -3,17 +3,17 @@
 // The server's record of a change has the content before it. So the content after it is that of the next record, or the current one.
 // Only the first record of a configuration has the content that it has published.
 
-import { described, live, read, refresh, send } from "./api.js";
+import { described, fingerprint, hasChanged, live, read, send } from "./api.js";
+import { change, isUnderWay, problem } from "./changes.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
 import { kindOf } from "./editor.js";
 import { t } from "./language.js";
-import { address, adjust, ago, failure, pending } from "./parts.js";
+import { address, adjust, ago, careful, failure, pending, route } from "./parts.js";
+import { mayWrite } from "./rights.js";
 
 /** The most that the server lists at once. */
 const MAX = 500;
-
-let restoring = {};
 
 export function versions(shown, key, current, revision) {
   const load = (signal) => read("cs/history", { ...key, search: "accurate", pageNo: 1, pageSize: MAX }, signal);
@@ -54,25 +54,32 @@ function version(shown, key, current, records, record, at) {
 }
 
 function changes(shown, key, current, records, record, at, kind, isCurrent) {
-  const contentOf = async ({ id }, signal) =>
-    (await read("cs/history", { dataId: key.dataId, group: key.group, tenant: key.tenant, nid: id }, signal))?.content ?? "";
+  const whole = ({ id }, signal) => read("cs/history", { ...key, nid: id }, signal);
+  const contentOf = async (one, signal) => (await whole(one, signal))?.content ?? "";
+  // The deletion that has ended this version's configuration, whose record has its other fields.
+  const deletion = records.slice(0, at + 1).findLast((one) => one.opType.trim() === "D");
   // The next change, whose record has the content after this one.
   const next = records[at - 1];
   const load = async (signal) => {
     const [own, after] = await Promise.all([contentOf(record, signal), next && kind === "U" ? contentOf(next, signal) : null]);
-    return { before: kind === "I" ? "" : own, after: { I: own, D: "", U: after }[kind] };
+    const deleted = deletion && (await whole(deletion, signal));
+    return { before: kind === "I" ? "" : own, after: { I: own, D: "", U: after }[kind], deleted };
   };
-  const source = live("version", `${JSON.stringify(key)} ${record.id} ${next?.id}`, load, { once: true });
+  const name = `restore ${JSON.stringify(key)} ${record.id}`;
+  const hasConflict = hasChanged("seen version", name, fingerprint(current)) && !isUnderWay(name);
+  const source = live("version", `${JSON.stringify(key)} ${record.id} ${next?.id} ${deletion?.id}`, load, { fixed: true });
   if (!source.data) return pending(source);
   const content = source.data.after ?? current?.content ?? "";
-  const withCurrent = shown.get("with") === "current" && !isCurrent;
+  const withCurrent = (hasConflict || shown.get("with") === "current") && !isCurrent;
   // A deletion has no content to restore but the one before it.
   const restored = kind === "D" ? source.data.before : content;
   const compared = withCurrent ? compare(current?.content ?? "", restored) : compare(source.data.before, content);
   const choice = (label, value) =>
     h("button", { "aria-pressed": String(withCurrent === (value === "current")), onclick: () => adjust({ with: value }) }, label);
   const isSame = current?.content === restored;
-  const isUnderWay = restoring.id === record.id && !restoring.error;
+  const label = kind === "D" ? t`Restore the deleted content` : t`Restore this version`;
+  const close = () => route().get("version") === record.id && adjust({ version: null, with: null });
+  const run = () => change(name, () => restore(key, restored, current, source.data.deleted), close);
   return h(
     "div",
     { class: "version" },
@@ -80,6 +87,7 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
       "div",
       { class: "tools" },
       !isCurrent &&
+        !hasConflict &&
         h(
           "span",
           { class: "joined", role: "group", "aria-label": t`Compare` },
@@ -89,28 +97,19 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
       counted(count(compared)),
       h("span", { class: "grow" }),
       !isSame &&
-        h(
-          "button",
-          { class: "primary", disabled: isUnderWay, onclick: () => restore(key, record, restored, current) },
-          kind === "D" ? t`Restore the deleted content` : t`Restore this version`,
-        ),
+        mayWrite(key) &&
+        (hasConflict
+          ? careful(`${name} ${fingerprint(current)}`, label, t`Replace it now?`, run)
+          : h("button", { class: "primary", disabled: isUnderWay(name), onclick: run }, label)),
     ),
-    restoring.id === record.id && failure(restoring.error),
+    hasConflict && !isSame && h("p", { class: "notice", role: "alert" }, t`Somebody else has published in the meantime. A restore would now change this:`),
+    problem(name, hasConflict),
     view(compared),
   );
 }
 
-/** Publishes an earlier content again. */
-async function restore(key, { id }, content, current) {
-  restoring = { id };
-  adjust({});
-  try {
-    await send("POST", "cs/configs", { ...key, ...described(current), content, type: current?.type ?? kindOf(key.dataId) });
-    restoring = {};
-    await refresh();
-    adjust({ version: null, with: null });
-  } catch (error) {
-    restoring = { id, error };
-    adjust({});
-  }
+/** Publishes an earlier content again. A deleted configuration also gets the other fields that its record `deleted` has. */
+function restore(key, content, current, deleted) {
+  const fields = current ? { ...described(current), type: current.type } : { type: kindOf(key.dataId), appName: deleted?.appName || null, ...deleted?.details };
+  return send("POST", "cs/configs", { ...key, ...fields, content, seen: fingerprint(current) });
 }

@@ -2,7 +2,9 @@
 
 import { live, read, send } from "./api.js";
 import { change, form, isUnderWay, problem } from "./changes.js";
+import { draftForm, leftOver, trouble } from "./conflict.js";
 import { h } from "./dom.js";
+import { Draft } from "./drafts.js";
 import { t } from "./language.js";
 import { address, careful, facts, failure, notFound, number, pending } from "./parts.js";
 
@@ -56,10 +58,10 @@ function title(name, ...more) {
   return h("header", null, h("a", { class: "back", href: closed(), "aria-label": t`Close`, title: t`Close (Esc)` }), h("h1", null, name), more);
 }
 
-function fields(name, description, isNew) {
+function fields(input, isNew) {
   return [
-    h("label", null, t`Name`, h("input", { name: "name", defaultValue: name, required: true, maxlength: 256, focus: isNew, autocomplete: "off" })),
-    h("label", null, t`Description`, h("input", { name: "description", defaultValue: description, maxlength: 256, autocomplete: "off" })),
+    h("label", null, t`Name`, h("input", { ...input("name"), required: true, maxlength: 256, focus: isNew })),
+    h("label", null, t`Description`, h("input", { ...input("description"), maxlength: 256 })),
   ];
 }
 
@@ -79,7 +81,7 @@ function create() {
       key,
       add,
       { class: "fields" },
-      fields(undefined, undefined, true),
+      fields((name) => ({ name, autocomplete: "off" }), true),
       h(
         "label",
         null,
@@ -91,27 +93,29 @@ function create() {
   );
 }
 
-/** The list has no descriptions: one is loaded again after it was changed here. */
-let edits = 0;
+/** The form for the name and the description. */
+function editor(place, found) {
+  const draft = new Draft(place, { name: found.namespaceShowName, description: found.namespaceDesc ?? "" });
+  const save = ({ name, description }) =>
+    send("PUT", "console/namespaces", { namespace: found.namespace, namespaceShowName: name, namespaceDesc: description, seen: found.fingerprint });
+  return [draftForm(draft, save, "fields", fields((name) => draft.input(name))), trouble(draft)];
+}
 
 function detail(id, list) {
   const load = (signal) => read("console/namespaces", { show: "all", namespaceId: id }, signal);
   const known = list?.find((one) => one.namespace === id);
-  const source = live("namespace", JSON.stringify([id, known, edits]), load, { keeps: true, once: true });
-  const found = source.data?.namespace === id && source.data;
   const key = `namespace ${id}`;
-  const edit = async ({ name, description }) => {
-    await send("PUT", "console/namespaces", { namespace: id, namespaceShowName: name, namespaceDesc: description });
-    edits += 1;
-  };
+  const place = `${key}\n`;
   const remove = async () => {
     await send("DELETE", "console/namespaces", { namespaceId: id });
     location.hash = closed();
   };
   const removal = `remove ${key}`;
   if (list && !known) {
-    return h("section", { class: "pane detail", key, "aria-label": id }, title(id), notFound(t`There is no such namespace.`));
+    return h("section", { class: "pane detail", key, "aria-label": id }, title(id), notFound(t`There is no such namespace.`), leftOver(place));
   }
+  const source = live("namespace", id, load);
+  const found = source.data;
   return h(
     "section",
     { class: "pane detail", key, "aria-label": id },
@@ -124,16 +128,11 @@ function detail(id, list) {
             ["ID", h("span", { class: "mono" }, id)],
             [t`Configurations`, number(found.configCount)],
           ]),
-          form(
-            key,
-            edit,
-            { class: "fields" },
-            fields(found.namespaceShowName, found.namespaceDesc ?? ""),
-            h("button", { class: "primary", disabled: isUnderWay(key) }, t`Save`),
-          ),
+          editor(place, found),
           found.configCount > 0 &&
             h("p", { class: "quiet pad" }, t`Its configurations and services stay when it is deleted, and clients still get them.`),
         ]
       : pending(source),
+    leftOver(place),
   );
 }

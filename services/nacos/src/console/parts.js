@@ -7,11 +7,20 @@ import { LANGUAGE, t } from "./language.js";
 const PAGE = 100;
 
 /** `#/configurations/orders.yaml?group=…`: the view, the opened item, and the rest. */
-export function route() {
-  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
-  const [view, item] = path.split("/").map(decodeURIComponent);
+export function route(href = location.hash) {
+  const [path, query] = href.replace(/^#\/?/, "").split("?");
+  const [view, item] = path.split("/").map(decoded);
   const parameters = new URLSearchParams(query);
   return { view: view || "services", item: item || null, get: (name) => parameters.get(name) ?? "", parameters };
+}
+
+/** A typed address may have a `%` that encodes nothing. */
+function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
 }
 
 /** The address of another item with other parameters. Those that are `null` are left out, and others stay. */
@@ -28,7 +37,8 @@ export function address(view, item, changes = {}) {
 /** Changes parameters of what is shown, without a new place in the browser's history. */
 export function adjust(changes) {
   const { view, item } = route();
-  history.replaceState(null, "", address(view, item, changes));
+  const next = address(view, item, changes);
+  if (next !== location.hash) history.replaceState(history.state, "", next);
   dispatchEvent(new HashChangeEvent("hashchange"));
 }
 
@@ -93,7 +103,7 @@ export function careful(key, label, question, run) {
   };
   return h(
     "button",
-    { key, class: asking === key ? "danger sure" : "danger", onclick: ask, onblur: calm },
+    { key, type: "button", class: asking === key ? "danger sure" : "danger", onclick: ask, onblur: calm },
     asking === key ? question : label,
   );
 }

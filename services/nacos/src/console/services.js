@@ -3,12 +3,16 @@
 import { live, read, send } from "./api.js";
 import { subscribers } from "./audience.js";
 import { change, isUnderWay, problem } from "./changes.js";
+import { leftOver } from "./conflict.js";
 import { h } from "./dom.js";
 import { t } from "./language.js";
 import { address, careful, facts, failure, limit, metadata, more, notFound, number, pending, search } from "./parts.js";
-import { instanceEditor, opener, serviceEditor } from "./settings.js";
+import { mayWrite } from "./rights.js";
+import { instanceEditors, serviceEditor } from "./settings.js";
 
 const namespace = (shown) => shown.get("namespace") || "public";
+/** Begins the names of the drafts of a service and of its instances. */
+const placeOf = (service) => `service ${JSON.stringify(service)}`;
 
 export function services(shown) {
   const parameters = {
@@ -53,7 +57,7 @@ function list({ serviceList, count }, shown) {
   ];
 }
 
-function row({ name, groupName, ipCount, healthyInstanceCount }, shown) {
+function row({ name, groupName, ipCount, servingCount }, shown) {
   const isOpen = shown.item === name && shown.get("group") === groupName;
   return h(
     "a",
@@ -65,17 +69,17 @@ function row({ name, groupName, ipCount, healthyInstanceCount }, shown) {
     },
     h("span", { class: "name" }, name),
     h("span", { class: "quiet" }, groupName),
-    health(healthyInstanceCount, ipCount),
+    health(servingCount, ipCount),
   );
 }
 
-/** How many instances are healthy, as a bar and in numbers. */
+/** How many instances are healthy and enabled, as a bar and in numbers. */
 function health(healthy, all) {
   if (all === 0) return h("span", { class: "health none" }, t`none`);
   const state = healthy === all ? "good" : healthy === 0 ? "bad" : "some";
   return h(
     "span",
-    { class: `health ${state}`, title: t`${healthy} of ${all} instances are healthy` },
+    { class: `health ${state}`, title: t`${healthy} of ${all} instances are healthy and enabled` },
     h("progress", { max: all, value: healthy, "aria-hidden": "true" }),
     h("span", null, healthy, h("span", { class: "quiet" }, `/${all}`)),
   );
@@ -92,6 +96,7 @@ function detail(shown) {
     return { ...found.service, clusters: await Promise.all(pages) };
   };
   const source = live("service", JSON.stringify([service, limit(shown)]), load);
+  const editor = mayWrite(service) && source.data && serviceEditor(placeOf(service), service, source.data);
   return h(
     "section",
     { class: "pane detail", key: JSON.stringify(service), "aria-label": shown.item },
@@ -100,13 +105,14 @@ function detail(shown) {
       null,
       h("a", { class: "back", href: address("services", null, { group: null }), "aria-label": t`Close`, title: t`Close (Esc)` }),
       h("h1", null, shown.item),
-      source.data && opener(JSON.stringify(service), source.data, t`Settings`),
+      editor?.opener,
     ),
-    source.data ? [failure(source.failure), about(source.data, service, shown)] : pending(source),
+    source.data ? [failure(source.failure), about(source.data, service, shown, editor?.form)] : pending(source),
+    leftOver(placeOf(service)),
   );
 }
 
-function about(found, service, shown) {
+function about(found, service, shown, settings) {
   const clusters = found.clusters.filter((cluster) => cluster.count > 0);
   const key = JSON.stringify(service);
   const remove = () =>
@@ -123,7 +129,7 @@ function about(found, service, shown) {
       [t`Selector`, found.selector.expression],
       [t`Metadata`, Object.keys(found.metadata).length > 0 && metadata(found.metadata)],
     ]),
-    serviceEditor(key, service),
+    settings,
     problem(key),
     h("nav", { class: "tabs", "aria-label": t`Views of this service` }, tab(t`Instances`, null), tab(t`Subscribers`, "subscribers")),
     open ? subscribers(shown, service) : hosts(clusters, service, shown, careful(`remove ${key}`, t`Delete service`, t`Delete it now?`, remove)),
@@ -134,7 +140,7 @@ function hosts(clusters, service, shown, removal) {
   return [
     h(
       "div",
-      { class: "list instances" },
+      { key: "instances", class: "list instances" },
       clusters.map((cluster) => instances(cluster, service, clusters.length > 1)),
     ),
     clusters.length === 0 &&
@@ -142,7 +148,7 @@ function hosts(clusters, service, shown, removal) {
         "div",
         { class: "pad" },
         h("p", { class: "quiet" }, t`This service has no instances.`),
-        removal,
+        mayWrite(service) && removal,
       ),
     more(Math.max(0, ...clusters.map((cluster) => cluster.count)), shown),
   ];
@@ -160,42 +166,34 @@ function line(instance, service) {
   const { ip, port, clusterName, healthy, enabled, ephemeral, weight } = instance;
   const key = JSON.stringify([service, clusterName, ip, port, ephemeral]);
   const named = { ...service, cluster: clusterName, ip, port, ephemeral };
-  const patch = (changes) => change(key, () => send("PATCH", "ns/instance", { ...named, ...changes }));
-  const turn = () => patch({ enabled: !enabled });
-  const weigh = (event) => {
-    event.preventDefault();
-    patch({ weight: event.target.elements.weight.value });
-  };
-  const weightField = { name: "weight", type: "number", min: 0, max: 10_000, step: "any", required: true, value: String(weight) };
+  const patch = (changes) => send("PATCH", "ns/instance", { ...named, ...changes, seen: instance.fingerprint });
+  const editors = mayWrite(service) && instanceEditors(placeOf(service), instance, patch);
+  const [state, health] = healthy ? ["good", t`Healthy`] : ["bad", t`Unhealthy`];
   return h(
     "div",
     { class: enabled ? "row" : "row off", key },
-    h("span", { class: `state ${healthy ? "good" : "bad"}` }, healthy ? t`Healthy` : t`Unhealthy`),
+    h("span", { class: `state ${enabled ? state : "none"}`, title: health }, enabled ? health : t`Disabled`),
     h("span", { class: "name mono" }, `${ip}:${port}`),
     h("span", { class: "quiet about" }, ephemeral ? "" : t`persistent`),
-    h(
-      "div",
-      { class: "actions" },
-      h(
-        "form",
-        { class: "weight", onsubmit: weigh },
-        h("label", null, t`Weight`, h("input", { ...weightField, "aria-label": t`Weight of ${ip}:${port}` })),
-        h("button", { disabled: isUnderWay(key) }, t`Save`),
-      ),
-      opener(key, instance, t`Metadata`, `${ip}:${port}`),
-      h(
-        "button",
-        {
-          disabled: isUnderWay(key),
-          onclick: turn,
-          "aria-label": `${enabled ? t`Disable` : t`Enable`} ${ip}:${port}`,
-          title: enabled ? t`Clients no longer get this instance` : t`Clients get this instance again`,
-        },
-        enabled ? t`Disable` : t`Enable`,
-      ),
-    ),
+    editors
+      ? h(
+          "div",
+          { class: "actions" },
+          editors.controls,
+          h(
+            "button",
+            {
+              disabled: isUnderWay(key),
+              onclick: () => change(key, () => patch({ enabled: !enabled })),
+              "aria-label": `${enabled ? t`Disable` : t`Enable`} ${ip}:${port}`,
+              title: enabled ? t`Clients no longer get this instance` : t`Clients get this instance again`,
+            },
+            enabled ? t`Disable` : t`Enable`,
+          ),
+        )
+      : h("span", { class: "quiet" }, t`Weight`, ` ${weight}`),
     h("span", { class: "chips" }, metadata(instance.metadata)),
-    instanceEditor(key, named),
+    editors?.forms,
     problem(key),
   );
 }

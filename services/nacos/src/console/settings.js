@@ -1,45 +1,19 @@
-// The forms for the settings of a service and the metadata of an instance. One of them is open at a
-// time.
+// The forms for the settings of a service, and for the weight and the metadata of an instance.
 
 import { send } from "./api.js";
-import { forget, form, isUnderWay } from "./changes.js";
+import { draftForm, trouble } from "./conflict.js";
 import { h } from "./dom.js";
+import { discard, Draft } from "./drafts.js";
 import { t } from "./language.js";
-import { adjust } from "./parts.js";
 
 /**
  * @typedef {Record<string, string>} Texts
- * @typedef {{ metadata: Texts, protectThreshold?: number, selector?: { expression?: string } }} Values
- * @typedef {{ key: string, values: Values }} Open
+ * @typedef {{ metadata: Texts, fingerprint: string }} Item
  */
 
 const EXAMPLE = '{"version": "2"}';
 
-/** The open form, with the values that it began with: a refresh must not replace what is typed. @type {Open | null} */
-let open = null;
-
-/** @param {Open | null} next */
-function show(next) {
-  if (open) forget(`edit ${open.key}`);
-  open = next;
-  adjust({});
-}
-
-// Only a step to another address closes the form. The events of `adjust` have no addresses.
-addEventListener("hashchange", (event) => event.newURL !== event.oldURL && show(null));
-
-/**
- * The button that opens and closes a form.
- * @param {string} key
- * @param {Values} values
- * @param {string} label
- * @param {string} [subject] for screen readers, if the page has several such buttons
- */
-export function opener(key, values, label, subject) {
-  const isOpen = open?.key === key;
-  const onclick = () => show(isOpen ? null : { key, values });
-  return h("button", { onclick, "aria-expanded": String(isOpen), "aria-label": subject && `${label} ${subject}` }, label);
-}
+const asText = (/** @type {Item} */ item) => JSON.stringify(item.metadata, null, 2);
 
 /**
  * Checks typed metadata, and returns it as the server takes it.
@@ -60,51 +34,57 @@ function checked(text) {
 }
 
 /**
- * @param {string} key
- * @param {(given: Texts) => Promise<unknown>} save
- * @param {(values: Values) => unknown} [fields] those before the metadata
+ * A form with metadata, and the button that opens it. The button closes only an untouched form.
+ * @param {Draft} draft
+ * @param {(values: Texts) => Promise<unknown>} save
+ * @param {{ label: string, subject?: string, fields?: unknown }} parts `subject` is for screen
+ *   readers, and `fields` come before the metadata
  */
-function editor(key, save, fields) {
-  if (open?.key !== key) return null;
-  const run = async (/** @type {Texts} */ given) => {
-    await save({ ...given, metadata: checked(given.metadata) });
-    if (open?.key === key) open = null;
+function editor(draft, save, { label, subject, fields }) {
+  const onclick = () => (draft.exists ? draft.isEdited || discard(draft.name) : draft.pin("metadata"));
+  const rows = Math.min(draft.bases.metadata.split("\n").length + 2, 16);
+  const text = h("textarea", { ...draft.input("metadata"), rows, spellcheck: "false", focus: !fields });
+  const run = async (/** @type {Texts} */ values) => save({ ...values, metadata: checked(values.metadata) });
+  return {
+    opener: h("button", { onclick, "aria-expanded": String(draft.exists), "aria-label": subject && `${label} ${subject}` }, label),
+    form: draft.exists && [draftForm(draft, run, "fields settings", fields, h("label", { class: "wide" }, t`Metadata, as JSON`, text)), trouble(draft)],
   };
-  const value = JSON.stringify(open.values.metadata, null, 2);
-  const rows = Math.min(value.split("\n").length + 2, 16);
-  return form(
-    `edit ${key}`,
-    run,
-    { class: "fields settings" },
-    fields?.(open.values),
-    h("label", { class: "wide" }, t`Metadata, as JSON`, h("textarea", { name: "metadata", value, rows, spellcheck: "false", focus: !fields })),
-    h(
-      "div",
-      { class: "wide actions" },
-      h("button", { class: "primary", disabled: isUnderWay(`edit ${key}`) }, t`Save`),
-      h("button", { type: "button", onclick: () => show(null) }, t`Cancel`),
-    ),
-  );
 }
 
 /**
- * @param {string} key
- * @param {Record<string, unknown>} instance the parameters that name it
+ * @param {string} place of the service's drafts
+ * @param {Texts} service the parameters that name it
+ * @param {Item & { protectThreshold: number, selector: { expression?: string } }} found
  */
-export const instanceEditor = (key, instance) => editor(key, (given) => send("PATCH", "ns/instance", { ...instance, ...given }));
+export function serviceEditor(place, service, found) {
+  const saved = { protectThreshold: String(found.protectThreshold), expression: found.selector.expression ?? "", metadata: asText(found) };
+  const draft = new Draft(`${place}${t`Settings`}`, saved);
+  const save = (/** @type {Texts} */ { expression, ...values }) => {
+    const selector = JSON.stringify(expression.trim() ? { type: "label", expression } : { type: "none" });
+    return send("PUT", "ns/service", { ...service, ...values, selector, seen: found.fingerprint });
+  };
+  const threshold = { type: "number", min: 0, max: 1, step: "any", required: true, focus: true };
+  const fields = [
+    h("label", null, t`Protect threshold, from 0 to 1`, h("input", { ...threshold, ...draft.input("protectThreshold") })),
+    h("label", null, t`Selector (stored, not applied)`, h("input", { ...draft.input("expression"), spellcheck: "false" })),
+  ];
+  return editor(draft, save, { label: t`Settings`, fields });
+}
 
 /**
- * @param {string} key
- * @param {Texts} service the parameters that name it
+ * @param {string} place of the service's drafts
+ * @param {Item & { ip: string, port: number, clusterName: string, ephemeral: boolean, weight: number }} instance
+ * @param {(changes: Texts) => Promise<unknown>} patch
  */
-export function serviceEditor(key, service) {
-  const save = (/** @type {Texts} */ { expression, ...given }) => {
-    const selector = JSON.stringify(expression.trim() ? { type: "label", expression } : { type: "none" });
-    return send("PUT", "ns/service", { ...service, ...given, selector });
+export function instanceEditors(place, instance, patch) {
+  const subject = `${instance.ip}:${instance.port}`;
+  const name = `${subject} ${instance.clusterName}${instance.ephemeral ? "" : ` ${t`persistent`}`}`;
+  const weight = new Draft(`${place}${t`Weight`} ${name}`, { weight: String(instance.weight) });
+  const metadata = new Draft(`${place}${t`Metadata`} ${name}`, { metadata: asText(instance) });
+  const field = { type: "number", min: 0, max: 10_000, step: "any", required: true, "aria-label": t`Weight of ${instance.ip}:${instance.port}` };
+  const { opener, form } = editor(metadata, patch, { label: t`Metadata`, subject });
+  return {
+    controls: [draftForm(weight, patch, "weight", h("label", null, t`Weight`, h("input", { ...field, ...weight.input("weight") }))), opener],
+    forms: [trouble(weight), form],
   };
-  const threshold = { name: "protectThreshold", type: "number", min: 0, max: 1, step: "any", required: true, focus: true };
-  return editor(key, save, ({ protectThreshold, selector }) => [
-    h("label", null, t`Protect threshold, from 0 to 1`, h("input", { ...threshold, value: String(protectThreshold) })),
-    h("label", null, t`Selector (stored, not applied)`, h("input", { name: "expression", value: selector?.expression ?? "", spellcheck: "false" })),
-  ]);
 }

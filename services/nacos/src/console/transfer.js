@@ -9,15 +9,22 @@ import { select, selected } from "./selection.js";
 
 /** The most configurations in an archive or a copy. */
 const MAX = 10_000;
+/** The time limit for them. The server may have to publish them one by one. */
+const LIMIT_MS = 15 * 60_000;
 
 /**
  * @typedef {import("./selection.js").Item} Item
- * @typedef {{ succCount: number, skipData?: Item[], failData?: Item[], unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
+ * @typedef {Partial<Record<"skipData" | "failData" | "changedData" | "betaData", Item[]>>} Lists
+ * @typedef {Lists & { succCount: number, unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
  * @typedef {{ namespace: string, namespaceShowName: string }} Namespace
  * @typedef {Record<string, string>} Given
  */
 
-/** What the open tool has done, and the ids that are left out of it. @type {{ key: string, outcome?: Outcome, without: Set<string> }} */
+/**
+ * What the open tool has done, and the ids that are left out of it. It replaces no configuration
+ * that has changed after the revision `since`: that of its opening, or of its last run.
+ * @type {{ key: string, outcome?: Outcome, since?: number, without: Set<string> }}
+ */
 let state = { key: "", without: new Set() };
 
 /** @param {string} key names the tool and what it shows; with another one it begins anew */
@@ -39,7 +46,8 @@ function tool(run, label, isPossible, ...fields) {
     event.preventDefault();
     const form = new FormData(event.target);
     state.outcome = undefined;
-    change(key, () => run(/** @type {Given} */ (Object.fromEntries(form)), form));
+    const done = () => delete state.since;
+    change(key, () => run(/** @type {Given} */ (Object.fromEntries(form)), form), done);
   };
   const button = h("button", { class: "primary", disabled: !isPossible || isUnderWay(key) }, label);
   return [h("form", { key: "tool", class: "fields", onsubmit: submit }, fields, button), problem(key), state.outcome && report(state.outcome)];
@@ -51,7 +59,7 @@ function tool(run, label, isPossible, ...fields) {
  * @param {string[][]} options values with their labels
  */
 function choice(name, label, options) {
-  const shown = options.map(([value, text]) => h("option", { value }, text));
+  const shown = options.map(([value, text]) => h("option", { key: value, value }, text));
   return h("label", null, label, h("select", { name }, shown));
 }
 
@@ -79,31 +87,37 @@ function take(answer) {
 }
 
 /** @param {Outcome} outcome */
-function report({ succCount, skipData = [], failData = [], unrecognizedData = [] }) {
+function report({ succCount, skipData = [], failData = [], changedData = [], betaData = [], unrecognizedData = [] }) {
   const name = (/** @type {Item} */ item) => `${item.group}/${item.dataId}`;
   const skipped = [
     ...failData.map((item) => [name(item), t`It exists, and nothing after it was published`]),
     ...skipData.map((item) => [name(item), failData.length > 0 ? t`It comes after that one` : t`It exists`]),
+    ...changedData.map((item) => [name(item), t`Somebody else has changed it since you opened this tool`]),
     ...unrecognizedData.map(({ itemName, reason }) => [itemName.replace(/^未在.*?中找到: /, ""), ofServer(reason)]),
   ];
+  const withBeta = betaData.map((item) => [name(item), t`Published, but some clients keep its running beta`]);
   const row = (/** @type {string[]} */ [name, reason]) =>
     h("div", { class: "row" }, h("span", { class: "name" }, name), h("span", { class: "quiet" }, reason));
   const summary = t`${number(succCount)} published, ${number(skipped.length)} skipped`;
   return [
     h("p", { class: "outcome", role: "status" }, h("span", { class: `state ${skipped.length > 0 ? "some" : "good"}` }, summary)),
-    h("div", { class: "list skipped" }, skipped.map(row)),
+    h("div", { class: "list skipped" }, [...skipped, ...withBeta].map(row)),
   ];
 }
 
-/** @param {string} namespace */
-export function importer(namespace) {
+/**
+ * @param {string} namespace
+ * @param {number | undefined} revision
+ */
+export function importer(namespace, revision) {
   open(`import ${namespace}`);
+  const unchangedSince = (state.since ??= revision);
   const run = async (/** @type {Given} */ _, /** @type {FormData} */ body) =>
-    take(await send("POST", "cs/configs", { import: true, namespace }, undefined, { body }));
+    take(await send("POST", "cs/configs", { import: true, namespace, unchangedSince }, undefined, { body, limitMs: LIMIT_MS }));
   return tool(
     run,
     t`Import`,
-    true,
+    unchangedSince !== undefined,
     h("label", { class: "wide" }, t`An archive that Nacos or this server has exported`, h("input", { name: "file", type: "file", accept: ".zip", required: true })),
     policy(),
     choice("charset", t`Files that are not in UTF-8`, [
@@ -132,7 +146,7 @@ function withChoice(name, search, make) {
   const parameters = { ...search, pageSize: MAX };
   open(`${name} ${JSON.stringify(parameters)}`);
   if (selected().length > 0) return [make(selected(), false), listed(selected())];
-  const source = live("choice", state.key, (/** @type {AbortSignal} */ signal) => read("cs/configs", parameters, signal), { once: true });
+  const source = live("choice", state.key, (/** @type {AbortSignal} */ signal) => read("cs/configs", parameters, signal), { fixed: true });
   if (!source.data) return pending(source);
   /** @type {{ pageItems: Item[], totalCount: number }} */
   const { pageItems, totalCount } = source.data;
@@ -172,21 +186,37 @@ export function exporter(search) {
     };
     // All ids would not fit into an address.
     const which = isAll ? { ...search, search: null } : { ids: chosen.map(({ id }) => id).join(",") };
-    const run = () => send("GET", "cs/configs", { ...which, exportV2: true }, undefined, { save });
+    const run = () => send("GET", "cs/configs", { ...which, exportV2: true }, undefined, { save, limitMs: LIMIT_MS });
     return tool(run, t`Download the archive`, chosen.length > 0);
   });
 }
 
 /**
+ * Checks that no two copies in one group get the same name.
+ * @param {Item[]} chosen
+ * @param {string} group
+ */
+function checkNames(chosen, group) {
+  for (const [dataId, items] of Map.groupBy(chosen, (item) => item.dataId)) {
+    if (items.length === 1) continue;
+    const groups = items.map((item) => item.group).join(", ");
+    throw new Error(t`The groups ${groups} each have ${dataId}, and the group ${group} can have only one. Nothing was copied.`);
+  }
+}
+
+/**
  * @param {Record<string, unknown>} search
  * @param {Namespace[]} namespaces
+ * @param {number | undefined} revision
  */
-export function cloner(search, namespaces) {
+export function cloner(search, namespaces, revision) {
   return withChoice("clone", search, (chosen) => {
+    const unchangedSince = (state.since ??= revision);
     const run = async (/** @type {Given} */ { tenant, policy, group, dataId }) => {
+      if (group.trim()) checkNames(chosen, group.trim());
       const body = JSON.stringify(chosen.map(({ id }) => ({ cfgId: id, group, dataId })));
       const headers = { "Content-Type": "application/json" };
-      take(await send("POST", "cs/configs", { clone: true, tenant, policy }, undefined, { body, headers }));
+      take(await send("POST", "cs/configs", { clone: true, tenant, policy, unchangedSince }, undefined, { body, headers, limitMs: LIMIT_MS }));
     };
     const text = (/** @type {string} */ name, /** @type {string} */ label) =>
       h("label", null, label, h("input", { name, placeholder: t`the same`, autocomplete: "off", spellcheck: "false" }));
@@ -196,7 +226,7 @@ export function cloner(search, namespaces) {
     return tool(
       run,
       t`Copy`,
-      chosen.length > 0,
+      chosen.length > 0 && unchangedSince !== undefined,
       choice("tenant", t`To the namespace`, targets),
       policy(),
       text("group", t`Group`),

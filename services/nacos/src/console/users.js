@@ -4,7 +4,7 @@ import { live, read, send } from "./api.js";
 import { change, form, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { t } from "./language.js";
-import { account } from "./login.js";
+import { account, confirmed, newPassword } from "./login.js";
 import { address, careful, failure, limit, more, notFound, number, pending, search } from "./parts.js";
 
 /** Users with this role may do everything. It can neither be given nor taken. */
@@ -13,6 +13,7 @@ const ADMIN = "ROLE_ADMIN";
 const MAX = 1000;
 
 const ACTIONS = { r: t`Read`, w: t`Write`, rw: t`Read and write` };
+const KINDS = { "": t`All`, config: t`Configurations`, naming: t`Services` };
 
 export function users(shown, namespaces) {
   const text = shown.get("q").trim();
@@ -70,14 +71,10 @@ function title(name, ...more) {
   return h("header", null, h("a", { class: "back", href: closed(), "aria-label": t`Close`, title: t`Close (Esc)` }), h("h1", null, name), more);
 }
 
-function password(name, label) {
-  return h("label", null, label, h("input", { name, type: "password", required: true, autocomplete: "new-password" }));
-}
-
 function create() {
   const key = "new user";
   const add = async (given) => {
-    await send("POST", "auth/users", given);
+    await send("POST", "auth/users", confirmed(given, "password"));
     location.hash = address("users", given.username.trim(), { new: null });
   };
   return h(
@@ -94,7 +91,7 @@ function create() {
         t`Name`,
         h("input", { name: "username", required: true, maxlength: 255, focus: true, autocomplete: "off", spellcheck: "false" }),
       ),
-      password("password", t`Password`),
+      newPassword("password", t`Password`),
       h("button", { class: "primary", disabled: isUnderWay(key) }, t`Create`),
     ),
   );
@@ -111,7 +108,7 @@ function detail(username, namespaces) {
   const roles = source.data ?? [];
   const isAdmin = roles.some(([role]) => role === ADMIN);
   const key = `user ${username}`;
-  const [removal, newPassword, newRole] = [`remove ${key}`, `password of ${key}`, `role of ${key}`];
+  const [removal, password, newRole] = [`remove ${key}`, `password of ${key}`, `role of ${key}`];
   const remove = async () => {
     await send("DELETE", "auth/users", { username });
     location.hash = closed();
@@ -122,12 +119,12 @@ function detail(username, namespaces) {
     title(username, source.data && !isAdmin && careful(removal, t`Delete`, t`Delete it now?`, () => change(removal, remove))),
     problem(removal),
     form(
-      newPassword,
-      (given) => send("PUT", "auth/users", given),
+      password,
+      (given) => send("PUT", "auth/users", confirmed(given, "newPassword")),
       { class: "fields" },
       account(username),
-      password("newPassword", t`New password`),
-      h("button", { disabled: isUnderWay(newPassword) }, t`Change password`),
+      newPassword("newPassword", t`New password`),
+      h("button", { disabled: isUnderWay(password) }, t`Change password`),
     ),
     source.data ? [failure(source.failure), roles.map(([role, permissions]) => one(username, role, permissions, namespaces))] : pending(source),
     source.data && roles.length === 0 && h("p", { class: "quiet pad" }, t`Without a role, this user may only log in.`),
@@ -148,6 +145,12 @@ function detail(username, namespaces) {
   );
 }
 
+/** The last parts of the resources for a typed name. Without its kind before it, a name would permit nothing. */
+function withKinds(kind, name) {
+  if (/^(config|naming)\//.test(name) || (!kind && name === "*")) return [name];
+  return (kind ? [kind] : ["config", "naming"]).map((one) => `${one}/${name}`);
+}
+
 /** A role of a user, with its permissions. */
 function one(username, role, permissions, namespaces) {
   if (role === ADMIN) {
@@ -156,9 +159,10 @@ function one(username, role, permissions, namespaces) {
   const key = `role ${role}`;
   const removal = `remove ${key} of ${username}`;
   const remove = () => send("DELETE", "auth/roles", { role, username });
-  const add = ({ namespace, group, name, action }) => {
-    const resource = [namespace, group.trim() || "*", name.trim() || "*"].join(":");
-    return send("POST", "auth/permissions", { role, resource, action });
+  const add = async ({ namespace, group, kind, name, action }) => {
+    for (const named of withKinds(kind, name.trim() || "*")) {
+      await send("POST", "auth/permissions", { role, resource: [namespace, group.trim() || "*", named].join(":"), action });
+    }
   };
   return h(
     "section",
@@ -184,10 +188,11 @@ function one(username, role, permissions, namespaces) {
         h(
           "select",
           { name: "namespace" },
-          namespaces.map((one) => h("option", { value: one.namespace || "public" }, one.namespaceShowName)),
-          h("option", { value: "*" }, t`All`),
+          namespaces.map((one) => h("option", { key: one.namespace, value: one.namespace || "public" }, one.namespaceShowName)),
+          h("option", { key: "*", value: "*" }, t`All`),
         ),
       ),
+      h("label", null, t`For what`, h("select", { name: "kind" }, Object.entries(KINDS).map(([value, label]) => h("option", { value }, label)))),
       h("label", null, t`Group`, h("input", { name: "group", placeholder: t`all`, autocomplete: "off", spellcheck: "false" })),
       h(
         "label",
@@ -196,7 +201,7 @@ function one(username, role, permissions, namespaces) {
         h("input", {
           name: "name",
           placeholder: t`all`,
-          title: t`config/… for configurations, naming/… for services. * stands for any text`,
+          title: t`A data ID or the name of a service. * stands for any text`,
           autocomplete: "off",
           spellcheck: "false",
         }),

@@ -119,6 +119,7 @@ fn an_operator_logs_in_to_the_console() {
     };
     page.until("document.activeElement.name === 'password'");
     page.type_text("s3cret");
+    page.fill("repeated", "s3cret");
     page.click("Set password");
     page.until("document.querySelector('main.panes') !== null");
     page.until("document.body.innerText.includes('No configurations')");
@@ -160,9 +161,11 @@ fn an_operator_lets_a_user_read_a_namespace() {
     page.click("New");
     page.fill("username", "ann");
     page.fill("password", "first");
+    page.fill("repeated", "first");
     page.click("Create");
     page.until("document.querySelector('.detail h1').innerText === 'ann'");
     page.fill("newPassword", "second");
+    page.fill("repeated", "second");
     page.click("Change password");
     page.until("document.querySelector('[name=newPassword]').value === ''");
     assert_eq!(log_in(&servers, 0, "ann", "first").status, 403);

@@ -84,22 +84,48 @@ impl Browser {
             }
             return None;
         };
-        let attach = json!({ "targetId": target["targetId"], "flatten": true });
-        let session = browser.call("Target.attachToTarget", attach);
-        let session = session.expect("Chromium answers");
-        browser.session = session["sessionId"].as_str().map(str::to_owned);
-        for (method, parameters) in [
-            ("Runtime.enable", json!({})),
-            ("Log.enable", json!({})),
-            (
-                "Emulation.setUserAgentOverride",
-                json!({ "userAgent": "test", "acceptLanguage": language }),
-            ),
-            ("Page.navigate", json!({ "url": url })),
-        ] {
-            browser.call(method, parameters).expect("Chromium answers");
-        }
+        browser.load(&target, language, url);
         Some(browser)
+    }
+
+    /// Loads a page in a new tab, and sends the later commands there.
+    fn load(&mut self, target: &Value, language: &str, url: &str) {
+        let attach = json!({ "targetId": target["targetId"], "flatten": true });
+        let session = self.must("Target.attachToTarget", attach);
+        self.session = session["sessionId"].as_str().map(str::to_owned);
+        let agent = json!({ "userAgent": "test", "acceptLanguage": language });
+        self.must("Runtime.enable", json!({}));
+        self.must("Log.enable", json!({}));
+        self.must("Emulation.setUserAgentOverride", agent);
+        self.must("Page.navigate", json!({ "url": url }));
+    }
+
+    /// Works on the same address in a second tab, in English, and returns to the first.
+    pub(crate) fn in_another_tab(&mut self, work: impl FnOnce(&mut Self)) {
+        let url = self.value("location.href");
+        let first = self.session.take();
+        let target = self.must("Target.createTarget", json!({ "url": "about:blank" }));
+        self.load(&target, "en-US", url.as_str().expect("an address"));
+        work(self);
+        self.session = None;
+        self.must("Target.closeTarget", target);
+        self.session = first;
+        self.must("Page.bringToFront", json!({}));
+    }
+
+    pub(crate) fn resize(&mut self, width: u32, height: u32) {
+        let size =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.must("Emulation.setDeviceMetricsOverride", size);
+    }
+
+    fn must(&mut self, method: &str, parameters: Value) -> Value {
+        self.call(method, parameters).expect("Chromium answers")
+    }
+
+    fn value(&mut self, expression: &str) -> Value {
+        let script = json!({ "expression": expression, "returnByValue": true });
+        self.must("Runtime.evaluate", script)["result"]["value"].take()
     }
 
     /// Sends a command and awaits its result. `None` if the browser has ended.
@@ -148,6 +174,35 @@ impl Browser {
             "[...document.querySelectorAll('a, button:enabled')].some((it) => it.innerText.trim() === {} && (it.click(), true))",
             json!(text)
         ));
+    }
+
+    /// Clicks twice with the mouse on the button with this text. Returns the text of the element
+    /// that the second click has hit.
+    pub(crate) fn double_click(&mut self, text: &str) -> Value {
+        let button = format!(
+            "[...document.querySelectorAll('button:enabled')].find((it) => it.innerText === {})",
+            json!(text)
+        );
+        self.until(&format!(
+            "({button}.scrollIntoView({{ block: 'nearest' }}), true)"
+        ));
+        let middle = "(({ x, y, width, height }) => ({ x: x + width / 2, y: y + height / 2 }))";
+        let mut event = self.value(&format!("{middle}({button}.getBoundingClientRect())"));
+        let target = format!(
+            "document.elementFromPoint({}, {}).innerText",
+            event["x"], event["y"]
+        );
+        let mut hit = Value::Null;
+        event["button"] = json!("left");
+        for count in [1, 2] {
+            hit = self.value(&target);
+            event["clickCount"] = json!(count);
+            for kind in ["mousePressed", "mouseReleased"] {
+                event["type"] = json!(kind);
+                self.must("Input.dispatchMouseEvent", event.clone());
+            }
+        }
+        hit
     }
 
     /// Types into the field with this name, in place of what it has.

@@ -98,7 +98,7 @@ fn an_operator_creates_changes_and_deletes_a_namespace() {
     let detail = servers.get(0, "console/namespaces", &detail).json();
     assert_eq!(detail["namespaceDesc"], "for all");
     // The fields have the new values, and not the first ones.
-    page.until("document.querySelector('[name=description]').defaultValue === 'for all'");
+    page.until("!document.querySelector('.unsaved')");
     page.until("document.querySelector('[name=description]').value === 'for all'");
 
     page.click("Delete");

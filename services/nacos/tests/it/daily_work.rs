@@ -11,19 +11,19 @@ use crate::encodings::archive;
 use crate::servers::{Servers, form};
 use crate::{access, grpc};
 
-fn open(servers: &Servers, language: &str, place: &str) -> Option<Browser> {
+pub(crate) fn open(servers: &Servers, language: &str, place: &str) -> Option<Browser> {
     let url = format!("http://127.0.0.1:{}/nacos/#/{place}", servers.port(0));
     Browser::open_in(language, &url)
 }
 
-fn send(servers: &Servers, line: &str) -> String {
+pub(crate) fn send(servers: &Servers, line: &str) -> String {
     let answer = servers.request(0, line, &[]);
     assert_eq!(answer.status, 200, "{line}: {answer:?}");
     answer.text
 }
 
 impl Browser {
-    fn shows(&mut self, selector: &str, text: &str) {
+    pub(crate) fn shows(&mut self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));
         self.until(&format!(
             "[...document.querySelectorAll({selector})].some((it) => it.innerText.includes({text}))"
@@ -31,14 +31,14 @@ impl Browser {
     }
 
     /// Runs a statement once, as soon as there is an element `it` for it.
-    fn with(&mut self, selector: &str, statement: &str) {
+    pub(crate) fn with(&mut self, selector: &str, statement: &str) {
         let element = format!("document.querySelector({})", json!(selector));
         self.until(&format!(
             "((it) => {{ if (it) {{ {statement}; }} return it; }})({element})"
         ));
     }
 
-    fn append(&mut self, text: &str) {
+    pub(crate) fn append(&mut self, text: &str) {
         self.with(
             "textarea",
             "it.focus(); it.selectionStart = it.value.length",
@@ -76,7 +76,12 @@ fn the_editor_keeps_line_ends_finds_mistakes_and_replaces_nothing_unasked() {
     page.click("Publish");
     page.shows(".failure", "a.yaml exists already");
     page.until("document.querySelector('textarea').value === 'other: 1'");
+    page.shows(".conflict .removed", "d: [4]");
     assert_eq!(send(&servers, &format!("GET {name}")), expected);
+    page.fill("dataId", "b.json");
+    page.click("Publish");
+    page.shows(".item:has([aria-current])", "json");
+    page.shows("footer", "No changes");
     assert!(page.errors.is_empty(), "{:#?}", page.errors);
 }
 
@@ -213,7 +218,7 @@ fn a_user_of_one_namespace_lands_there_and_sets_a_weight() {
 }
 
 #[test]
-fn an_operator_finds_the_connection_of_an_application() {
+fn an_operator_finds_the_connection_and_the_subscription_of_an_application() {
     let servers = grpc::start(1);
     let Some(mut page) = open(&servers, "en-US", "connections?q=shop") else {
         return;
@@ -222,10 +227,20 @@ fn an_operator_finds_the_connection_of_an_application() {
     // Only now: the server would drop a client that is silent during a slow start of the browser.
     let client = grpc::connect(&servers, 0);
     assert!(client.register("s", 1));
-    page.until("/^127.0.0.1:\\d+\\sshop\\s[^]*\\s0\\s0\\s1$/.test(document.querySelector('.connections .row:last-child').innerText)");
+    let subscription = json!({"serviceName": "s", "subscribe": true});
+    client.call("SubscribeServiceRequest", subscription);
+    page.until("/^127.0.0.1:\\d+\\sshop\\s[^]*\\s0\\s1\\s1$/.test(document.querySelector('.connections .row:last-child').innerText)");
     page.with(".search", "it.select()");
     page.type_text("nobody");
     page.shows(".pane", "Nothing found.");
+    page.click("Services");
+    page.with(".services a.row", "it.click()");
+    page.click("Subscribers");
+    page.until(
+        "/^127.0.0.1\\S*\\stest\\sshop$/.test(document.querySelector('.clients .row').innerText)",
+    );
+    drop(client);
+    page.shows(".detail", "No client subscribes.");
     assert!(page.errors.is_empty(), "{:#?}", page.errors);
 }
 

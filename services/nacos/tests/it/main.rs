@@ -22,6 +22,7 @@ mod limits;
 mod list;
 mod logins;
 mod migration;
+mod mishaps;
 mod monitoring;
 mod naming;
 mod naming_versions;
