@@ -12,8 +12,10 @@ const BYTES_PER_MS = 50;
 
 /** The status of a change whose item is no longer as the console has seen it. */
 export const CONFLICT = 412;
-/** The fingerprint by which a change names the state of its item, also of a missing one. */
-export const fingerprint = (item) => item?.fingerprint ?? "0";
+/** The fingerprint by which a change names the state of its item, also of a missing one. A server of 0.1.5 gives none. */
+export const fingerprint = (item) => (item ? item.fingerprint : "0");
+/** The conditions of a publication over `item`. A server of 0.1.5 reads only the digest, and no content has the digest "0". */
+export const replacing = (item) => ({ seen: fingerprint(item), casMd5: item?.md5 ?? "0" });
 
 /** An answer other than success. `status` is 0 if there was none. */
 export class Failure extends Error {
@@ -72,7 +74,7 @@ export async function send(method, path, parameters = {}, signal, more = {}) {
   if (answer.ok) return text;
   const reason = readable(answer.status, text);
   if (answer.status === 403 && /^(user not found|token (expired|invalid))!/.test(reason)) connection.needsLogin = true;
-  throw new Failure(answer.status, ofServer(reason));
+  throw new Failure(reason.startsWith("Cas publish fail") ? CONFLICT : answer.status, ofServer(reason));
 }
 
 /** Nacos's texts without their frame, or the message of an answer in JSON. */
@@ -147,6 +149,12 @@ export function sweep() {
 export function refresh() {
   return Promise.all([...sources.values()].filter((source) => !source.fixed || source.failure).map(update));
 }
+
+/** Whether a place still shows earlier data, because the server does not answer or cannot serve. */
+export const isStale = () => sources.values().some((source) => !source.fixed && [0, 503].includes(source.failure?.status));
+
+/** The pause before data is loaded again. */
+export const pause = () => new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
 
 const update = (source) => (source.loading = fill(source));
 

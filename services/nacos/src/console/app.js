@@ -57,7 +57,7 @@ function draw() {
     return services(shown);
   };
   const name = VIEWS.find(([view]) => view === shown.view)?.[1] ?? t`Services`;
-  document.title = `${shown.item ?? name} – Nacos`;
+  document.title = `${connection.needsLogin ? t`Log in` : (shown.item ?? name)} – Nacos`;
   render(
     document.body,
     [
@@ -128,7 +128,6 @@ function bar(shown, namespaces, { state, text }, isLimited) {
       ),
     !connection.needsLogin && h("a", { class: `state ${state} summary`, href: href("cluster"), title: t`The cluster` }, text),
     token.get() &&
-      !connection.needsLogin &&
       h(
         "button",
         {

@@ -1,6 +1,6 @@
 // The beta version of a configuration: a content that only clients at some addresses get.
 
-import { described, fingerprint, hasChanged, live, read, send } from "./api.js";
+import { CONFLICT, described, fingerprint, hasChanged, live, read, replacing, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
@@ -8,18 +8,45 @@ import { t } from "./language.js";
 import { careful, facts, failure, notFound, pending } from "./parts.js";
 
 /** @typedef {{ dataId: string, group: string, tenant: string }} Key */
+/** @typedef {{ md5: string, betaIps: string }} Beta */
+
+/**
+ * @param {Key} key
+ * @param {AbortSignal} [signal]
+ */
+const load = async (key, signal) => (await read("cs/configs", { ...key, beta: true }, signal)).data;
+
+/**
+ * @param {Key} key
+ * @param {Beta} running
+ */
+const stop = (key, running) => send("DELETE", "cs/configs", { ...key, beta: true, seenBeta: fingerprint(running) });
 
 /**
  * The beta as live data, which is `null` without one.
  * @param {Key} key
  */
 export function betaOf(key) {
-  const load = async (/** @type {AbortSignal} */ signal) => (await read("cs/configs", { ...key, beta: true }, signal)).data;
-  return live("beta", JSON.stringify(key), load);
+  return live("beta", JSON.stringify(key), (/** @type {AbortSignal} */ signal) => load(key, signal));
 }
 
 /**
- * @param {Key & { content: string, seen: string, seenBeta: string }} publication
+ * Publishes or deletes a configuration, and stops its beta.
+ * @param {"POST" | "DELETE"} method
+ * @param {Key} key
+ * @param {Record<string, unknown>} parameters
+ * @param {Beta | null | undefined} running
+ */
+export async function sendAndStopBeta(method, key, parameters, running) {
+  await send(method, "cs/configs", { ...key, ...parameters, seenBeta: fingerprint(running), stopBeta: true });
+  // A server of 0.1.5 does not know `stopBeta`.
+  const left = running && (await load(key));
+  if (!left || left.md5 !== running.md5 || left.betaIps !== running.betaIps) return;
+  await stop(key, left).catch((error) => error.status === CONFLICT || Promise.reject(error));
+}
+
+/**
+ * @param {Key & { content: string, casMd5: string, seen?: string, seenBeta?: string }} publication
  * @param {string} typed addresses with commas or spaces between them
  */
 export async function publishBeta(publication, typed) {
@@ -33,20 +60,18 @@ export async function publishBeta(publication, typed) {
 
 /**
  * @param {Key} key
- * @param {{ content: string, type: string, modifyTime: number } | null} current
+ * @param {{ md5: string, type: string, content: string, modifyTime: number } | null} current
  * @param {ReturnType<typeof betaOf>} source
  * @param {boolean} mayWrite
  */
 export function beta(key, current, source, mayWrite) {
   if (source.data === undefined) return pending(source);
   if (!source.data) return notFound(t`There is no beta. To start one, change the content, and name some clients in the review.`);
-  const { content, betaIps, modifyTime } = source.data;
+  const { content, md5, betaIps, modifyTime } = source.data;
   const name = `beta ${JSON.stringify(key)}`;
-  const seen = { seen: fingerprint(current), seenBeta: fingerprint(source.data) };
-  const asked = `${name} ${JSON.stringify(seen)}`;
-  const stop = () => change(name, () => send("DELETE", "cs/configs", { ...key, beta: true, seenBeta: seen.seenBeta }));
-  const publication = { ...key, ...described(current), content, type: current?.type, ...seen, stopBeta: true };
-  const promote = () => change(name, () => send("POST", "cs/configs", publication));
+  const asked = `${name} ${current?.md5} ${md5} ${betaIps}`;
+  const publication = { ...described(current), content, type: current?.type, ...replacing(current) };
+  const promote = () => change(name, () => sendAndStopBeta("POST", key, publication, source.data));
   const isReplaced = hasChanged("seen beta", name, asked) && t`Somebody else has changed the beta or the content since you opened this view.`;
   const isOvertaken = current && current.modifyTime > modifyTime && t`The content for all was published after this beta, and the beta would replace it.`;
   const warning = !isUnderWay(name) && (isOvertaken || isReplaced);
@@ -60,7 +85,7 @@ export function beta(key, current, source, mayWrite) {
       counted(count(compared)),
       h("span", { class: "grow" }),
       mayWrite && [
-        careful(`stop ${asked}`, t`Stop the beta`, t`Stop it now?`, stop),
+        careful(`stop ${asked}`, t`Stop the beta`, t`Stop it now?`, () => change(name, () => stop(key, source.data))),
         warning
           ? careful(`promote ${asked}`, t`Publish for all`, t`Replace it now?`, promote)
           : h("button", { class: "primary", disabled: isUnderWay(name), onclick: promote }, t`Publish for all`),

@@ -1,7 +1,8 @@
 // Changes that an operator makes: those under way, and those that have failed.
 
-import { CONFLICT, refresh } from "./api.js";
+import { CONFLICT, isStale, pause, refresh } from "./api.js";
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { adjust, failure } from "./parts.js";
 
 const changes = new Map();
@@ -15,6 +16,12 @@ export async function change(key, run, done = () => {}) {
     await run();
     adjust({}); // What the change has closed or removed is not loaded again.
     await refresh();
+    while (isStale()) {
+      changes.set(key, { isUnderWay: true, isMade: true });
+      adjust({});
+      await pause();
+      await refresh();
+    }
     changes.delete(key);
     done();
   } catch (error) {
@@ -28,7 +35,8 @@ export const isUnderWay = (key) => changes.get(key)?.isUnderWay ?? false;
 
 /** `showsConflict`: the caller shows a conflict by itself. */
 export function problem(key, showsConflict = false) {
-  const error = changes.get(key)?.error;
+  const { error, isMade } = changes.get(key) ?? {};
+  if (isMade) return h("p", { class: "notice", role: "status" }, t`Your change is saved. This page shows it when the server answers again.`);
   return !(showsConflict && error?.status === CONFLICT) && failure(error);
 }
 

@@ -1,8 +1,8 @@
 // Configurations: the list, and one with its editor and its history.
 
-import { fingerprint, live, read, send } from "./api.js";
+import { fingerprint, live, read } from "./api.js";
 import { listeners } from "./audience.js";
-import { beta, betaOf } from "./beta.js";
+import { beta, betaOf, sendAndStopBeta } from "./beta.js";
 import { change, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { creator, editor, hasDraft, viewer } from "./editor.js";
@@ -135,7 +135,7 @@ function transfer(tool, search, targets, revision) {
     import: () => importer(search.tenant, revision),
     export: () => exporter(search),
     clone: () => cloner(search, targets, revision),
-    delete: () => remover(closed()),
+    delete: () => remover(closed(), revision),
   };
   return h("section", { class: "pane detail", key: tool, "aria-label": TOOLS[tool] }, title(TOOLS[tool]), panes[tool]());
 }
@@ -175,7 +175,7 @@ function detail(shown, tenant, revision) {
     );
   const removal = `remove ${name}`;
   const seen = { seen: fingerprint(current), seenBeta: fingerprint(running) };
-  const remove = () => change(removal, () => send("DELETE", "cs/configs", { ...key, ...seen, stopBeta: true }).then(() => select([current], false)));
+  const remove = () => change(removal, () => sendAndStopBeta("DELETE", key, seen, running).then(() => select([current], false)));
   const question = running ? t`Delete it and stop its beta?` : t`Delete it now?`;
   const isLoaded = current !== undefined && writes !== undefined;
   const content = () => {

@@ -1,6 +1,6 @@
 // The editor of a configuration. Changes stay here until they are published, also while something else is shown.
 
-import { described, fingerprint, read, send } from "./api.js";
+import { described, fingerprint, read, replacing, send } from "./api.js";
 import { publishBeta } from "./beta.js";
 import { change, problem } from "./changes.js";
 import { field as contentField, mistake, syntaxOf } from "./code.js";
@@ -88,7 +88,7 @@ export function editor(key, current, running) {
   };
   const isReviewed = draft.exists && notes.isReviewed;
   const isBeta = Boolean(isReviewed && notes.betaIps?.trim());
-  const seen = { seen: fingerprint(current), seenBeta: fingerprint(running) };
+  const seen = { ...replacing(current), seenBeta: fingerprint(running) };
   const publishForAll = () => {
     const all = current ? { type: values.type, content: values.content, ...draft.edits } : values;
     const settle = () => draft.settle(values);
@@ -100,7 +100,7 @@ export function editor(key, current, running) {
       if (route().item === key.dataId && notes.isReviewed) location.hash = address("configurations", key.dataId, { show: "beta" });
       notes.isReviewed = false;
     };
-    change(name, () => publishBeta({ ...key, ...seen, content: values.content }, notes.betaIps), show);
+    change(name, () => publishBeta({ ...key, ...seen, casMd5: replacing(running).casMd5, content: values.content }, notes.betaIps), show);
   };
   const publish = isBeta ? publishForSome : publishForAll;
   const publisher = () => {

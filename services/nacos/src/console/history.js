@@ -3,7 +3,7 @@
 // The server's record of a change has the content before it. So the content after it is that of the next record, or the current one.
 // Only the first record of a configuration has the content that it has published.
 
-import { described, fingerprint, hasChanged, live, read, send } from "./api.js";
+import { described, hasChanged, live, read, replacing, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
@@ -66,7 +66,7 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
     return { before: kind === "I" ? "" : own, after: { I: own, D: "", U: after }[kind], deleted };
   };
   const name = `restore ${JSON.stringify(key)} ${record.id}`;
-  const hasConflict = hasChanged("seen version", name, fingerprint(current)) && !isUnderWay(name);
+  const hasConflict = hasChanged("seen version", name, current?.md5 ?? "") && !isUnderWay(name);
   const source = live("version", `${JSON.stringify(key)} ${record.id} ${next?.id} ${deletion?.id}`, load, { fixed: true });
   if (!source.data) return pending(source);
   const content = source.data.after ?? current?.content ?? "";
@@ -99,7 +99,7 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
       !isSame &&
         mayWrite(key) &&
         (hasConflict
-          ? careful(`${name} ${fingerprint(current)}`, label, t`Replace it now?`, run)
+          ? careful(`${name} ${current?.md5}`, label, t`Replace it now?`, run)
           : h("button", { class: "primary", disabled: isUnderWay(name), onclick: run }, label)),
     ),
     hasConflict && !isSame && h("p", { class: "notice", role: "alert" }, t`Somebody else has published in the meantime. A restore would now change this:`),
@@ -111,5 +111,5 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
 /** Publishes an earlier content again. A deleted configuration also gets the other fields that its record `deleted` has. */
 function restore(key, content, current, deleted) {
   const fields = current ? { ...described(current), type: current.type } : { type: kindOf(key.dataId), appName: deleted?.appName || null, ...deleted?.details };
-  return send("POST", "cs/configs", { ...key, ...fields, content, seen: fingerprint(current) });
+  return send("POST", "cs/configs", { ...key, ...fields, content, ...replacing(current) });
 }

@@ -28,8 +28,9 @@ const EXPLANATIONS = [
   [/^invalid tenant$/, () => t`A namespace needs letters, digits or _ - . : and may have no other characters.`],
   [/^A truncation error .* to length (\d+)/, (most) => t`This name may have at most ${most} characters.`],
   [/^content is blank/, () => t`The content may not be empty.`],
-  [/^it was changed in the meantime$/, () => t`Somebody else has changed this in the meantime, so your change was not made.`],
+  [/^(it was changed in the meantime$|Cas publish fail)/, () => t`Somebody else has changed this in the meantime, so your change was not made.`],
   [/^(.*) has a running beta$/, (name) => t`${name} has a running beta, so nothing was changed. Open it to see the beta.`],
+  [/^(.*) has a later change$/, (name) => t`${name} has changed since you opened this tool, so nothing was deleted. Open it to see the change.`],
   [/^another namespace has this name$/, () => t`Another namespace has this name.`],
 ];
 

@@ -57,7 +57,7 @@ function list({ serviceList, count }, shown) {
   ];
 }
 
-function row({ name, groupName, ipCount, servingCount }, shown) {
+function row({ name, groupName, ipCount, servingCount, healthyInstanceCount }, shown) {
   const isOpen = shown.item === name && shown.get("group") === groupName;
   return h(
     "a",
@@ -69,7 +69,7 @@ function row({ name, groupName, ipCount, servingCount }, shown) {
     },
     h("span", { class: "name" }, name),
     h("span", { class: "quiet" }, groupName),
-    health(servingCount, ipCount),
+    health(servingCount ?? healthyInstanceCount, ipCount),
   );
 }
 

@@ -4,7 +4,7 @@ import { live, read, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { ofServer, t } from "./language.js";
-import { adjust, failure, notFound, number, pending } from "./parts.js";
+import { address, adjust, careful, failure, notFound, number, pending } from "./parts.js";
 import { select, selected } from "./selection.js";
 
 /** The most configurations in an archive or a copy. */
@@ -14,43 +14,73 @@ const LIMIT_MS = 15 * 60_000;
 
 /**
  * @typedef {import("./selection.js").Item} Item
- * @typedef {Partial<Record<"skipData" | "failData" | "changedData" | "betaData", Item[]>>} Lists
- * @typedef {Lists & { succCount: number, unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
+ * @typedef {Partial<Record<"skipData" | "failData" | "changedData" | "repeatedData" | "betaData", Item[]>>} Lists
+ * @typedef {Lists & { namespace: string, succCount: number, unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
  * @typedef {{ namespace: string, namespaceShowName: string }} Namespace
  * @typedef {Record<string, string>} Given
+ * @typedef {(given: Given, form: FormData, unchangedSince?: number) => Promise<Outcome | void>} Action
+ * @typedef {(unchangedSince?: number) => Promise<Outcome | void>} Attempt
+ * @typedef {{ attempt: Attempt, outcome: Outcome | void, revision?: number }} Run
  */
 
 /**
- * What the open tool has done, and the ids that are left out of it. It replaces no configuration
- * that has changed after the revision `since`: that of its opening, or of its last run.
- * @type {{ key: string, outcome?: Outcome, since?: number, without: Set<string> }}
+ * What the open tool has done, and the ids that are left out of it. It replaces or deletes no
+ * configuration that has changed after `since`, the revision at its opening. `last` is its last
+ * run, with the revision at which the user has got the outcome.
+ * @type {{ key: string, since?: number, revision?: number, last?: Run, without: Set<string> }}
  */
 let state = { key: "", without: new Set() };
 
-/** @param {string} key names the tool and what it shows; with another one it begins anew */
-function open(key) {
+/**
+ * @param {string} key names the tool and what it shows; with another one it begins anew
+ * @param {number} [revision]
+ */
+function open(key, revision) {
   if (state.key !== key) state = { key, without: new Set() };
+  state.since ??= revision;
+  state.revision = revision;
 }
 
 export const closeTools = () => open("");
 
 /**
- * @param {(given: Given, form: FormData) => Promise<unknown>} run
+ * @param {Attempt} attempt
+ * @param {number | undefined} unchangedSince
+ */
+function start(attempt, unchangedSince) {
+  const own = state;
+  own.last = undefined;
+  const run = async () => (own.last = { attempt, outcome: await attempt(unchangedSince) });
+  change(own.key, run, () => own.last && (own.last.revision = own.revision));
+}
+
+/**
+ * @param {Action} run
  * @param {string} label of its button
  * @param {boolean} isPossible
  * @param {...unknown} fields
  */
 function tool(run, label, isPossible, ...fields) {
-  const { key } = state;
+  const { key, since, last } = state;
   const submit = (/** @type {SubmitEvent & { target: HTMLFormElement }} */ event) => {
     event.preventDefault();
     const form = new FormData(event.target);
-    state.outcome = undefined;
-    const done = () => delete state.since;
-    change(key, () => run(/** @type {Given} */ (Object.fromEntries(form)), form), done);
+    const given = /** @type {Given} */ (Object.fromEntries(form));
+    if (!isUnderWay(key)) start((unchangedSince) => run(given, form, unchangedSince), since);
   };
   const button = h("button", { class: "primary", disabled: !isPossible || isUnderWay(key) }, label);
-  return [h("form", { key: "tool", class: "fields", onsubmit: submit }, fields, button), problem(key), state.outcome && report(state.outcome)];
+  return [h("form", { key: "tool", class: "fields", onsubmit: submit }, fields, button), problem(key), last?.outcome && report(last.outcome, replacer(last))];
+}
+
+/**
+ * The button that repeats a run over the changes that it has reported, and over no later ones.
+ * @param {Run} last
+ */
+function replacer({ attempt, outcome, revision }) {
+  const count = outcome?.changedData?.length;
+  if (!count || revision === undefined) return null;
+  const button = careful(`replace ${state.key} ${revision}`, t`Replace the ${number(count)} changed`, t`Replace them now?`, () => start(attempt, revision));
+  return h("div", { class: "fields" }, button);
 }
 
 /**
@@ -70,13 +100,14 @@ const policy = () =>
     ["ABORT", t`Stop there`],
   ]);
 
-/** @param {string} answer of an import or a copy */
-function take(answer) {
+/**
+ * @param {string} answer of an import or a copy
+ * @param {string} namespace its target
+ * @returns {Outcome}
+ */
+function outcomeOf(answer, namespace) {
   const { code, data } = JSON.parse(answer);
-  if (code === 200 || data.unrecognizedData) {
-    state.outcome = data;
-    return;
-  }
+  if (code === 200 || data.unrecognizedData) return { ...data, namespace };
   /** @type {Record<number, string>} */
   const reasons = {
     100_001: t`The namespace does not exist. Create it first.`,
@@ -86,22 +117,30 @@ function take(answer) {
   throw new Error(data.limit ?? reasons[code] ?? t`There is no configuration in it.`);
 }
 
-/** @param {Outcome} outcome */
-function report({ succCount, skipData = [], failData = [], changedData = [], betaData = [], unrecognizedData = [] }) {
+/**
+ * @param {Outcome} outcome
+ * @param {unknown} action is shown below the summary
+ */
+function report({ namespace, succCount, skipData = [], failData = [], changedData = [], repeatedData = [], betaData = [], unrecognizedData = [] }, action) {
   const name = (/** @type {Item} */ item) => `${item.group}/${item.dataId}`;
+  // In another tab, so that this report stays.
+  const history = (/** @type {Item} */ { dataId, group }) =>
+    h("a", { href: address("configurations", dataId, { namespace, group, show: "history", tool: null }), target: "_blank" }, t`History`);
   const skipped = [
+    ...changedData.map((item) => [name(item), [t`It has changed since you opened this tool`, " · ", history(item)]]),
     ...failData.map((item) => [name(item), t`It exists, and nothing after it was published`]),
     ...skipData.map((item) => [name(item), failData.length > 0 ? t`It comes after that one` : t`It exists`]),
-    ...changedData.map((item) => [name(item), t`Somebody else has changed it since you opened this tool`]),
+    ...repeatedData.map((item) => [name(item), t`A later file has the same name`]),
     ...unrecognizedData.map(({ itemName, reason }) => [itemName.replace(/^未在.*?中找到: /, ""), ofServer(reason)]),
   ];
   const withBeta = betaData.map((item) => [name(item), t`Published, but some clients keep its running beta`]);
-  const row = (/** @type {string[]} */ [name, reason]) =>
+  const row = (/** @type {unknown[]} */ [name, reason]) =>
     h("div", { class: "row" }, h("span", { class: "name" }, name), h("span", { class: "quiet" }, reason));
   const summary = t`${number(succCount)} published, ${number(skipped.length)} skipped`;
   return [
     h("p", { class: "outcome", role: "status" }, h("span", { class: `state ${skipped.length > 0 ? "some" : "good"}` }, summary)),
-    h("div", { class: "list skipped" }, [...skipped, ...withBeta].map(row)),
+    action,
+    h("div", { key: "skipped", class: "list skipped" }, [...skipped, ...withBeta].map(row)),
   ];
 }
 
@@ -110,14 +149,14 @@ function report({ succCount, skipData = [], failData = [], changedData = [], bet
  * @param {number | undefined} revision
  */
 export function importer(namespace, revision) {
-  open(`import ${namespace}`);
-  const unchangedSince = (state.since ??= revision);
-  const run = async (/** @type {Given} */ _, /** @type {FormData} */ body) =>
-    take(await send("POST", "cs/configs", { import: true, namespace, unchangedSince }, undefined, { body, limitMs: LIMIT_MS }));
+  open(`import ${namespace}`, revision);
+  /** @type {Action} */
+  const run = async (_, body, unchangedSince) =>
+    outcomeOf(await send("POST", "cs/configs", { import: true, namespace, unchangedSince }, undefined, { body, limitMs: LIMIT_MS }), namespace);
   return tool(
     run,
     t`Import`,
-    unchangedSince !== undefined,
+    state.since !== undefined,
     h("label", { class: "wide" }, t`An archive that Nacos or this server has exported`, h("input", { name: "file", type: "file", accept: ".zip", required: true })),
     policy(),
     choice("charset", t`Files that are not in UTF-8`, [
@@ -140,11 +179,12 @@ function listed(items) {
  * The selection, or else the results of the search, each of which can be left out, below the tool that `make` gives.
  * @param {string} name
  * @param {Record<string, unknown>} search
+ * @param {number | undefined} revision
  * @param {(chosen: Item[], isAll: boolean) => unknown} make
  */
-function withChoice(name, search, make) {
+function withChoice(name, search, revision, make) {
   const parameters = { ...search, pageSize: MAX };
-  open(`${name} ${JSON.stringify(parameters)}`);
+  open(`${name} ${JSON.stringify(parameters)}`, revision);
   if (selected().length > 0) return [make(selected(), false), listed(selected())];
   const source = live("choice", state.key, (/** @type {AbortSignal} */ signal) => read("cs/configs", parameters, signal), { fixed: true });
   if (!source.data) return pending(source);
@@ -176,7 +216,7 @@ function withChoice(name, search, make) {
 
 /** @param {Record<string, unknown>} search */
 export function exporter(search) {
-  return withChoice("export", search, (chosen, isAll) => {
+  return withChoice("export", search, undefined, (chosen, isAll) => {
     const save = (/** @type {Blob} */ archive) => {
       const link = document.createElement("a");
       link.href = URL.createObjectURL(archive);
@@ -186,7 +226,9 @@ export function exporter(search) {
     };
     // All ids would not fit into an address.
     const which = isAll ? { ...search, search: null } : { ids: chosen.map(({ id }) => id).join(",") };
-    const run = () => send("GET", "cs/configs", { ...which, exportV2: true }, undefined, { save, limitMs: LIMIT_MS });
+    const run = async () => {
+      await send("GET", "cs/configs", { ...which, exportV2: true }, undefined, { save, limitMs: LIMIT_MS });
+    };
     return tool(run, t`Download the archive`, chosen.length > 0);
   });
 }
@@ -210,13 +252,13 @@ function checkNames(chosen, group) {
  * @param {number | undefined} revision
  */
 export function cloner(search, namespaces, revision) {
-  return withChoice("clone", search, (chosen) => {
-    const unchangedSince = (state.since ??= revision);
-    const run = async (/** @type {Given} */ { tenant, policy, group, dataId }) => {
+  return withChoice("clone", search, revision, (chosen) => {
+    /** @type {Action} */
+    const run = async ({ tenant, policy, group, dataId }, _, unchangedSince) => {
       if (group.trim()) checkNames(chosen, group.trim());
       const body = JSON.stringify(chosen.map(({ id }) => ({ cfgId: id, group, dataId })));
       const headers = { "Content-Type": "application/json" };
-      take(await send("POST", "cs/configs", { clone: true, tenant, policy, unchangedSince }, undefined, { body, headers, limitMs: LIMIT_MS }));
+      return outcomeOf(await send("POST", "cs/configs", { clone: true, tenant, policy, unchangedSince }, undefined, { body, headers, limitMs: LIMIT_MS }), tenant);
     };
     const text = (/** @type {string} */ name, /** @type {string} */ label) =>
       h("label", null, label, h("input", { name, placeholder: t`the same`, autocomplete: "off", spellcheck: "false" }));
@@ -226,7 +268,7 @@ export function cloner(search, namespaces, revision) {
     return tool(
       run,
       t`Copy`,
-      chosen.length > 0 && unchangedSince !== undefined,
+      chosen.length > 0 && state.since !== undefined,
       choice("tenant", t`To the namespace`, targets),
       policy(),
       text("group", t`Group`),
@@ -235,15 +277,20 @@ export function cloner(search, namespaces, revision) {
   });
 }
 
-/** @param {string} after the address that is shown afterwards */
-export function remover(after) {
+/**
+ * @param {string} after the address that is shown afterwards
+ * @param {number | undefined} revision
+ */
+export function remover(after, revision) {
+  open("delete", revision);
+  const unchangedSince = state.since;
   const chosen = selected();
   if (chosen.length === 0) return notFound(t`Select configurations in the list first.`);
   const ids = chosen.map(({ id }) => id).join(",");
   const key = `delete ${ids}`;
   const onclick = () =>
     change(key, async () => {
-      await send("DELETE", "cs/configs", { delType: "ids", ids });
+      await send("DELETE", "cs/configs", { delType: "ids", ids, unchangedSince });
       location.hash = after;
       select(chosen, false);
     });
@@ -252,7 +299,7 @@ export function remover(after) {
       "div",
       { class: "fields" },
       h("p", { class: "wide" }, t`Clients lose these configurations at once. The history keeps their contents for up to 30 days.`),
-      h("button", { class: "danger sure", disabled: isUnderWay(key), onclick }, t`Delete ${number(chosen.length)} now`),
+      h("button", { class: "danger sure", disabled: unchangedSince === undefined || isUnderWay(key), onclick }, t`Delete ${number(chosen.length)} now`),
     ),
     problem(key),
     listed(chosen),

@@ -100,6 +100,9 @@ impl Condition {
             Self::Beta(key, ABSENT) => {
                 format!("{}/{} has a running beta", key.group(), key.data_id())
             }
+            Self::UnchangedSince(key, _) => {
+                format!("{}/{} has a later change", key.group(), key.data_id())
+            }
             Self::NameIsFree { .. } => "another namespace has this name".into(),
             _ => CHANGED.into(),
         }

@@ -45,6 +45,16 @@ impl Browser {
         );
         self.type_text(text);
     }
+
+    pub(crate) fn choose_file(&mut self, bytes: &[u8]) {
+        let choose = format!(
+            "const chosen = new DataTransfer();
+             chosen.items.add(new File([Uint8Array.from(atob('{}'), (c) => c.charCodeAt())], 'a.zip'));
+             it.files = chosen.files",
+            STANDARD.encode(bytes)
+        );
+        self.with("[name=file]", &choose);
+    }
 }
 
 #[test]
@@ -139,13 +149,9 @@ fn an_operator_imports_clones_and_exports_in_chinese() {
     page.shows("select", "Delete");
     page.click("导入");
     let files = archive(&[("G/a", b"1"), ("G/b", b"\xb6\xa9"), ("G/.DS_Store", b"x")]);
-    let choose = format!(
-        "const chosen = new DataTransfer();
-         chosen.items.add(new File([Uint8Array.from(atob('{}'), (c) => c.charCodeAt())], 'a.zip'));
-         it.files = chosen.files; it.form.charset.value = 'GBK'; it.form.requestSubmit()",
-        STANDARD.encode(files)
-    );
-    page.with("[name=file]", &choose);
+    page.choose_file(&files);
+    page.with("[name=charset]", "it.value = 'GBK'");
+    page.with("form .primary:enabled", "it.click()");
     page.shows(".outcome", "已发布 2 个，跳过 1 个");
     page.shows(".skipped .row", "系统文件");
 

@@ -8,6 +8,7 @@ use crate::access;
 use crate::browser::Browser;
 use crate::checked::until_upgraded;
 use crate::daily_work::{open, send};
+use crate::encodings::archive;
 use crate::servers::Servers;
 
 const CONFIG: &str = "cs/configs?dataId=a.yaml&group=DEFAULT_GROUP";
@@ -35,6 +36,20 @@ impl Browser {
         self.until("window.release() ?? delete window.release");
     }
 
+    /// Runs `statement` before each request, with its `url` and `options`, until `reconnect`.
+    fn intercept(&mut self, statement: &str) {
+        self.until(&format!(
+            "(window.direct = fetch, window.fetch = async (url, options) => {{
+                {statement};
+                return direct(url, options);
+            }})"
+        ));
+    }
+
+    fn reconnect(&mut self) {
+        self.until("window.fetch = direct");
+    }
+
     fn has_text(&mut self, text: &str) {
         let text = json!(text);
         self.until(&format!(
@@ -54,7 +69,7 @@ impl Browser {
         self.fill("username", user);
         self.fill("password", "pw");
         self.click("Log in");
-        self.shows(".bar", "Log out");
+        self.until("!document.querySelector('.login')");
     }
 
     /// Refusals are in the browser's log too.
@@ -96,6 +111,10 @@ fn no_edit_is_lost() {
     betas_are_named_before_they_end(&servers, &mut page);
     a_deleted_configuration_returns_as_it_was(&servers, &mut page);
     copies_replace_nothing_unseen(&servers, &mut page);
+    imports_conflict_only_with_others(&servers, &mut page);
+    deletions_remove_nothing_unseen(&servers, &mut page);
+    an_earlier_release_compares_the_content(&servers, &mut page);
+    a_publication_outlasts_the_link(&servers, &mut page);
     instances_show_what_is_saved(&servers, &mut page);
     namespaces_keep_their_names_apart(&servers, &mut page);
     a_conflict_is_in_view_on_a_phone(&servers, &mut page);
@@ -239,14 +258,125 @@ fn copies_replace_nothing_unseen(servers: &Servers, page: &mut Browser) {
     page.fill("dataId", "a.yaml");
     send(servers, &format!("POST {CONFIG}&content=newer"));
     page.click("Copy");
-    page.shows(".skipped", "Somebody else has changed it");
-    assert_eq!(content(servers), "newer");
+    page.shows(".skipped", "It has changed since you opened this tool");
+    // A retry is no consent, and a consent is only for the reported change.
     page.click("Copy");
+    page.click("Replace the 1 changed");
+    assert_eq!(content(servers), "newer");
+    page.shows(".skipped a[href*='a.yaml?'][href*=history]", "History");
+    send(servers, &format!("POST {CONFIG}&content=newest"));
+    page.click("Replace them now?");
+    page.click("Replace the 1 changed");
+    assert_eq!(content(servers), "newest");
+    page.click("Replace them now?");
     page.shows(".outcome", "1 published");
     assert_eq!(content(servers), "H");
 
     page.go("configurations/50%.yaml");
     page.shows(".detail", "A data ID needs letters, digits or _ - . :");
+}
+
+fn imports_conflict_only_with_others(servers: &Servers, page: &mut Browser) {
+    page.go("configurations?tool=import");
+    page.choose_file(&archive(&[("I/one", b"1")]));
+    page.with("form .primary:enabled", "it.click()");
+    page.shows(".outcome", "1 published, 0 skipped");
+    // The last two files name one configuration.
+    let files = archive(&[("I/one", b"1"), ("I/t.x", b"2"), ("I/t%2Ex", b"3")]);
+    page.choose_file(&files);
+    page.with("[name=policy]", "it.value = 'OVERWRITE'");
+    page.with("form .primary:enabled", "it.click()");
+    page.shows(".outcome", "2 published, 1 skipped");
+    page.shows(".skipped", "A later file has the same name");
+    assert_eq!(send(servers, "GET cs/configs?group=I&dataId=t.x"), "3");
+
+    // The same content does not hide a new description.
+    send(
+        servers,
+        "POST cs/configs?group=I&dataId=one&content=1&desc=theirs",
+    );
+    page.with("form .primary:enabled", "it.click()");
+    page.shows(".outcome", "1 published, 2 skipped");
+    page.shows(".skipped .row:has(a)", "I/one");
+    page.shows("button", "Replace the 1 changed");
+}
+
+fn deletions_remove_nothing_unseen(servers: &Servers, page: &mut Browser) {
+    let name = "cs/configs?group=I&dataId=one";
+    page.with("[aria-label='Select one']", "it.click()");
+    page.click("Delete");
+    page.shows(".detail", "Delete 1 now");
+    send(servers, &format!("POST {name}&content=theirs"));
+    for _ in 0..2 {
+        page.click("Delete 1 now");
+        page.shows(".failure", "I/one has changed since you opened this tool");
+    }
+    page.go("configurations/one?group=I");
+    page.has_text("theirs");
+    page.go("configurations?tool=delete");
+    page.click("Delete 1 now");
+    page.until("!document.querySelector('.detail')");
+    assert_eq!(servers.request(0, &format!("GET {name}"), &[]).status, 404);
+}
+
+/// During an upgrade, a load balancer may send any request to a server of 0.1.5.
+fn an_earlier_release_compares_the_content(servers: &Servers, page: &mut Browser) {
+    let name = "cs/configs?group=DEFAULT_GROUP&dataId=mixed";
+    let stored = || send(servers, &format!("GET {name}"));
+    send(servers, &format!("POST {name}&content=1"));
+    // It gives no fingerprints,
+    page.intercept("if (url.searchParams.has('show')) delete options.headers['Request-Source']");
+    page.go("configurations/mixed");
+    page.has_text("1");
+    page.append("2");
+    page.click("Review changes");
+    page.click("Publish");
+    page.shows("footer", "No changes");
+    page.reconnect();
+
+    // and reads none.
+    page.intercept(
+        "for (const name of ['seen', 'seenBeta', 'stopBeta']) {
+            url.searchParams.delete(name);
+            options.body?.delete?.(name);
+        }",
+    );
+    page.append("3");
+    page.click("Review changes");
+    page.hold();
+    page.click("Publish");
+    send(servers, &format!("POST {name}&content=theirs"));
+    page.release();
+    page.shows(".conflict .removed", "theirs");
+    assert_eq!(stored(), "theirs");
+    page.click("Discard");
+    publish_beta(servers, name, "4");
+    page.click("Beta");
+    page.click("Publish for all");
+    page.shows(".detail", "There is no beta");
+    assert_eq!(stored(), "4");
+    page.reconnect();
+}
+
+/// It continues with the configuration of the last story.
+fn a_publication_outlasts_the_link(servers: &Servers, page: &mut Browser) {
+    page.click("Content");
+    page.has_text("4");
+    page.append("5");
+    page.click("Review changes");
+    page.intercept("if (options.method === 'GET') throw new Error('lost')");
+    page.click("Publish");
+    page.shows("footer", "Your change is saved");
+    page.click("Edit");
+    page.has_text("45");
+    page.append("6");
+    page.reconnect();
+    page.until("!document.querySelector('footer .notice')");
+    page.click("Review changes");
+    page.click("Publish");
+    page.shows("footer", "No changes");
+    let stored = send(servers, "GET cs/configs?group=DEFAULT_GROUP&dataId=mixed");
+    assert_eq!(stored, "456");
 }
 
 fn instances_show_what_is_saved(servers: &Servers, page: &mut Browser) {
@@ -392,7 +522,11 @@ fn a_user_sees_only_its_own() {
     page.has_text("1hidden");
     page.in_another_tab(|other| {
         other.append("hidden");
+        // Nor does it prevent a logout.
+        other.until("localStorage['nacos.accessToken'] += 'A'");
+        other.shows("h1", "Log in");
         other.click("Log out");
+        other.until("!localStorage['nacos.accessToken']");
         other.shows("h1", "Log in");
     });
     let shows_nothing_hidden = |page: &mut Browser| {

@@ -1,6 +1,6 @@
 //! The handlers that export and import configurations, and copy them from one namespace to another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::header;
@@ -19,7 +19,7 @@ use crate::http::envelope::{Style, enveloped};
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
-use crate::store::checked::{Condition, ConfigIf};
+use crate::store::checked::{Condition, ConfigIf, Editable};
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::description::{Description, unless_erased};
 use crate::store::config::key::Key;
@@ -142,9 +142,12 @@ struct Outcome {
     fail_data: Vec<Named>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     skip_data: Vec<Named>,
-    /// Only for the console, like the next field: skipped because of `unchangedSince`.
+    /// Only for the console, like the next two fields: skipped because of `unchangedSince`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changed_data: Vec<Named>,
+    /// Skipped because a later item has the same key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    repeated_data: Vec<Named>,
     /// Published, while some clients keep a beta.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     beta_data: Vec<Named>,
@@ -183,10 +186,25 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
     }
 }
 
+/// The condition that a publication loses no change after the one with the number `since`. It
+/// loses none if the configuration `current` has its values already, as after an earlier attempt.
+fn loses_nothing(publish: &Publish, current: Option<&Config>, since: u64) -> Condition {
+    let is_same = |config: &&Config| {
+        config.content.md5 == publish.content.md5
+            && config.kind == publish.kind
+            && publish.description.leaves(&config.description)
+    };
+    match current.filter(is_same) {
+        Some(config) => Condition::Config(publish.key.clone(), config.fingerprint()),
+        None => Condition::UnchangedSince(publish.key.clone(), since),
+    }
+}
+
 /// Publishes all together, or one after the other if the order matters: the first that exists may
 /// end it, or a key occurs twice. Nothing is published unless the sender may write all. `data_keys`
 /// has the keys of the encrypted items, by position. With the console's `unchangedSince`, the
-/// number of a change in the history, a configuration with a later change is not replaced.
+/// number of a change in the history, a configuration with a later change is not replaced, and only
+/// the last item of a key is published.
 async fn publish(
     app: &App,
     parameters: &Parameters,
@@ -204,10 +222,13 @@ async fn publish(
         checks::content(&item.content)?;
         checked.push((key, item));
     }
-    let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
-    let is_ordered = policy == Policy::Abort || keys.len() < checked.len() || !data_keys.is_empty();
+    let positions = checked.iter().zip(0..);
+    let last: BTreeMap<_, usize> = positions.map(|((key, _), at)| (key.clone(), at)).collect();
+    let is_ordered = policy == Policy::Abort || last.len() < checked.len() || !data_keys.is_empty();
     let since = parameters.number("unchangedSince")?;
     let since: Option<u64> = since.filter(|_| policy == Policy::Overwrite);
+    let configs = app.shared.state().config.clone();
+    let mut outcome = Outcome::default();
     let mut names = Vec::new();
     let mut changes = Vec::new();
     for (at, (key, item)) in checked.into_iter().enumerate() {
@@ -215,9 +236,12 @@ async fn publish(
             data_id: item.data_id,
             group: item.group,
         };
+        if since.is_some() && last[&key] != at {
+            outcome.repeated_data.push(named);
+            continue;
+        }
         let kind = item.kind.as_deref().filter(|kind| !kind.trim().is_empty());
         let kind = kind.map_or_else(|| Kind::of_file(key.data_id()), |it| Kind::new(Some(it)));
-        let condition = since.map(|since| Condition::UnchangedSince(key.clone(), since));
         names.push((key.clone(), named));
         let change = Publish {
             kind,
@@ -234,11 +258,13 @@ async fn publish(
             source: source.clone(),
             policy,
         };
+        let condition = since.map(|it| loses_nothing(&change, configs.config(&change.key), it));
         changes.push(ConfigIf {
             data_key: data_keys.remove(&at),
             ..ConfigIf::new(Vec::from_iter(condition), Change::Publish(Box::new(change)))
         });
     }
+    drop(configs); // The changes would copy what they share with it.
     let mut answers = Vec::new();
     if is_ordered || (since.is_some() && !app.has_checked_changes()) {
         for change in changes {
@@ -254,7 +280,7 @@ async fn publish(
         answers = app.propose_all(changes.collect()).await?;
     }
     let configs = app.shared.state().config.clone();
-    let (mut outcome, mut names) = (Outcome::default(), names.into_iter());
+    let mut names = names.into_iter();
     for (answer, (key, named)) in answers.into_iter().zip(&mut names) {
         match (answer, policy) {
             (Answer::Done, _) => {

@@ -133,7 +133,8 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     let data_key = described("encryptedDataKey", 1_024)?.filter(|key| !key.is_empty());
     let style = parameters.style;
     let publish = Box::new(publish);
-    if parameters.first("seen").is_some() && md5.is_none() {
+    // The console's `casMd5` is for servers that know no fingerprints.
+    if parameters.first("seen").is_some() {
         let change = ConfigIf {
             data_key: data_key.map(Arc::from),
             ..checked(&parameters, &publish.key.clone(), Change::Publish(publish))?
@@ -297,7 +298,7 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
     if parameters.is("delType", "ids") {
         let ids = ids(&parameters.required("ids")?)?;
         let ids = removable(&app, &parameters, ids).await?;
-        let conditions = without_betas(&app, &parameters, &ids);
+        let conditions = removal_conditions(&app, &parameters, &ids)?;
         let change = ConfigIf::new(conditions, Change::RemoveIds { ids, source });
         app.change_config_if(change).await?;
         return parameters.style.result(&RestResult::success(true));
@@ -331,17 +332,24 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
     parameters.style.json(&(answer == Answer::Done))
 }
 
-/// The console's conditions for a removal by ids. Its list shows no betas, and a beta outlasts its
-/// configuration.
-fn without_betas(app: &App, parameters: &Parameters, ids: &[u64]) -> Vec<Condition> {
+/// The console's conditions for a removal by ids: no change after `unchangedSince`, and no beta.
+/// Its list shows no betas, and a beta outlasts its configuration.
+fn removal_conditions(
+    app: &App,
+    parameters: &Parameters,
+    ids: &[u64],
+) -> Result<Vec<Condition>, Refusal> {
     if !parameters.is_of_console() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
+    let since = parameters.number("unchangedSince")?;
     let state = app.shared.state().config.clone();
     let found = ids.iter().filter_map(|id| state.by_id(*id));
-    found
-        .map(|(key, _)| Condition::Beta(key.clone(), ABSENT))
-        .collect()
+    let conditions = found.flat_map(|(key, _)| {
+        let is_unchanged = since.map(|since| Condition::UnchangedSince(key.clone(), since));
+        std::iter::once(Condition::Beta(key.clone(), ABSENT)).chain(is_unchanged)
+    });
+    Ok(conditions.collect())
 }
 
 /// The ids that go into the log, if the sender may remove all of them.
@@ -349,7 +357,7 @@ fn without_betas(app: &App, parameters: &Parameters, ids: &[u64]) -> Vec<Conditi
 /// An id that is unknown here is left out: by the time the change is applied, it may belong to
 /// anybody's configuration. A known id never gets another name.
 async fn removable(app: &App, parameters: &Parameters, ids: Vec<u64>) -> Result<Vec<u64>, Refusal> {
-    if parameters.limited_user().is_none() {
+    if parameters.limited_user().is_none() && !parameters.is_of_console() {
         return Ok(ids);
     }
     let mut state = app.shared.state().config.clone();

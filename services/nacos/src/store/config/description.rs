@@ -30,6 +30,20 @@ impl Description {
         }
         self
     }
+
+    /// Whether a publication with this description leaves `old` as it is.
+    pub(crate) fn leaves(&self, old: &Self) -> bool {
+        let texts = [
+            (&self.desc, &old.desc),
+            (&self.usage, &old.usage),
+            (&self.effect, &old.effect),
+            (&self.schema, &old.schema),
+            (&self.tags, &old.tags),
+        ];
+        (self.app_name.is_none() || self.app_name == old.app_name)
+            && (texts.iter())
+                .all(|(new, old)| new.is_none() || unless_erased(new) == unless_erased(old))
+    }
 }
 
 /// The value of a field that [`Description::erasing`] erases. An empty text stands for none.
