@@ -210,7 +210,7 @@ export const CHINESE = {
   "Read and write": "读写",
   "Search users": "搜索用户",
   "Clients log in only when the servers are started with --auth.": "只有用 --auth 启动服务器，客户端才需要登录。",
-  "Nobody has to log in: users have an effect only when the servers are started with --auth.": "当前未开启鉴权：只有用 --auth 启动服务器，用户才会生效。",
+  "You need no login here. By default, operators on other machines need one, and clients only with --auth.": "你在此处无需登录。默认情况下，其他机器上的运维人员需要登录，客户端仅在使用 --auth 时需要登录。",
   "No user has this in its name.": "没有名称匹配的用户。",
   "No users yet.": "还没有用户。",
   "New user": "新建用户",

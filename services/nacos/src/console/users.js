@@ -42,7 +42,7 @@ export function users(shown, namespaces) {
         h("a", { class: "button", href: address("users", null, { new: "yes" }) }, t`New`),
       ),
       server.data?.auth_enabled === "false" &&
-        h("p", { class: "notice" }, server.data.login_page_enabled === "true" ? t`Clients log in only when the servers are started with --auth.` : t`Nobody has to log in: users have an effect only when the servers are started with --auth.`),
+        h("p", { class: "notice" }, server.data.login_page_enabled === "true" ? t`Clients log in only when the servers are started with --auth.` : t`You need no login here. By default, operators on other machines need one, and clients only with --auth.`),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
     ),
     shown.item ? detail(shown.item, namespaces) : isOpen && create(),
