@@ -298,7 +298,7 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
     if parameters.is("delType", "ids") {
         let ids = ids(&parameters.required("ids")?)?;
         let ids = removable(&app, &parameters, ids).await?;
-        let conditions = removal_conditions(&app, &parameters, &ids)?;
+        let conditions = removal_conditions(&app, &parameters, &ids).await?;
         let change = ConfigIf::new(conditions, Change::RemoveIds { ids, source });
         app.change_config_if(change).await?;
         return parameters.style.result(&RestResult::success(true));
@@ -334,7 +334,7 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
 
 /// The console's conditions for a removal by ids: no change after `unchangedSince`, and no beta.
 /// Its list shows no betas, and a beta outlasts its configuration.
-fn removal_conditions(
+async fn removal_conditions(
     app: &App,
     parameters: &Parameters,
     ids: &[u64],
@@ -343,6 +343,7 @@ fn removal_conditions(
         return Ok(Vec::new());
     }
     let since = parameters.number("unchangedSince")?;
+    app.catch_up().await?; // An id that is unknown here would get no conditions.
     let state = app.shared.state().config.clone();
     let found = ids.iter().filter_map(|id| state.by_id(*id));
     let conditions = found.flat_map(|(key, _)| {
@@ -357,7 +358,7 @@ fn removal_conditions(
 /// An id that is unknown here is left out: by the time the change is applied, it may belong to
 /// anybody's configuration. A known id never gets another name.
 async fn removable(app: &App, parameters: &Parameters, ids: Vec<u64>) -> Result<Vec<u64>, Refusal> {
-    if parameters.limited_user().is_none() && !parameters.is_of_console() {
+    if parameters.limited_user().is_none() {
         return Ok(ids);
     }
     let mut state = app.shared.state().config.clone();
