@@ -598,8 +598,8 @@ pub enum StartError {
         /// The version in force there.
         version: u16,
     },
-    /// A group with this number was deleted on this host, and may have replicas left elsewhere. A
-    /// new group needs a higher [`Builder::generation`](crate::Builder::generation).
+    /// A group with this number was deleted on this host or by the tool, and may have replicas left
+    /// elsewhere. A new group needs a higher [`Builder::generation`](crate::Builder::generation).
     GroupDeleted {
         /// The number of the group.
         group: u32,
@@ -681,7 +681,7 @@ impl fmt::Display for StartError {
             Self::TooOld { index, version } => too_old(f, *index, *version),
             Self::GroupDeleted { group, generation } => write!(
                 f,
-                "generation {generation} of group {group} was deleted on this host. To use its number again, give the new group a \
+                "generation {generation} of group {group} was deleted on this host, or in its cluster. To use its number again, give the new group a \
                  higher generation on all its hosts (Builder::generation, or --generation of the tool). To return to the group that still runs elsewhere, \
                  open it without members, and add this host there"
             ),

@@ -155,6 +155,17 @@ pub(crate) fn groups(groups: &BTreeSet<u32>) -> String {
     }
 }
 
+/// Names some nodes, such as `nodes 4, 5`.
+pub(crate) fn nodes(nodes: &BTreeSet<u32>) -> String {
+    let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", ids(nodes))
+}
+
+/// The ids, separated by commas.
+pub(crate) fn ids(nodes: &BTreeSet<u32>) -> String {
+    Vec::from_iter(nodes.iter().map(u32::to_string)).join(", ")
+}
+
 fn failed(error: io::Error) -> CliError {
     match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::OutputClosed,

@@ -18,7 +18,8 @@ use crate::pending::Pending;
 ///
 /// It talks to one cluster: that of the first host that is fit for a group, or answers a request.
 /// From then on every group refuses the hosts of other clusters, also after
-/// [`set_addresses`](Cluster::set_addresses).
+/// [`set_addresses`](Cluster::set_addresses). A cluster that was restored from a backup is another
+/// one, also with the same name and addresses.
 ///
 /// ```no_run
 /// use ringraft_client::{Cluster, Options};

@@ -262,7 +262,7 @@ impl<T> Engine<T> {
         // Another group may have chosen the cluster since the last turn.
         link.status
             .iter()
-            .try_for_each(|status| self.finder.check(status))?;
+            .try_for_each(|status| self.finder.check(status, false))?;
         // Only an empty node can change its cluster, and its answers have the index 0.
         let mut has_entries = false;
         let mut has_done_command = false;
@@ -284,10 +284,7 @@ impl<T> Engine<T> {
         })?;
         self.commands.release();
         if let Some(status) = &link.status {
-            if has_entries {
-                self.finder.cluster.get_or_init(|| status.cluster);
-            }
-            self.finder.check(status)?;
+            self.finder.check(status, has_entries)?;
         }
         let is_answered = self.in_flight() < in_flight;
         if is_moving || is_answered {
@@ -318,7 +315,7 @@ impl<T> Engine<T> {
                 || link.role() <= role
                 || link
                     .status
-                    .is_some_and(|it| self.finder.check(&it).is_err())
+                    .is_some_and(|it| self.finder.check(&it, false).is_err())
         });
         if self.is_resting() {
             self.finder.forget_problems();

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{io, mem};
 
 use net::channel::{ChannelError, Registry, Terms};
+use net::{ClusterUid, UsedUids};
 use ringraft_session::wire::{Role, Status};
 
 use crate::connection::{self, Connection};
@@ -32,9 +33,16 @@ pub(crate) enum Way {
     Streams(u32),
 }
 
-/// The id of the cluster that a client talks to, once a node was fit or has answered a request. The
-/// engines of all its groups share it.
-pub(crate) type OwnCluster = Arc<OnceLock<u64>>;
+/// The cluster that a client talks to, once a node was fit or has answered a request. The engines
+/// of all its groups share it.
+#[derive(Clone, Default)]
+pub(crate) struct OwnCluster(Arc<UsedCluster>);
+
+#[derive(Default)]
+struct UsedCluster {
+    id: OnceLock<u64>,
+    uids: Mutex<UsedUids>,
+}
 
 struct Address {
     name: String,
@@ -61,6 +69,8 @@ pub(crate) struct Finder {
     /// The role with which the search ends.
     pub(crate) wanted: Role,
     pub(crate) cluster: OwnCluster,
+    /// The last uid that the cluster has accepted as its own. It spares each turn the lock.
+    used_uid: u64,
     /// The first node that knew a leader. Every other one has to be of its group, and of no earlier
     /// generation. The generation is the latest that such a node has had.
     pub(crate) first: Option<Status>,
@@ -110,6 +120,7 @@ impl Finder {
                 Role::Follower
             },
             cluster,
+            used_uid: 0,
             first: None,
             untried: 0,
             has_ended_round: false,
@@ -241,7 +252,7 @@ impl Finder {
                 link.receive(now_us, |_| ())?;
                 link.flush()?;
                 if let Some(status) = link.status {
-                    return self.check(&status).map(|()| true);
+                    return self.check(&status, false).map(|()| true);
                 }
             }
         }
@@ -293,14 +304,42 @@ impl Finder {
         mem::replace(&mut self.step, Step::Pause { until_us })
     }
 
-    /// Refuses a node of another group or cluster than the client has used so far, and an outdated
-    /// one. An empty node may still change its cluster.
-    pub(crate) fn check(&mut self, status: &Status) -> Result<(), ChannelError> {
-        let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
-        if status.role >= Role::Follower {
-            self.cluster.get_or_init(|| status.cluster);
+    /// Refuses a host of another cluster with the same name. `is_used`: the host decides, if no
+    /// other has.
+    fn check_uid(&mut self, status: &Status, is_used: bool) -> Result<(), ChannelError> {
+        if [0, self.used_uid].contains(&status.uid) {
+            return Ok(());
         }
-        let cluster = self.cluster.get().copied().unwrap_or(status.cluster);
+        let uids = self.cluster.0.uids.lock();
+        let (mut uids, uid) = (
+            uids.unwrap_or_else(PoisonError::into_inner),
+            ClusterUid(status.uid),
+        );
+        if let Some(used) = uids.conflict(uid) {
+            return Err(ChannelError::Refused(format!(
+                "the node is of another cluster (uid {uid}) than the client has used ({used}), such as a restored copy: correct the addresses, or make a new client"
+            )));
+        }
+        if is_used {
+            uids.add(uid);
+            self.used_uid = status.uid;
+        }
+        Ok(())
+    }
+
+    /// Refuses a node of another group or cluster than the client has used so far, and an outdated
+    /// one. An empty node may still change its cluster. `has_entries`: its answers show that it is
+    /// not empty.
+    pub(crate) fn check(&mut self, status: &Status, has_entries: bool) -> Result<(), ChannelError> {
+        let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
+        let is_used = has_entries || status.role >= Role::Follower;
+        if is_used {
+            self.cluster.0.id.get_or_init(|| status.cluster);
+        }
+        let cluster = self.cluster.0.id.get().copied().unwrap_or(status.cluster);
+        if status.cluster == cluster {
+            self.check_uid(status, is_used)?;
+        }
         match &self.first {
             Some(first) if identity(first) != identity(status) => {
                 return Err(ChannelError::Refused(format!(

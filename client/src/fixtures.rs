@@ -13,4 +13,5 @@ pub(crate) const LEADER: Status = Status {
     has_sessions: false,
     takes_claims: false,
     generation: 0,
+    uid: 0,
 };

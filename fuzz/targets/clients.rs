@@ -143,6 +143,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         has_sessions: true,
         takes_claims: true,
         generation: 1,
+        uid: 0,
     };
     let response = Response {
         is_call: false,

@@ -17,6 +17,7 @@ use crate::hello::{
 use crate::keepalive::set_client_options;
 use crate::receive_buffer::ReceiveBuffer;
 use crate::tls::Session;
+use crate::uid::ClusterUid;
 use crate::unacknowledged::Unacknowledged;
 
 /// Receive buffer of a connection. It grows for a longer message.
@@ -42,6 +43,10 @@ pub struct Greeting {
     pub cluster: u64,
     /// The node's id.
     pub node: u64,
+    /// The uid of its cluster.
+    pub uid: ClusterUid,
+    /// The random number of its process.
+    pub nonce: u64,
 }
 
 /// The time at which a read or a write gives up.
@@ -323,6 +328,7 @@ pub(crate) fn hello(guard: &Loaded) -> Hello {
         version: PROTOCOL_VERSION,
         oldest: OLDEST_PROTOCOL_VERSION,
         cluster: 0,
+        uid: ClusterUid::default(),
         node: 0,
         target: 0,
         nonce: 0,
@@ -335,8 +341,19 @@ pub(crate) fn hello(guard: &Loaded) -> Hello {
 /// Decodes the node's answer to the client's hello.
 fn greeting(frame: &Frame<'_>) -> io::Result<Greeting> {
     let hello = Hello::decode(frame, CLIENT_HELLO);
-    let Hello { cluster, node, .. } = hello.ok_or_else(|| invalid("it does not answer a hello"))?;
-    Ok(Greeting { cluster, node })
+    let Hello {
+        cluster,
+        node,
+        uid,
+        nonce,
+        ..
+    } = hello.ok_or_else(|| invalid("it does not answer a hello"))?;
+    Ok(Greeting {
+        cluster,
+        node,
+        uid,
+        nonce,
+    })
 }
 
 /// Whether to go on: an interrupt, or the end of the time limit, which the next turn notices.

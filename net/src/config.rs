@@ -7,12 +7,15 @@ use crate::frame::HEADER_BYTES;
 use crate::guard::Guard;
 use crate::hello::{MAX_ADDRESS_BYTES, is_address};
 use crate::names::Resolver;
+use crate::uid::OwnUid;
 
 /// The configuration of a [`Net`](crate::Net). Start from [`Config::new`] and override fields.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Separates clusters that can reach each other. Must be the same on every node.
     pub cluster_id: u64,
+    /// Separates clusters with the same `cluster_id`. The owner may change it. Default: none.
+    pub uid: OwnUid,
     /// The id of this node. Of two nodes, the one with the smaller id dials first.
     pub node_id: u64,
     /// A random number that each process draws at its start. It tells a restarted node from two
@@ -86,6 +89,7 @@ impl Config {
     pub fn new(cluster_id: u64, node_id: u64, nonce: u64) -> Self {
         Self {
             cluster_id,
+            uid: OwnUid::default(),
             node_id,
             nonce,
             address: String::new(),

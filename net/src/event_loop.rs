@@ -15,9 +15,10 @@ use crate::conn::{Conn, State};
 use crate::conns::{Key, LISTENER};
 use crate::event::{Event, LOG_TARGET, Reason};
 use crate::frame::{FIRST_RESERVED_KIND, Frame};
-use crate::hello::{PING, REFUSE, Refusal};
+use crate::hello::{PING, REFUSE, Refusal, check_uid};
 use crate::net::{Net, Notice, find};
 use crate::socket::{self, is_exhausted};
+use crate::uid::ClusterUid;
 
 /// Maximum reads per connection in one poll, each limited by the receive buffer.
 const READS_PER_POLL: usize = 4;
@@ -235,11 +236,14 @@ impl<B: FrameBody> Net<B> {
                 *delivered += self.deliver_notices(on); // Before the peer's frames.
                 continue;
             };
-            let stats = &mut find(&mut self.peers, peer)
-                .expect("a connection that is up has a peer")
-                .stats;
+            let sender = find(&mut self.peers, peer).expect("a connection that is up has a peer");
+            let stats = &mut sender.stats;
             if kind >= FIRST_RESERVED_KIND {
                 check_reserved(&frame)?;
+                if let Some(uid) = frame.head.first_chunk() {
+                    sender.uid = ClusterUid(u64::from_le_bytes(*uid));
+                    check_uid(self.config.uid.get(), sender.uid).map_err(Reason::Refused)?;
+                }
                 stats.bytes_in += bytes as u64;
                 conn.buffer.consume(bytes);
                 continue;

@@ -8,8 +8,10 @@
 use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
-use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PROOF, Refusal};
+use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PING, PROOF, Refusal};
 use crate::net::Net;
+use crate::send_queue::Lane;
+use crate::uid::ClusterUid;
 
 /// Maximum contacts that wait for the owner. Further ones are dropped, and come again with the next
 /// dial.
@@ -49,6 +51,31 @@ impl<B: FrameBody> Net<B> {
             peer.dial_at = peer.dial_at.map(|_| self.now);
         }
         self.wake_by(self.now);
+    }
+
+    /// Tells the connected peers the uid of this node's cluster, unless they have been told. Call
+    /// it regularly, and flush afterwards.
+    pub fn announce_uid(&mut self) {
+        let uid = self.config.uid.get();
+        for peer in self
+            .peers
+            .iter_mut()
+            .filter(|it| it.up && it.told_uid != uid)
+        {
+            if peer
+                .queue
+                .push(Lane::Small, PING, &uid.0.to_le_bytes(), None)
+                .is_ok()
+            {
+                peer.told_uid = uid;
+            }
+        }
+    }
+
+    /// The connected peers, each with the uid that it has named last.
+    pub fn peer_uids(&self) -> impl Iterator<Item = (u64, ClusterUid)> {
+        let connected = self.peers.iter().filter(|peer| peer.up);
+        connected.map(|peer| (peer.id, peer.uid))
     }
 
     fn is_proven(&mut self, conn: &Conn, hello: &Hello) -> bool {

@@ -3,7 +3,7 @@
 //! ```text
 //! hello   0 magic "RINGRAFT" | 8 version u16 | 10 oldest u16 | 12 flags u16 | 14 note length u16 | 16 cluster u64
 //!         | 24 node u64 | 32 target u64 | 40 nonce u64 | 48 guard u16 | 50 address length u16
-//!         | 52 guard nonce, 32 bytes | 84 address, then the note (`foreign.rs`)
+//!         | 52 guard nonce, 32 bytes | 84 address, then the note (`foreign.rs`), then the uid u64 if bit 0 of the flags is set
 //! refuse  0 code u8 | 1 the refusing side's value u64 | 9 the refused side's value u64 | 17
 //! ```
 //!
@@ -17,6 +17,7 @@
 use std::fmt;
 
 use crate::frame::{Frame, Label, u32_at, u64_at};
+use crate::uid::ClusterUid;
 
 /// The protocol version of this crate. It covers frames, the handshake and ringraft's messages.
 pub const PROTOCOL_VERSION: u16 = 2;
@@ -70,6 +71,8 @@ const HELLO_BYTES: usize = 84;
 pub(crate) const MAX_ADDRESS_BYTES: usize = 255;
 /// Maximum length of the note in a hello.
 pub(crate) const MAX_NOTE_BYTES: usize = MAX_HANDSHAKE_BYTES - HELLO_BYTES - MAX_ADDRESS_BYTES;
+/// A bit of the flags: the uid of the cluster follows the note. No host has both.
+const HAS_UID: u16 = 1;
 const REFUSE_BYTES: usize = 17;
 /// Maximum size of a hello or refusal. Later versions may send longer ones than ours; an
 /// unidentified connection gets no more buffer than this.
@@ -82,6 +85,7 @@ pub(crate) struct Hello {
     pub(crate) version: u16,
     pub(crate) oldest: u16,
     pub(crate) cluster: u64,
+    pub(crate) uid: ClusterUid,
     pub(crate) node: u64,
     /// The node it intends to reach.
     pub(crate) target: u64,
@@ -104,7 +108,8 @@ impl Hello {
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&self.version.to_le_bytes());
         bytes.extend_from_slice(&self.oldest.to_le_bytes());
-        bytes.extend_from_slice(&[0; 2]);
+        let has_uid = self.uid.anchor().is_some();
+        bytes.extend_from_slice(&(u16::from(has_uid) * HAS_UID).to_le_bytes());
         bytes.extend_from_slice(&(self.note.len() as u16).to_le_bytes());
         for value in [self.cluster, self.node, self.target, self.nonce] {
             bytes.extend_from_slice(&value.to_le_bytes());
@@ -114,6 +119,9 @@ impl Hello {
         bytes.extend_from_slice(&self.guard_nonce);
         bytes.extend_from_slice(self.address.as_bytes());
         bytes.extend_from_slice(&self.note);
+        if has_uid {
+            bytes.extend_from_slice(&self.uid.0.to_le_bytes());
+        }
         bytes
     }
 
@@ -125,19 +133,24 @@ impl Hello {
         }
         let (versions, guard) = (u32_at(head, 8), u32_at(head, 48));
         let (address, rest) = head[HELLO_BYTES..].split_at_checked((guard >> 16) as usize)?;
-        let note = rest.get(..(u32_at(head, 12) >> 16) as usize);
+        let flags = u32_at(head, 12);
+        let (note, rest) = rest
+            .split_at_checked((flags >> 16) as usize)
+            .unwrap_or_default();
+        let uid = rest.first_chunk().filter(|_| flags as u16 & HAS_UID != 0);
         let address = std::str::from_utf8(address).ok()?;
         is_address(address).then(|| Self {
             version: versions as u16,
             oldest: (versions >> 16) as u16,
             cluster: u64_at(head, 16),
+            uid: ClusterUid(uid.copied().map_or(0, u64::from_le_bytes)),
             node: u64_at(head, 24),
             target: u64_at(head, 32),
             nonce: u64_at(head, 40),
             guard: guard as u16,
             guard_nonce: head[52..HELLO_BYTES].try_into().expect("32 bytes"),
             address: address.to_owned(),
-            note: note.unwrap_or_default().to_vec(),
+            note: note.to_vec(),
         })
     }
 }
@@ -229,6 +242,13 @@ pub enum Refusal {
         /// The node that the refused side claims to be.
         theirs: u64,
     },
+    /// The two sides belong to different clusters with the same name.
+    Uid {
+        /// The refusing side's [`ClusterUid`].
+        ours: u64,
+        /// The refused side's.
+        theirs: u64,
+    },
     /// A reason introduced by a later version.
     Other {
         /// The code of the reason.
@@ -249,6 +269,7 @@ impl Refusal {
             Self::Guard { ours, theirs } => (8, ours, theirs),
             Self::Name { ours, theirs } => (9, ours, theirs),
             Self::Stranger { ours, theirs } => (11, ours, theirs),
+            Self::Uid { ours, theirs } => (12, ours, theirs),
             Self::Other { code } => (code, 0, 0),
         };
         let mut bytes = [0; REFUSE_BYTES];
@@ -275,6 +296,7 @@ impl Refusal {
             8 => Self::Guard { ours, theirs },
             9 => Self::Name { ours, theirs },
             11 => Self::Stranger { ours, theirs },
+            12 => Self::Uid { ours, theirs },
             code => Self::Other { code },
         })
     }
@@ -293,6 +315,14 @@ impl fmt::Display for Refusal {
                 "cluster {theirs:#x} is not cluster {ours:#x}: an address leads to a node of another \
                  cluster, or the two nodes were first started with different cluster names or lists \
                  of members. It is harmless if one of them is empty and about to join"
+            ),
+            Self::Uid { ours, theirs } => write!(
+                f,
+                "the clusters have the same name, and the uids {} and {}: an address leads to a \
+                 host of another cluster, such as a restored copy. Drain that host's id, or correct \
+                 its address",
+                ClusterUid(*theirs),
+                ClusterUid(*ours)
             ),
             Self::OwnId { node } => write!(
                 f,
@@ -363,6 +393,7 @@ pub(crate) fn guard_name(guard: u64) -> String {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expect {
     pub(crate) cluster: u64,
+    pub(crate) uid: ClusterUid,
     /// How this node protects its connections.
     pub(crate) guard: u16,
     pub(crate) node: u64,
@@ -384,6 +415,16 @@ fn check_version(hello: &Hello) -> Result<(), Refusal> {
             ours: PROTOCOL_VERSION.into(),
             theirs: hello.version.into(),
         })
+    } else {
+        Ok(())
+    }
+}
+
+/// Refuses a host of another cluster with the same name.
+pub(crate) fn check_uid(ours: ClusterUid, theirs: ClusterUid) -> Result<(), Refusal> {
+    if ours.refuses(theirs) {
+        let (ours, theirs) = (ours.0, theirs.0);
+        Err(Refusal::Uid { ours, theirs })
     } else {
         Ok(())
     }
@@ -418,6 +459,7 @@ pub(crate) fn check(hello: &Hello, expect: &Expect) -> Result<(), Refusal> {
             theirs: hello.cluster,
         });
     }
+    check_uid(expect.uid, hello.uid)?;
     check_guard(hello, expect.guard)?;
     if theirs == ours {
         return Err(Refusal::OwnId { node: ours });
@@ -460,6 +502,7 @@ mod tests {
 
     const HERE: Expect = Expect {
         cluster: 0xC1,
+        uid: ClusterUid(0),
         guard: 0,
         node: 5,
         dialed: None,
@@ -474,6 +517,7 @@ mod tests {
             version: 2,
             oldest: 2,
             cluster: 0xC1,
+            uid: ClusterUid(0),
             node: 3,
             target: 5,
             nonce: 77,
@@ -612,7 +656,7 @@ mod tests {
                 body: &[],
             };
             let refusal = Refusal::decode(&frame).expect("long enough");
-            let known = (1..=9).contains(&code) || code == 11;
+            let known = (1..=9).contains(&code) || (11..=12).contains(&code);
             assert_eq!(matches!(refusal, Refusal::Other { .. }), !known, "{code}");
             if known {
                 assert_eq!(refusal.encode(), head, "{refusal}");
@@ -636,10 +680,10 @@ mod tests {
     proptest! {
         #[test]
         fn hellos_round_trip(
-            version: u16, oldest: u16, cluster: u64, node: u64, target: u64, nonce: u64,
+            version: u16, oldest: u16, cluster: u64, uid: u64, node: u64, target: u64, nonce: u64,
             guard: u16, guard_nonce: [u8; 32], address in "([a-z0-9.-]{1,249}:[0-9]{1,4})?",
         ) {
-            let hello = Hello { note: Vec::new(),
+            let hello = Hello { note: Vec::new(), uid: ClusterUid(uid),
                 version, oldest, cluster, node, target, nonce, guard, guard_nonce, address,
             };
             let head = [&hello.encode()[..], b"added later"].concat();

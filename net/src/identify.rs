@@ -24,6 +24,7 @@ impl<B: FrameBody> Net<B> {
             version: PROTOCOL_VERSION,
             oldest: OLDEST_PROTOCOL_VERSION,
             cluster: self.config.cluster_id,
+            uid: self.config.uid.get(),
             node: self.config.node_id,
             target,
             nonce: self.config.nonce,
@@ -190,6 +191,7 @@ impl<B: FrameBody> Net<B> {
         let (dialed, peer) = (conn.peer(), self.peer(hello.node));
         Expect {
             cluster: self.config.cluster_id,
+            uid: self.config.uid.get(),
             guard: conn.guard.kind(),
             node: self.config.node_id,
             dialed,

@@ -116,6 +116,7 @@ mod tls;
 mod tls_check;
 #[cfg(feature = "tls")]
 mod tls_server;
+mod uid;
 mod unacknowledged;
 mod waker;
 
@@ -144,6 +145,7 @@ pub use crate::stream::Stream;
 pub use crate::tls::{TlsConfigs, TlsFiles};
 #[cfg(feature = "tls")]
 pub use crate::tls_server::TlsServer;
+pub use crate::uid::{ClusterUid, OwnUid, UsedUids};
 pub use crate::waker::Waker;
 
 #[cfg(test)]

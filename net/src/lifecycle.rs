@@ -263,7 +263,9 @@ impl<B: FrameBody> Net<B> {
             if !peer.up {
                 peer.stats.last_reason = Some(reason);
             }
-            if !peer.up || matches!(refusal, Refusal::Duplicate { .. }) {
+            if !peer.up && peer.is_concerned_by(refusal)
+                || matches!(refusal, Refusal::Duplicate { .. })
+            {
                 self.notices.push_back(Notice::Refused {
                     peer: claimed_id,
                     by_peer: false,
@@ -384,11 +386,13 @@ impl<B: FrameBody> Net<B> {
         };
         if let Some((by_peer, refusal)) = refusal.filter(|_| !reason.is_crossing()) {
             peer.backoff.raise();
-            self.notices.push_back(Notice::Refused {
-                peer: id,
-                by_peer,
-                refusal,
-            });
+            if peer.is_concerned_by(refusal) {
+                self.notices.push_back(Notice::Refused {
+                    peer: id,
+                    by_peer,
+                    refusal,
+                });
+            }
         }
         let again = now + peer.backoff.next(&self.config, &mut self.random) + start;
         // An unlisted peer may not have said where it is reached.

@@ -7,9 +7,10 @@ use crate::config::Config;
 use crate::conns::Key;
 use crate::event::{Reason, Stats};
 use crate::guard::draw_key;
-use crate::hello::Hello;
+use crate::hello::{Hello, Refusal};
 use crate::names::PeerAddress;
 use crate::send_queue::SendQueue;
+use crate::uid::ClusterUid;
 
 /// Minimum interval between log lines about one peer, or about unidentified connections.
 const LOG_SECONDS: u64 = 5;
@@ -45,6 +46,10 @@ pub(crate) struct Peer<B> {
     pub(crate) password: u64,
     /// It was admitted only because this node was unclaimed.
     pub(crate) is_unvetted: bool,
+    /// The uid that the connected process has named last.
+    pub(crate) uid: ClusterUid,
+    /// The uid that the last ping on this connection has named.
+    pub(crate) told_uid: ClusterUid,
     /// The peer's connection, in any state.
     pub(crate) conn: Option<Key>,
     /// A second connection, to the listed address, until its handshake ends ([`Peer::is_sought`]).
@@ -83,6 +88,8 @@ impl<B: FrameBody> Peer<B> {
             echo: 0,
             password: 0,
             is_unvetted: false,
+            uid: ClusterUid::default(),
+            told_uid: ClusterUid::default(),
             conn: None,
             search: None,
             answered: None,
@@ -108,12 +115,20 @@ impl<B: FrameBody> Peer<B> {
         self.up && self.listed && self.is_contested && !self.is_protected && !is_there()
     }
 
+    /// Whether the owner is told of a refusal. A former peer that has joined another cluster is no
+    /// trouble, and is soon forgotten.
+    pub(crate) fn is_concerned_by(&self, refusal: Refusal) -> bool {
+        self.listed || !matches!(refusal, Refusal::Uid { .. })
+    }
+
     /// Notes which process is connected.
     pub(crate) fn set_process(&mut self, hello: &Hello) {
         let nonce = hello.nonce;
         self.is_contested = false;
         self.is_protected = false;
         self.declared.clone_from(&hello.address);
+        self.uid = hello.uid;
+        self.told_uid = ClusterUid::default();
         let earlier = self.nonce.replace(nonce);
         if let Some(earlier) = earlier.filter(|earlier| *earlier != nonce) {
             self.replaced.retain(|replaced| *replaced != nonce);

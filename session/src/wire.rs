@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use crate::position::Position;
 
-/// The version of these messages.
+/// The oldest version of these messages that either side speaks.
 pub const VERSION: u16 = 3;
+/// From this version on, a [`Status`] may have a uid.
+pub const VERSION_WITH_UID: u16 = 4;
 /// The versions in the hello of either side. A connection that agrees on one below [`VERSION`] ends
 /// right after the handshake, with the advice what to upgrade: a refusal in the handshake itself
 /// cannot carry a text.
-pub const HELLO_VERSIONS: RangeInclusive<u16> = 1..=VERSION;
+pub const HELLO_VERSIONS: RangeInclusive<u16> = 1..=VERSION_WITH_UID;
 
 // The kinds of frames: those of a client, and those of a node.
 pub const COMMANDS: u8 = 0x01;
@@ -333,6 +335,8 @@ pub struct Status {
     pub takes_claims: bool,
     /// The generation of the group.
     pub generation: u16,
+    /// The uid of a cluster of hosts; 0 without one. Needs [`VERSION_WITH_UID`].
+    pub uid: u64,
 }
 
 impl Status {
@@ -350,6 +354,9 @@ impl Status {
         out.push(self.has_sessions.into());
         out.push(self.takes_claims.into());
         out.extend_from_slice(&self.generation.to_le_bytes());
+        if self.uid != 0 {
+            put_numbers(out, [self.uid]);
+        }
     }
 
     pub fn decode(body: &[u8]) -> Option<Self> {
@@ -369,6 +376,10 @@ impl Status {
             has_sessions: from.flag()?,
             takes_claims: from.flag()?,
             generation: u16::from_le_bytes(from.array()?),
+            uid: match from.0 {
+                [] => 0,
+                _ => from.u64().filter(|uid| *uid != 0)?,
+            },
         };
         from.0.is_empty().then_some(status)
     }

@@ -22,6 +22,7 @@ impl Hosts {
     /// arrives, it waits for elections, restarts and other backups, within the `timeout` given to
     /// `new`.
     ///
+    /// If the group has two histories, a node has to be named.
     /// A node that is named also answers without a leader, with what it has: at once if no majority
     /// of the voters answers, otherwise after half of the `timeout`.
     ///
@@ -40,6 +41,15 @@ impl Hosts {
             let stale = survey.leader(group).is_none();
             let awaits_leader = stale && begin.elapsed() < hosts.timeout / 2;
             let mut nodes = match from {
+                None if let histories @ [_, _, ..] = &survey.histories(group)[..] => {
+                    return Err(AdminError::Refused(format!(
+                        "group {group} has different histories, on the nodes {histories:?}: name the node whose history is right"
+                    )));
+                }
+                // A backup of all groups says that once.
+                None if let Some(why) = survey.why_contested().filter(|_| hosts.focus.is_none()) => {
+                    return Err(AdminError::Refused(why));
+                }
                 None => sources(&survey, group),
                 Some(node) if !survey.group(group).any(|(id, _)| id == node) => {
                     let why = format!("node {node} does not answer for group {group}");
@@ -54,7 +64,8 @@ impl Hosts {
             nodes.sort_by_key(|node| hosts.preferred_source != Some(*node));
             nodes.sort_by_key(|node| hosts.failed_source == Some(*node));
             let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
-            request.limit_ms = hosts.timeout.as_millis() as u64;
+            hosts.complete(&mut request);
+            hosts.was_backup_stale = stale;
             let mut failure = None;
             for node in nodes {
                 match hosts.export(node, &request, &mut to) {
@@ -79,6 +90,12 @@ impl Hosts {
     #[doc(hidden)]
     pub fn prefer_source(&mut self, node: u32) {
         self.preferred_source = Some(node);
+    }
+
+    /// Whether the last backup was made without a leader, and may lack acknowledged commands.
+    #[doc(hidden)]
+    pub fn was_backup_stale(&self) -> bool {
+        self.was_backup_stale
     }
 
     /// Asks a node that has answered the last survey. Once `to` is used, no error may pass.

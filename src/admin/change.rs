@@ -129,7 +129,7 @@ impl Change<'_> {
             Ok(Some(next)) => next,
             // It was removed by the step whose outcome was unknown.
             Err(MemberChangeError::NotMember { node })
-                if self.is_uncertain && *self.change == MemberChange::Remove(node) =>
+                if self.is_uncertain && self.change.leaving() == Some(node) =>
             {
                 return Ok(Step::Complete);
             }

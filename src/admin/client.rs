@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-use net::Guard;
+use net::{Greeting, Guard};
 
 use crate::admin::message::{Answer, PART_OF_FILE, Request};
 use crate::admin::releases;
@@ -19,8 +19,7 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Client {
     connection: net::Client,
-    node: NodeId,
-    cluster: u64,
+    pub(super) greeting: Greeting,
 }
 
 impl Client {
@@ -38,8 +37,7 @@ impl Client {
                 Ok((connection, greeting)) => {
                     return Ok(Self {
                         connection,
-                        node: NodeId::from_wide(greeting.node),
-                        cluster: greeting.cluster,
+                        greeting,
                     });
                 }
                 Err(error) => last = error,
@@ -50,12 +48,12 @@ impl Client {
 
     /// The id of the host.
     pub fn node(&self) -> NodeId {
-        self.node
+        NodeId::from_wide(self.greeting.node)
     }
 
     /// The id of its cluster.
     pub fn cluster(&self) -> u64 {
-        self.cluster
+        self.greeting.cluster
     }
 
     /// Sends a request and blocks until the answer arrives, a little longer than the host may take

@@ -96,6 +96,7 @@ fn ask_about(mut client: Client, group: u32) -> io::Result<(Client, HostReport)>
         // The host does not have the group open.
         Answer::Refused { .. } => HostReport {
             node: client.node().0,
+            uid: client.greeting.uid.0,
             ..HostReport::default()
         },
         other => return Err(io::Error::other(format!("unexpected answer: {other:?}"))),

@@ -7,10 +7,11 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use net::Guard;
+use net::{ClusterUid, Guard, UsedUids};
 
 use crate::admin::client::Client;
 use crate::admin::focus::{ANSWER_TIMEOUT, SilentHosts};
+use crate::admin::identity;
 use crate::admin::member_change::MemberChangeError;
 use crate::admin::message::{Answer, Command, Request};
 use crate::admin::report::{GroupReport, HostReport, MemberReport};
@@ -85,8 +86,12 @@ pub struct Hosts {
     pub(super) failed_source: Option<u32>,
     /// The node that is asked for a backup first, if it can give one.
     pub(super) preferred_source: Option<u32>,
+    /// The last backup was made without a leader.
+    pub(super) was_backup_stale: bool,
+    /// The uids of the hosts that have answered. Those of other clusters are left out ever after.
+    uids: UsedUids,
     /// The only group about which surveys ask; see `focus.rs`.
-    focus: Option<u32>,
+    pub(super) focus: Option<u32>,
     /// The node that has answered at each address.
     nodes: BTreeMap<String, u32>,
     silent: SilentHosts,
@@ -108,6 +113,9 @@ pub struct Survey {
     addrs: BTreeMap<u32, String>,
     /// The rosters of the hosts, merged.
     roster: Roster,
+    uid: ClusterUid,
+    /// The id of each host of another cluster with this name, by its address.
+    foreign: BTreeMap<String, u32>,
 }
 
 impl Survey {
@@ -167,6 +175,36 @@ impl Survey {
     #[doc(hidden)]
     pub fn roster(&self) -> &Roster {
         &self.roster
+    }
+
+    /// The uid of the cluster.
+    #[doc(hidden)]
+    pub fn uid(&self) -> ClusterUid {
+        self.uid
+    }
+
+    /// The nodes of each history of a group that has entries and is not excluded. Only an operator
+    /// can choose between two of them.
+    #[doc(hidden)]
+    pub fn histories(&self, group: u32) -> Vec<Vec<u32>> {
+        let is_live = |node: &u32| {
+            let report = self.hosts[node].group(group);
+            report.is_some_and(|it| it.committed >= 2 && !it.is_excluded)
+        };
+        let histories = self.foundings(group).into_values();
+        histories.filter(|it| it.iter().any(is_live)).collect()
+    }
+
+    /// Says why this cluster may not be the right one: a host of another one has the id and the
+    /// address of one of its hosts, as after a split brain of their lowest group.
+    #[doc(hidden)]
+    pub fn why_contested(&self) -> Option<String> {
+        let is_member =
+            |(addr, node): &(&String, &u32)| self.addresses(|id| id == **node).contains(addr);
+        let (addr, node) = self.foreign.iter().find(is_member)?;
+        Some(format!(
+            "node {node} at {addr} has different histories, of another cluster with this name: name the node whose history is right"
+        ))
     }
 
     /// The address at which a node has answered.
@@ -272,6 +310,8 @@ impl Hosts {
             is_hopeless: false,
             failed_source: None,
             preferred_source: None,
+            was_backup_stale: false,
+            uids: UsedUids::default(),
             focus: None,
             nodes: BTreeMap::new(),
             silent: SilentHosts::default(),
@@ -284,6 +324,7 @@ impl Hosts {
     pub fn fork(&self) -> Self {
         Self {
             silent: self.silent.clone(),
+            uids: self.uids.clone(),
             ..Self::new(&self.named, self.guard.clone(), self.timeout)
         }
     }
@@ -323,12 +364,40 @@ impl Hosts {
         ask_one(addr, &self.guard, false).map(|(_, report)| report)
     }
 
+    /// The id of the node at `addr`, also of one that answers no request yet.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    #[doc(hidden)]
+    pub fn node_at(&self, addr: &str) -> io::Result<u32> {
+        Client::connect(addr, &self.guard, ANSWER_TIMEOUT).map(|client| client.node().0)
+    }
+
+    /// Whether one process answers at both addresses.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    #[doc(hidden)]
+    pub fn is_same_process(&self, addr: &str, other: &str) -> io::Result<bool> {
+        let nonce = |addr| {
+            Client::connect(addr, &self.guard, ANSWER_TIMEOUT).map(|client| client.greeting.nonce)
+        };
+        Ok(nonce(addr)? == nonce(other)?)
+    }
+
+    /// Why a host cannot join the cluster of the `survey`.
+    #[doc(hidden)]
+    pub fn why_foreign(&self, host: &HostReport, survey: &Survey) -> Option<String> {
+        identity::why_foreign(host, &self.uids, &survey.hosts).filter(|_| !host.is_free())
+    }
+
     /// Asks all hosts for their status, at the same time, and blocks until they have answered.
     /// `detail`: also for rings, latencies and events. If no named host answers with a group, it
     /// asks the members that the last survey has found.
     ///
     /// # Errors
-    /// `Unreachable` if none answers, or if the named ones belong to several clusters.
+    /// `Unreachable` if none answers, if the named ones belong to several clusters, or if an empty
+    /// host has the id of another one.
     pub fn survey(&mut self, detail: bool) -> Result<Survey, AdminError> {
         let mut survey = Survey::default();
         let mut addrs = self.named.clone();
@@ -350,7 +419,9 @@ impl Hosts {
             let why = survey.why_silent();
             return Err(AdminError::Unreachable(format!("no node answers: {why}")));
         }
+        self.check_empty_hosts(&survey)?;
         self.is_hopeless = false;
+        survey.uid = self.uids.joined();
         if self.focus.is_some() {
             // All replicas may leave the hosts with which the focus began.
             survey.addrs.values().for_each(|addr| self.include(addr));
@@ -363,6 +434,25 @@ impl Hosts {
         let is_missed = |addr: &String| missed.contains(addr) || self.named.contains(addr);
         survey.silent.retain(|addr, _| is_missed(addr));
         Ok(survey)
+    }
+
+    /// Refuses an empty host that has the id of a host at another address. It would be taken for
+    /// that host with a new disk.
+    fn check_empty_hosts(&mut self, survey: &Survey) -> Result<(), AdminError> {
+        for host in survey.hosts.values().filter(|it| it.is_free()) {
+            let (node, addr) = (host.node, &survey.addrs[&host.node]);
+            let known = survey.addresses(|id| id == node);
+            let is_same = |other: &String| self.is_same_process(addr, other).unwrap_or(false);
+            if !known.is_empty() && !known.contains(addr) && !known.iter().any(is_same) {
+                self.is_hopeless = true;
+                return Err(AdminError::Unreachable(format!(
+                    "the empty host at {addr} has the id of node {node} at {}. Give it an id of its own; if node {node} \
+                     has moved there, leave it out of --peers, and run `--all move {node} {addr}`",
+                    known.join(", ")
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn ask_all(
@@ -392,37 +482,68 @@ impl Hosts {
             answers.map(|answer| answer.expect("no panic")).collect()
         });
         for (addr, answer) in addrs.iter().zip(answers) {
-            let first = survey.order.first().and_then(|node| self.open.get(node));
-            let cluster = first.map(Client::cluster);
             match answer {
-                Ok((client, _)) if cluster.is_some_and(|it| it != client.cluster()) => {
-                    let (theirs, ours) = (client.cluster(), cluster.unwrap_or_default());
-                    let why = format!(
-                        "node {} there belongs to cluster {theirs:#x}, not to {ours:#x}; ask it alone, with --peers {addr}",
-                        client.node()
-                    );
-                    if self.named.contains(addr) {
-                        self.is_hopeless = true;
-                        return Err(AdminError::Unreachable(format!(
-                            "the addresses lead to nodes of different clusters: {addr}: {why}"
-                        )));
-                    }
-                    survey.silent.insert(addr.clone(), why);
-                }
-                Ok((client, report)) => {
-                    survey.order.push(report.node);
-                    survey.addrs.insert(report.node, addr.clone());
-                    self.nodes.insert(addr.clone(), report.node);
-                    report.roster.iter().for_each(|it| survey.roster.merge(it));
-                    survey.hosts.insert(report.node, report);
-                    self.open.insert(client.node().0, client);
-                }
+                Ok((client, report)) => self.add_report(addr, client, report, survey)?,
                 Err(error) => {
                     self.is_hopeless &= is_lasting(&error);
                     survey.silent.insert(addr.clone(), error.to_string());
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Adds a host to the survey, unless it is of another cluster than the first one.
+    fn add_report(
+        &mut self,
+        addr: &str,
+        client: Client,
+        report: HostReport,
+        survey: &mut Survey,
+    ) -> Result<(), AdminError> {
+        let (node, theirs) = (report.node, client.cluster());
+        let first = survey.order.first().and_then(|node| self.open.get(node));
+        let why = match first.map(Client::cluster).filter(|ours| *ours != theirs) {
+            Some(ours) => Some(format!(
+                "node {node} there belongs to cluster {theirs:#x}, not to {ours:#x}"
+            )),
+            None => self.why_foreign(&report, survey).inspect(|_| {
+                survey.foreign.insert(addr.into(), node);
+            }),
+        };
+        if let Some(why) = why {
+            let why = format!("{why}; ask it alone, with --peers {addr}");
+            if self.named.iter().any(|it| it == addr) && self.focus.is_none() {
+                self.is_hopeless = true;
+                return Err(AdminError::Unreachable(format!(
+                    "the addresses lead to nodes of different clusters: {addr}: {why}"
+                )));
+            }
+            survey.silent.insert(addr.into(), why);
+            return Ok(());
+        }
+        let earlier = survey.addrs.get(&node).filter(|_| report.roster.is_some());
+        if let Some(other) = earlier
+            && self
+                .is_same_process(addr, other)
+                .is_ok_and(|is_same| !is_same)
+        {
+            self.is_hopeless = true;
+            return Err(AdminError::Unreachable(format!(
+                "two hosts have the id {node}, at {other} and at {addr}: stop one, or give it an id of its own"
+            )));
+        }
+        // A drained host leads to its former cluster only if nothing else has led to any.
+        let is_first = survey.hosts.is_empty() && self.uids.conflict(report.uid()).is_none();
+        if !report.is_free() || is_first {
+            self.uids.add(report.uid());
+            report.roster.iter().for_each(|it| survey.roster.merge(it));
+        }
+        survey.order.push(node);
+        survey.addrs.insert(node, addr.into());
+        self.nodes.insert(addr.into(), node);
+        survey.hosts.insert(node, report);
+        self.open.insert(node, client);
         Ok(())
     }
 
@@ -440,8 +561,14 @@ impl Hosts {
     /// # Errors
     /// As [`ask`](Hosts::ask).
     pub fn request(&mut self, node: u32, mut request: Request) -> Result<Answer, AdminError> {
-        request.limit_ms = self.timeout.as_millis() as u64;
+        self.complete(&mut request);
         self.send(node, &request)
+    }
+
+    /// Gives a request the timeout, and the uid of the cluster.
+    pub(super) fn complete(&self, request: &mut Request) {
+        request.limit_ms = self.timeout.as_millis() as u64;
+        request.uid = Some(self.uids.joined().0).filter(|uid| *uid != 0);
     }
 
     fn send(&mut self, node: u32, request: &Request) -> Result<Answer, AdminError> {

@@ -104,6 +104,15 @@ impl fmt::Display for MemberChangeError {
 impl std::error::Error for MemberChangeError {}
 
 impl MemberChange {
+    /// The member that a removal or a replacement names.
+    #[doc(hidden)]
+    pub fn leaving(&self) -> Option<NodeId> {
+        match self {
+            Self::Remove(old) | Self::Replace { old, .. } => Some(*old),
+            _ => None,
+        }
+    }
+
     /// The next list of members on the way from `members`, those in force. `None`: the change is
     /// complete. `has_begun`: an earlier step of this change was made.
     ///
@@ -134,6 +143,10 @@ impl MemberChange {
                     return Err(MemberChangeError::NotMember { node: *old });
                 }
                 let found = add(&mut next, new, has_begun)?;
+                // Nothing shows that this learner has taken a place: the id may be mistyped.
+                if replaced.is_none() && !found.votes && !has_begun {
+                    return Err(MemberChangeError::NotMember { node: *old });
+                }
                 if let (false, Some(replaced)) = (is_new, replaced) {
                     found.votes |= replaced.votes;
                     found.priority = found.priority.or(replaced.priority);
@@ -365,6 +378,8 @@ mod tests {
             let steps = steps(&change, "1 2 3");
             assert!(steps[0].contains(says), "{change:?}: {steps:?}");
         }
+        let mistyped = steps(&replace(33, "4"), "1 2 3 4?");
+        assert_eq!(mistyped, ["node 33 is not a member"]);
         let add = MemberChange::Add(member("4"));
         let error = add.next_step(&[], true).expect_err("it was removed");
         assert!(error.to_string().contains("removed meanwhile"), "{error}");

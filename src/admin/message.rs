@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::report::{HostReport, MemberReport};
 use crate::admin::roster::Roster;
-use crate::error::{ChangeError, SnapshotError, TransferError};
+use crate::error::{ChangeError, ResetError, SnapshotError, TransferError};
 
 /// The timeout of a request unless another one is set.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +31,9 @@ pub struct Request {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer: Option<ReplicaOffer>,
+    /// The uid of the cluster that is meant. A host of another one refuses a change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) uid: Option<u64>,
     /// The command to execute.
     pub command: Command,
 }
@@ -56,6 +59,7 @@ impl Request {
             group: None,
             backup_of_group: None,
             offer: None,
+            uid: None,
             limit_ms: DEFAULT_TIMEOUT.as_millis() as u64,
             command,
         }
@@ -157,7 +161,10 @@ pub enum Command {
     },
     /// Merges a roster into the one that the host stores.
     #[doc(hidden)]
+    #[serde(rename = "merge_roster_2")]
     MergeRoster { roster: Roster },
+    /// [`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members).
+    UnsafeResetMembers,
 }
 
 /// A host's answer to a request.
@@ -179,7 +186,8 @@ pub enum Answer {
         /// The new leader, after a transfer.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leader: Option<u32>,
-        /// The last entry in the snapshot, or the entry of the new members.
+        /// The last entry in the snapshot, the entry of the new members, or the generation of a
+        /// deleted group.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         index: Option<u64>,
     },
@@ -254,6 +262,20 @@ impl From<TransferError> for Answer {
             | TransferError::Unreachable { .. }
             | TransferError::Stalled { .. }
             | TransferError::NotElected => Self::Refused { why },
+        }
+    }
+}
+
+impl From<ResetError> for Answer {
+    fn from(error: ResetError) -> Self {
+        let why = error.to_string();
+        match error {
+            ResetError::HasLeader { .. }
+            | ResetError::InProgress
+            | ResetError::Busy
+            | ResetError::Stopped => Self::TryAgain { why },
+            ResetError::Unknown | ResetError::WouldDeadlock => Self::Unknown { why },
+            ResetError::NotMember | ResetError::DataLoss => Self::Refused { why },
         }
     }
 }

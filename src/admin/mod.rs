@@ -35,6 +35,7 @@ mod change;
 mod client;
 mod focus;
 mod hosts;
+mod identity;
 pub(crate) mod member_change;
 mod message;
 pub(crate) mod planner;
@@ -59,4 +60,4 @@ pub use report::{
 #[doc(hidden)]
 pub use restore::Restorer;
 #[doc(hidden)]
-pub use roster::Roster;
+pub use roster::{HostState, Roster};

@@ -1,7 +1,8 @@
 //! The reports of hosts that run another release. 0.1.5 is the oldest one that a client talks to.
 //!
 //! A host of 0.1.5 reports its holds and its exclusion only as text, so a client parses that text
-//! into the typed fields. The parsers can go when 0.1.5 is no longer supported.
+//! into the typed fields. It reads the roster of such a host, and sends it none. All this can go
+//! when 0.1.5 is no longer supported.
 
 use std::io;
 
@@ -23,6 +24,14 @@ pub(super) fn admit(host: &mut HostReport) -> io::Result<()> {
         host.groups.iter_mut().for_each(parse_texts);
     }
     Ok(())
+}
+
+impl HostReport {
+    /// Whether the host stores the roster of this release.
+    #[doc(hidden)]
+    pub fn stores_roster(&self) -> bool {
+        self.roster.is_some() && self.version != "0.1.5"
+    }
 }
 
 fn parse_texts(group: &mut GroupReport) {
@@ -75,6 +84,15 @@ mod tests {
         };
         admit(&mut host).expect("it is supported");
         host.groups.remove(0)
+    }
+
+    #[test]
+    fn the_roster_of_0_1_5_is_read_and_not_written() {
+        let text = r#"{"version":"0.1.5","roster":{"hosts":{"1":{"revision":1,"addr":"one:7100"}},"groups":{"revision":1,"ranges":[[0,1]]}}}"#;
+        let host: HostReport = serde_json::from_str(text).expect("valid");
+        let roster = host.roster.as_ref().expect("it has one");
+        assert!(roster.hosts().eq([(1, "one:7100")]) && roster.groups().eq([0, 1]));
+        assert!(!host.stores_roster());
     }
 
     #[test]

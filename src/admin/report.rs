@@ -34,8 +34,17 @@ pub struct HostReport {
     pub zone: Option<String>,
     /// Only in a report of all groups, by a [`Host`](crate::Host).
     #[doc(hidden)]
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "roster_2", skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "roster", deserialize_with = "Roster::of_any_version")]
     pub roster: Option<Box<Roster>>,
+    /// The uid of a [`Host`](crate::Host)'s cluster, which tells clusters with one name apart; 0
+    /// without one.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) uid: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// A group on one host. Each field is that of [`Status`], in which they are described.
@@ -63,6 +72,9 @@ pub struct GroupReport {
     pub log_bytes: Option<u64>,
     /// [`Status::last`]
     pub last: u64,
+    /// The term of the last entry, only in detail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_term: Option<u64>,
     /// [`Status::durable`]
     pub durable: u64,
     /// [`Status::committed`]
@@ -288,6 +300,13 @@ impl GroupReport {
     /// Whether the host belongs to the group. Otherwise it waits to be added.
     pub fn has_joined(&self) -> bool {
         !["", "0"].contains(&self.founding.as_str())
+    }
+
+    /// [`Status::founding`], if the host belongs to the group.
+    #[doc(hidden)]
+    pub fn history(&self) -> Option<u64> {
+        let number = u64::from_str_radix(&self.founding, 16).ok();
+        number.filter(|it| *it != 0)
     }
 
     /// The [stall](Unfit::is_stall) that the host reports, if this version knows it.

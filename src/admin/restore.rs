@@ -1,5 +1,6 @@
 //! Restores the backups of many groups into the directory of a stopped host, for the tool.
 
+use net::ClusterUid;
 use storage::inspect::{Inspection, Outcome, inspect};
 use storage::{Backup, HostDirectory, NewGroup};
 
@@ -37,6 +38,12 @@ impl Restorer {
     /// The disk failed or is full.
     pub fn set_roster(&self, roster: &Roster) -> Result<(), StartError> {
         Ok(self.directory.set_roster(&roster.to_bytes())?)
+    }
+
+    /// The uid of a restored cluster. It conflicts with that of the original, which has the same
+    /// `anchor`. Each host derives it from the same `inputs`: the backups and their placement.
+    pub fn new_uid(anchor: u32, inputs: &str) -> ClusterUid {
+        ClusterUid::new(anchor, crc32c::crc32c(inputs.as_bytes()))
     }
 
     /// Creates the group of `backup`, which `members` found. Succeeds without a change if the

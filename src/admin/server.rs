@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use net::Allowlist;
+use net::{Allowlist, ClusterUid, OwnUid};
 use ringraft_session::Position;
 use storage::lock::Mutex;
 use storage::log_limiter::LogLimiter;
@@ -44,6 +44,8 @@ pub(crate) struct Nodes {
     sweep: Mutex<Sweep>,
     opening: Mutex<BTreeSet<u32>>,
     host: OnceLock<Weak<dyn HostCommands>>,
+    /// The uid of a `Host`'s cluster.
+    pub(crate) uid: OwnUid,
 }
 
 /// Executes the commands that concern the host, and not an open group.
@@ -206,6 +208,10 @@ impl Session {
             }
             limit = IDLE_TIMEOUT;
             let answer = match serde_json::from_slice::<Request>(&message) {
+                Ok(request) if self.is_misdirected(&request) => Answer::refused(format!(
+                    "it belongs to another cluster of this name, with the uid {}",
+                    self.nodes.uid.get()
+                )),
                 Ok(request) => match request.command {
                     Command::ExportSnapshot { stale } => self.export(&request, stale, &mut client),
                     _ => self.answer(&request),
@@ -217,6 +223,17 @@ impl Session {
             client.send_unless_stalled(&serde_json::to_vec(&answer)?, ANSWER_WRITE_TIMEOUT)?;
         }
         Ok(())
+    }
+
+    /// Whether a request is meant for another cluster. A status shows that by itself, and a roster
+    /// may let the host join the cluster.
+    fn is_misdirected(&self, request: &Request) -> bool {
+        let meant = ClusterUid(request.uid.unwrap_or(0));
+        let is_exempt = matches!(
+            request.command,
+            Command::Status { .. } | Command::MergeRoster { .. }
+        );
+        !is_exempt && self.nodes.uid.get().conflicts(meant)
     }
 
     fn answer(&self, request: &Request) -> Answer {
@@ -304,7 +321,12 @@ impl Session {
                 ..GroupReport::new(group, &status)
             };
             Some(if detail {
-                report.with_details(&status, latest_events(&node))
+                let last_term = term_of(&node, status.last);
+                GroupReport {
+                    last_term,
+                    ..report
+                }
+                .with_details(&status, latest_events(&node))
             } else {
                 report
             })
@@ -314,6 +336,7 @@ impl Session {
             version: env!("CARGO_PKG_VERSION").into(),
             groups: open.collect(),
             opening,
+            uid: self.nodes.uid.get().0,
             ..HostReport::default()
         };
         if let Some(host) = self.nodes.host.get().and_then(Weak::upgrade) {
@@ -366,6 +389,14 @@ fn unresolved(members: &[Member], node: &Node) -> Option<String> {
     })
 }
 
+/// The term of an entry of the log, or of the last one in a snapshot.
+fn term_of(node: &Node, index: u64) -> Option<u64> {
+    let shared = node.shared();
+    let slice = shared.reader().slice(index, index, 1);
+    let logged = slice.and_then(|it| Some(it.records().last()?.header.term));
+    logged.or_else(|| Some(shared.exports.stamp(index)?.term))
+}
+
 fn latest_events(node: &Node) -> Vec<String> {
     let mut events = node.events();
     let next = || events.wait(Duration::ZERO).ok();
@@ -412,6 +443,12 @@ fn execute(node: Node, command: &Command) -> Answer {
             drop(node);
             let taken = pending.and_then(|pending| pending.wait());
             taken.map_or_else(Answer::from, |reply| done(Some(reply.index)))
+        }
+        Command::UnsafeResetMembers => {
+            let pending = node.unsafe_reset_members();
+            drop(node);
+            let reset = pending.and_then(|pending| pending.wait());
+            reset.map_or_else(Answer::from, |reply| done(Some(reply.index)))
         }
         Command::HoldLog {
             name,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::admin::server::HostCommands;
-use crate::admin::{Answer, Command, HostReport, ReplicaOffer, Request};
+use crate::admin::{Answer, Command, HostReport, ReplicaOffer, Request, Roster};
 use crate::config::group::GroupConfig;
 use crate::error::DeleteError;
 use crate::host::stored::Deletion;
@@ -14,7 +14,7 @@ impl HostCommands for Inner {
     fn describe(&self, report: &mut HostReport, is_of_all_groups: bool) {
         report.accepts_replicas = self.replicas.are_accepted();
         report.zone.clone_from(&self.zone);
-        report.roster = is_of_all_groups.then(|| self.roster.get().into());
+        report.roster = is_of_all_groups.then(|| self.roster.with(Roster::clone).into());
     }
 
     fn execute(self: Arc<Self>, request: &Request) -> Answer {
@@ -31,7 +31,9 @@ impl HostCommands for Inner {
                     })
             }
             (Command::MergeRoster { roster }, _) => match self.threads.directory() {
-                Ok(directory) => (self.roster.change(&directory, |own| own.merge(roster)))
+                Ok(directory) => self
+                    .roster
+                    .merge(&directory, roster)
                     .map_or_else(Answer::refused, |()| done(None)),
                 Err(error) => Answer::TryAgain {
                     why: error.to_string(),
@@ -41,11 +43,16 @@ impl HostCommands for Inner {
                 .spread_leaders(*enabled)
                 .map_or_else(Answer::refused, |()| done(None)),
             (Command::DeleteGroup { close }, Some(group)) => {
-                if *close && let Some(node) = self.nodes.get(group) {
+                let node = self.nodes.get(group);
+                if *close && let Some(node) = &node {
                     let _ = node.shutdown(); // One that has not ended is refused below.
                 }
                 match self.delete_group(group, Deletion::Group) {
-                    Ok(()) => done(None),
+                    Ok(()) => {
+                        let directory = self.threads.directory().ok();
+                        let generation = directory.and_then(|it| it.generation(group).ok());
+                        done(generation.map(|it| it.number.into()))
+                    }
                     Err(DeleteError::Failed(error)) => Answer::Unknown {
                         why: error.to_string(),
                     },

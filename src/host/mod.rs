@@ -285,7 +285,11 @@ impl Host {
         threads: HostThreads,
         nodes: Arc<Nodes>,
     ) -> Result<Self, StartError> {
-        let roster = StoredRoster::read(&*threads.directory()?, threads.allowlist());
+        let roster = StoredRoster::read(
+            &*threads.directory()?,
+            threads.allowlist(),
+            nodes.uid.clone(),
+        );
         let roster = roster.inspect_err(|_| threads.end())?;
         let inner = Inner {
             config,
@@ -325,6 +329,8 @@ impl Host {
         };
         let (threads, room) = (&self.inner.threads, &self.inner.room);
         if !threads.directory()?.group_path(id).exists() {
+            self.inner
+                .check_not_deleted(&*threads.directory()?, &config.group)?;
             open_files::check_new_group(id, count().0)?;
         }
         let _permit = self.inner.open_files.admit(id, count)?;
@@ -462,6 +468,7 @@ fn surroundings(config: &HostConfig, nodes: &Arc<Nodes>) -> Surroundings {
         unnamed_cluster_id: 0, // It has a name.
         non_peers: NON_PEERS,
         on_client: serve_clients(config, nodes),
+        uid: Some(nodes.uid.clone()),
     }
 }
 

@@ -61,6 +61,7 @@ impl Host {
             number: inner.threads.number(),
             driving: inner.threads.driving().cloned(),
             allowlist: inner.threads.allowlist().clone(),
+            uid: inner.roster.uid().clone(),
             peers_have_secret: inner.config.guard.has_secret(),
         };
         let open_queue = |waker: net::Waker| self.completion_queue(move || waker.wake());

@@ -11,7 +11,7 @@ use std::sync::{Arc, MutexGuard};
 
 use storage::lock::Mutex;
 
-use crate::admin::{Answer, ReplicaOffer};
+use crate::admin::{Answer, HostState, ReplicaOffer};
 use crate::error::DeleteError;
 use crate::host::Host;
 use crate::host::stored::Deletion;
@@ -117,6 +117,12 @@ impl Host {
             if inner.nodes.opening().contains(&group) {
                 let why = format!("group {group} is being opened, restored or deleted");
                 return Err(Answer::TryAgain { why });
+            }
+            let state = inner.roster.with(|it| it.state(inner.config.id.0));
+            if state.is_some_and(|it| it != HostState::Active) {
+                return Err(Answer::refused(
+                    "it is drained, and takes no replica until `rebalance-replicas --add` names it",
+                ));
             }
             if inner.is_open(group) {
                 return Ok(());

@@ -1,6 +1,6 @@
-//! This host's copy of the roster (`admin/roster.rs`), and the zone that its program has given it.
+//! This host's copy of the roster (`admin/roster`), and the zone that its program has given it.
 
-use net::Allowlist;
+use net::{Allowlist, OwnUid};
 use storage::lock::Mutex;
 use storage::{HostDirectory, StorageError};
 
@@ -17,6 +17,8 @@ pub(super) struct StoredRoster {
     writing: Mutex<()>,
     /// Has the roster's hosts, also those that share no group with this one.
     allowlist: Allowlist,
+    /// The roster's uid; without one, that which the groups and the peers give.
+    uid: OwnUid,
 }
 
 impl StoredRoster {
@@ -24,10 +26,13 @@ impl StoredRoster {
     pub(super) fn read(
         directory: &HostDirectory,
         allowlist: &Allowlist,
+        uid: OwnUid,
     ) -> Result<Self, StartError> {
         let parsed = match directory.roster() {
             Ok(None) => Ok(Roster::default()),
-            Ok(Some(bytes)) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
+            Ok(Some((version, bytes))) => {
+                Roster::from_bytes(version, &bytes).map_err(|error| error.to_string())
+            }
             Err(error @ StorageError::Corrupt { .. }) => Err(error.to_string()),
             Err(error) => return Err(error.into()),
         };
@@ -37,15 +42,49 @@ impl StoredRoster {
             Roster::default()
         });
         allowlist.set_others(roster.hosts().map(|(_, addr)| addr));
+        uid.join(roster.uid());
         Ok(Self {
             allowlist: allowlist.clone(),
             roster: Mutex::new(roster),
             writing: Mutex::default(),
+            uid,
         })
     }
 
-    pub(super) fn get(&self) -> Roster {
-        self.roster.lock().clone()
+    pub(super) fn uid(&self) -> &OwnUid {
+        &self.uid
+    }
+
+    pub(super) fn with<T>(&self, read: impl FnOnce(&Roster) -> T) -> T {
+        read(&self.roster.lock())
+    }
+
+    /// Takes the roster of a tool. A host that belongs to no cluster joins that of the tool, and
+    /// forgets its former one. Returns the reason for a refusal.
+    pub(super) fn merge(&self, directory: &HostDirectory, theirs: &Roster) -> Result<(), String> {
+        let _writing = self.writing.lock();
+        let (mut roster, uid) = (self.with(Roster::clone), self.uid.get());
+        let node = directory.identity().node_id;
+        let is_listed = roster.hosts().any(|(id, _)| u64::from(id) == node);
+        let has_groups = || Ok::<_, String>(!directory.groups().map_err(text)?.is_empty());
+        let joins = !uid.is_same(theirs.uid()) && !is_listed && !has_groups()?;
+        if joins {
+            roster = Roster::default();
+        } else if uid.conflicts(theirs.uid()) {
+            return Err(format!(
+                "it belongs to the cluster with the uid {uid}, not {}",
+                theirs.uid()
+            ));
+        }
+        roster.merge(theirs);
+        let stored = roster.uid();
+        self.store(directory, roster).map_err(text)?;
+        if joins {
+            self.uid.set(stored);
+        } else {
+            self.uid.join(stored);
+        }
+        Ok(())
     }
 
     /// Durable when it returns. After an error the roster is unchanged.
@@ -55,8 +94,12 @@ impl StoredRoster {
         change: impl FnOnce(&mut Roster),
     ) -> Result<(), StorageError> {
         let _writing = self.writing.lock();
-        let mut changed = self.get();
+        let mut changed = self.with(Roster::clone);
         change(&mut changed);
+        self.store(directory, changed)
+    }
+
+    fn store(&self, directory: &HostDirectory, changed: Roster) -> Result<(), StorageError> {
         if changed != *self.roster.lock() {
             directory.set_roster(&changed.to_bytes())?;
             self.allowlist
@@ -65,6 +108,10 @@ impl StoredRoster {
         }
         Ok(())
     }
+}
+
+fn text(error: StorageError) -> String {
+    error.to_string()
 }
 
 /// Checks the value of [`Builder::zone`](crate::Builder::zone).

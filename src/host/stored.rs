@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::{Backup, Dir, HostDirectory, MachineFormat, StorageError};
+use storage::inspect::inspect;
+use storage::{Backup, Dir, HostDirectory, MachineFormat, Membership, StorageError};
 
 use crate::config::Config;
 use crate::config::group::GroupConfig;
@@ -29,6 +30,14 @@ pub(super) enum Deletion {
     Replica,
     /// A new replica could not be opened, so there is nothing to remember.
     FailedStart,
+}
+
+/// A voter's view of its group.
+struct Seat {
+    generation: u16,
+    /// The entry of the members.
+    members: Index,
+    voters: usize,
 }
 
 /// # Stored groups
@@ -93,6 +102,8 @@ impl Inner {
         if !directory.group_path(group).exists() {
             return Err(DeleteError::Unknown { group });
         }
+        let is_listed = self.roster.with(|it| it.generation(group).is_some());
+        let seat = (why == Deletion::Group && is_listed).then(|| self.seat(&directory, group));
         // A later start would otherwise write the journal's entries into a new group with this
         // number.
         let left = self.threads.disk(group).leave_journal();
@@ -102,12 +113,52 @@ impl Inner {
         self.replicas.release(group);
         self.room.forget(group);
         let node = self.config.id.0;
-        if why == Deletion::Group
-            && let Err(error) = self.roster.change(&directory, |it| it.forget_group(group))
+        if let Some(Some(seat)) = seat
+            && let Err(error) = self.roster.change(&directory, |it| {
+                it.drop_replica((group, seat.generation), node, seat.members, seat.voters);
+            })
         {
             tracing::warn!(node, group, %error, "deleted group still in the roster");
         }
         tracing::info!(node, group, "group deleted");
+        Ok(())
+    }
+
+    /// This host's place among the voters of a closed group; `None` if it has none, or the
+    /// directory is damaged.
+    fn seat(&self, directory: &HostDirectory, group: u32) -> Option<Seat> {
+        let members = match self.nodes.get(group) {
+            Some(node) => Membership::clone(&node.shared().report.members.get()),
+            None => inspect(&directory.group_path(group))
+                .ok()?
+                .membership_in_force()?
+                .clone(),
+        };
+        members
+            .member(self.config.id.0.into())
+            .filter(|it| it.voter)?;
+        Some(Seat {
+            generation: directory.generation(group).ok()?.number,
+            members: members.index,
+            voters: members.members().iter().filter(|it| it.voter).count(),
+        })
+    }
+
+    /// Refuses to bootstrap a generation of a group that the cluster has deleted, also on a host
+    /// that has never had it.
+    pub(super) fn check_not_deleted(
+        &self,
+        directory: &HostDirectory,
+        group: &GroupConfig,
+    ) -> Result<(), StartError> {
+        let generation = group
+            .generation
+            .unwrap_or(directory.generation(group.id)?.number);
+        let founds = !group.members.is_empty() && !group.rejoin_with_empty_dir;
+        let group = group.id;
+        if founds && self.roster.with(|it| it.is_deleted(group, generation)) {
+            return Err(StartError::GroupDeleted { group, generation });
+        }
         Ok(())
     }
 
@@ -132,6 +183,7 @@ impl Inner {
         checked.reduce(Result::or).unwrap_or(Ok(()))?;
         let (directory, group) = (self.threads.directory()?, &config.group);
         backup::check_source(&backup, group)?;
+        self.check_not_deleted(&directory, group)?;
         let groups = self.groups().by_id.len();
         super::open_files::check_new_group(group.id, groups)?;
         generation::begin(&directory, group.id, group.generation, true)?;

@@ -1,6 +1,6 @@
 //! Starts a host, and opens its groups.
 
-use net::{Listener, Net};
+use net::{Listener, Net, OwnUid};
 use storage::medium::file_system::FileSystem;
 use storage::{Disk, Env, FlushBackend, HostDirectory};
 
@@ -32,7 +32,7 @@ const ONLY: usize = 1;
 
 /// Frames in the bulk lane to one peer. Further ones wait in its outbox.
 const BULK_QUEUE_FRAMES: usize = 4096;
-/// The longest request of an administration client: a roster with the most ranges of groups.
+/// The longest request of an administration client: a piece of a roster.
 const MAX_REQUEST_BYTES: usize = 2 << 20;
 
 /// The inputs that a host needs besides its configuration.
@@ -43,6 +43,8 @@ pub(crate) struct Surroundings {
     pub(crate) non_peers: usize,
     /// `None`: the host accepts no clients.
     pub(crate) on_client: Option<OnClient>,
+    /// `None` for a node with a host of its own, whose cluster has no uid.
+    pub(crate) uid: Option<OwnUid>,
 }
 
 impl Surroundings {
@@ -52,6 +54,7 @@ impl Surroundings {
             unnamed_cluster_id: config.unnamed_cluster_id(),
             non_peers: config.max_non_peers(storage::descriptor_limit()),
             on_client,
+            uid: None,
         }
     }
 }
@@ -214,6 +217,7 @@ fn open_host(
             net,
             on_client: surroundings.on_client,
             stored_groups,
+            uid: surroundings.uid,
         },
     })
 }
@@ -250,6 +254,7 @@ fn open_net(
     if settings.is_open && !config.guard.has_secret() {
         tracing::info!(node = config.id.0, "the raft port admits anybody");
     }
+    settings.uid = surroundings.uid.clone().unwrap_or_default();
     settings.max_unlisted = surroundings.non_peers / 2;
     settings.max_unidentified = surroundings.non_peers - settings.max_unlisted;
     if surroundings.on_client.is_some() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use net::{Allowlist, Lane, Net, SendError};
+use net::{Allowlist, ClusterUid, Lane, Net, OwnUid, SendError};
 use ringbuf::Waker;
 use storage::{Env, Membership};
 
@@ -23,7 +23,7 @@ use crate::life_cycle::rules::Seat;
 use crate::runtime::peer_addresses::PeerAddresses;
 use crate::runtime::scheduler::{Agent, Common, Groups};
 use crate::wire::member_status;
-use crate::wire::presence::Announcement;
+use crate::wire::presence::{Announcement, generation_in};
 
 /// An agent with its group's part of the network stage.
 pub(crate) trait HasNetwork {
@@ -65,6 +65,7 @@ pub(super) struct RaftPort {
     pub(super) on_client: Option<OnClient>,
     /// The groups in the host's directory at its start.
     pub(super) stored_groups: Vec<u32>,
+    pub(super) uid: Option<OwnUid>,
 }
 
 pub(crate) struct Connections {
@@ -80,6 +81,8 @@ pub(crate) struct Connections {
     /// The stored groups that have not been opened, and so may have data. `None` once the host is
     /// *claimed*: one of its groups has had members or a history.
     unopened: Option<BTreeSet<u32>>,
+    /// The uid of the cluster (`net/src/uid.rs`); `None` if the host has only one group.
+    uid: Option<OwnUid>,
 }
 
 impl Connections {
@@ -88,6 +91,7 @@ impl Connections {
             net,
             on_client,
             stored_groups,
+            uid,
         } = port;
         net.allowlist().set_unclaimed(stored_groups.is_empty());
         Self {
@@ -98,6 +102,7 @@ impl Connections {
             consensus: None,
             peers: PeerAddresses::default(),
             unopened: Some(stored_groups.into_iter().collect()),
+            uid,
         }
     }
 
@@ -128,6 +133,51 @@ impl Connections {
         if history != 0 {
             self.claim(group, history);
         }
+    }
+
+    /// Takes the uid that a group gives, if the group is lower than the anchor so far. A later
+    /// generation has another history than the group that other hosts may have as their anchor.
+    fn derive_uid(&self, announcement: &Announcement) {
+        let Announcement { group, history, .. } = *announcement;
+        let is_fixed = history.number != 0 && !history.is_tentative;
+        if let Some(own) = &self.uid
+            && is_fixed
+            && generation_in(announcement.kind) == 0
+            && own.get().anchor().is_none_or(|anchor| group < anchor)
+        {
+            own.join(ClusterUid::of_history(group, history.number));
+        }
+    }
+
+    /// Spreads the uid among the hosts. A peer is of this cluster if it has the history of a group
+    /// that is open here.
+    ///
+    /// A uid that conflicts counts only from a peer with this host's history of the anchor, so that
+    /// a split brain of that group spreads no uid. It is then the stored uid of a restore, and this
+    /// host lacks its roster.
+    fn exchange_uids<A: Agent + HasNetwork>(&mut self, groups: &mut Groups<A>) {
+        let Some(own) = &self.uid else {
+            return;
+        };
+        for (peer, uid) in self.net.peer_uids() {
+            if own.get().join(uid) == own.get() {
+                continue;
+            }
+            let open = match uid.anchor().filter(|_| own.get().conflicts(uid)) {
+                Some(anchor) => vec![anchor],
+                None => OpenGroups::ids(groups),
+            };
+            let is_shared = |group| {
+                let own = OpenGroups::with(groups, group, |it| it.announcement().history);
+                own.is_some_and(|it| {
+                    !it.is_tentative && self.multiplexer.has_announced(peer, group, it.number)
+                })
+            };
+            if open.into_iter().any(is_shared) {
+                own.join(uid);
+            }
+        }
+        self.net.announce_uid();
     }
 
     fn hand_over_clients(&mut self) {
@@ -213,12 +263,14 @@ impl Link for Connections {
 
     fn amend(&mut self, announcement: Announcement) {
         self.claim_if_joined(announcement.group, announcement.history.number);
+        self.derive_uid(&announcement);
         self.multiplexer.amend(announcement);
         self.announce();
     }
 
     fn reannounce(&mut self, announcement: Announcement) {
         self.claim_if_joined(announcement.group, announcement.history.number);
+        self.derive_uid(&announcement);
         self.multiplexer.reopen(announcement);
         self.announce();
     }
@@ -257,6 +309,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
             unopened.remove(&announcement.group);
             self.net.allowlist().set_unclaimed(unopened.is_empty());
         }
+        self.derive_uid(&announcement);
         self.multiplexer.open(network);
         self.set_members(announcement.group, members);
         network.tell_member_status(self);
@@ -307,6 +360,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
         };
         let was_due = multiplexer.exchange_heartbeats(now_us, is_running, groups, net);
         if was_due {
+            self.exchange_uids(groups);
             self.flush();
         }
         was_due.into()

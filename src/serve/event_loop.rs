@@ -87,6 +87,7 @@ impl EventLoop {
     pub(super) fn new(
         node: NodeId,
         only_group: Option<u32>,
+        uid: net::OwnUid,
         mut listener: Listener,
         options: &ServeOptions,
         access: Access,
@@ -118,7 +119,7 @@ impl EventLoop {
             connections: Connections::default(),
             router: Router {
                 control: control.clone(),
-                groups: Groups::new(options, only_group.is_none()),
+                groups: Groups::new(options, only_group.is_none(), uid),
                 streams: Streams::default(),
                 requests: Requests {
                     queue: queue.id(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use net::OwnUid;
 use ringraft_session::wire::{Role, Status};
 
 use crate::node::Node;
@@ -32,6 +33,7 @@ pub(super) struct Group {
     role: RoleJudge,
     /// The time of the turn that has renewed the status last.
     renewed_us: u64,
+    uid: OwnUid,
 }
 
 pub(super) struct Groups {
@@ -41,6 +43,7 @@ pub(super) struct Groups {
     max_request_bytes: usize,
     /// A status allows no more commands in flight than its group takes.
     obeys_max_pending: bool,
+    uid: OwnUid,
     last_serial: u64,
     /// The groups whose streams may lack the present status.
     pub(super) changed: Vec<u32>,
@@ -65,6 +68,7 @@ impl Group {
             role: self.role.judge(&self.node, shared.clock.now_us()),
             cluster: shared.network.cluster(),
             generation: shared.network.generation(),
+            uid: self.uid.get().0,
             ..self.status
         };
         self.renewed_us = now_us;
@@ -73,12 +77,13 @@ impl Group {
 }
 
 impl Groups {
-    pub(super) fn new(options: &ServeOptions, obeys_max_pending: bool) -> Self {
+    pub(super) fn new(options: &ServeOptions, obeys_max_pending: bool, uid: OwnUid) -> Self {
         Self {
             by_number: BTreeMap::new(),
             max_in_flight: options.max_in_flight,
             max_request_bytes: options.max_request_bytes,
             obeys_max_pending,
+            uid,
             last_serial: 0,
             changed: Vec::new(),
             settling: BTreeSet::new(),
@@ -127,7 +132,9 @@ impl Groups {
                 has_sessions,
                 takes_claims: has_sessions,
                 generation: shared.network.generation(),
+                uid: self.uid.get().0,
             },
+            uid: self.uid.clone(),
             streams: BTreeSet::new(),
             watch: node.watch(),
             waker: control.waker_of(shared.identity.group),

@@ -76,6 +76,7 @@ impl Node {
             number: shared.requests.table.host(),
             driving: shared.requests.table.shared_driving(),
             allowlist: shared.host.allowlist.clone(),
+            uid: net::OwnUid::default(),
             peers_have_secret: shared.host.guard.has_secret(),
         };
         let open_queue = |waker: net::Waker| self.completion_queue(move || waker.wake());
@@ -93,6 +94,7 @@ pub(crate) struct Served {
     pub(crate) number: HostNumber,
     pub(crate) driving: Option<Arc<Driving>>,
     pub(crate) allowlist: net::Allowlist,
+    pub(crate) uid: net::OwnUid,
     pub(crate) peers_have_secret: bool,
 }
 
@@ -137,8 +139,15 @@ impl Server {
         })?;
         let addr = listener.local_addr()?;
         let (node, group) = (host.node, host.only_group);
-        let (event_loop, control) =
-            EventLoop::new(node, group, listener, options, access, open_queue)?;
+        let (event_loop, control) = EventLoop::new(
+            node,
+            group,
+            host.uid.clone(),
+            listener,
+            options,
+            access,
+            open_queue,
+        )?;
         let thread = thread::Builder::new()
             .name(format!("rr{node}-clients"))
             .spawn(|| event_loop.run())?;

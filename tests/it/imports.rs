@@ -88,7 +88,7 @@ const LAYERS: &[Layers] = &[
         sources: "net/src",
         order: &[
             "body log_limiter",
-            "frame gather keepalive listener secrets tls_check unacknowledged",
+            "frame gather keepalive listener secrets tls_check uid unacknowledged",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",
             "tls waker",

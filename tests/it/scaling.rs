@@ -103,9 +103,13 @@ fn the_sharded_service_grows_restarts_loses_a_host_and_shrinks_without_an_error(
     records.extend(load.stop());
     walk.check(&records);
     assert_private(walk.ask("echo $data/1").trim().as_ref());
-    walk.follow("Clean up");
+    walk.follow("Lose two hosts");
     let report = format!("each counted once, in {groups} groups");
     assert!(walk.output().contains(&report));
+    assert_eq!(walk.output().lines().last(), Some("blue"));
+    walk.assert_even(&[1, 5, 6]);
+    walk.check(&records);
+    walk.follow("Clean up");
     assert!(walk.sections.is_empty(), "not run: {:?}", walk.sections);
 }
 

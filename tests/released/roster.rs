@@ -1,19 +1,18 @@
 //! `roster.tar.gz`: four hosts of the example `shards`, which were ended by SIGKILL. Their roster
 //! has zones from the program and from the tool, the drained host 2, a group that was taken off the
-//! list, and one that the hosts have deleted. `roster.json` has the content of that file.
+//! list, and one that the hosts have deleted. `roster.json` shows the content of that file.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use ringraft::admin::{self, Answer, Request};
+use ringraft::admin::{self, Answer, HostReport, HostState, Request};
 use ringraft_client::{Consistency, Guard, Options};
-use serde_json::{Value, json};
+use serde_json::Value;
 use test_support::processes::{DEADLINE, Processes};
 use test_support::programs::example;
 
 use crate::release::{Build, Release, claim_ports, run};
-use crate::stored::contains;
 
 const PORTS: u16 = 11_520;
 /// The hosts that have stayed, with their zones.
@@ -29,14 +28,15 @@ fn the_hosts_read_the_roster_and_the_groups_that_each_release_stored() {
     let _ports = claim_ports(PORTS);
     for release in Release::since("d9c46c38") {
         let golden = release.unpack("roster");
-        let expected = fs::read(golden.path().join("roster.json")).expect("read");
-        let expected: Value = serde_json::from_slice(&expected).expect("JSON");
         let mut processes = Processes::new();
         for (id, _) in HOSTS {
             start(&mut processes, Build::current(), golden.path(), id, &[]);
-            let roster = processes.until("the host reports", || reported_roster(id));
-            contains(&roster, &expected, "roster").expect("the stored roster");
+            check_roster(&processes.until("the host reports", || report(id)));
         }
+        processes.until("the hosts have one uid", || {
+            let [first, second, third] = HOSTS.map(|(id, _)| report(id).map(|it| it.uid()));
+            first.filter(|uid| uid.anchor() == Some(0) && first == second && first == third)
+        });
         for group in GROUPS {
             let reply = processes.until("the group answers", || {
                 let client = client().group(group);
@@ -53,7 +53,29 @@ fn the_hosts_read_the_roster_and_the_groups_that_each_release_stored() {
             assert_eq!(survey.zone(id.into()), Some(zone));
         }
         admin(Build::current(), "--all snapshot");
+        // A command stores the roster in the present version.
+        admin(Build::current(), "rebalance-replicas --drain 2");
+        processes.kill(1);
+        start(&mut processes, Build::current(), golden.path(), 1, &[]);
+        let host = processes.until("the host reports", || report(1));
+        check_roster(&host);
+        assert!(host.uid().is_same(survey.uid()));
     }
+}
+
+fn check_roster(host: &HostReport) {
+    let roster = host.roster.as_ref().expect("it is a host");
+    let hosts = roster
+        .hosts()
+        .map(|(id, addr)| (id, addr.to_owned(), roster.zone(id)));
+    let expected = HOSTS.map(|(id, zone)| (id.into(), addr(id), Some(zone)));
+    assert_eq!(Vec::from_iter(hosts), expected);
+    assert_eq!(roster.state(2), Some(HostState::Removed));
+    assert_eq!(roster.addr(2), Some(&*addr(2)));
+    assert!(
+        roster.lists_groups() && roster.groups().eq(GROUPS),
+        "{roster:?}"
+    );
 }
 
 #[test]
@@ -70,7 +92,7 @@ fn record() {
     }
     start(&mut processes, &build, dir.path(), 4, &["--zone", "c"]);
     for id in 1..=4 {
-        processes.until("the host reports", || reported_roster(id));
+        processes.until("the host reports", || report(id));
     }
     for group in 0..5 {
         processes.until("the group takes a command", || {
@@ -82,18 +104,18 @@ fn record() {
     let moves = format!("--add 4={} --drain 2 --zone a=1 --zone b=3", addr(4));
     admin(&build, &format!("rebalance-replicas {moves}"));
     processes.kill(2);
-    admin(&build, "--group 1 delete-group --close");
+    admin(&build, "--group 1 delete-group --close --yes");
     for (id, _) in HOSTS {
-        let delete = format!("--group 3 delete-group --close --node {id}");
+        let delete = format!("--group 3 delete-group --close --yes --node {id}");
         admin(&build, &delete);
     }
+    // Each host has recorded only its own deletion so far.
+    admin(&build, "rebalance");
+    check_roster(&processes.until("the host reports", || report(1)));
     drop(processes);
 
     let stored = fs::read(dir.path().join("1/roster")).expect("read");
     let roster: Value = serde_json::from_slice(&stored[ROSTER_HEAD_BYTES..]).expect("JSON");
-    assert_eq!(roster["hosts"]["2"]["has_left"], true, "{roster}");
-    assert_eq!(roster["groups"]["ranges"], json!([[0, 0], [2, 4]]));
-    assert_eq!(roster["groups"]["deleted"], json!([3]));
     fs::write(dir.path().join("roster.json"), format!("{roster:#}\n")).expect("written");
     release.pack("roster", dir.path());
 }
@@ -127,12 +149,12 @@ fn admin(build: &Build, command: &str) {
 }
 
 /// `None` until the host has opened its groups.
-fn reported_roster(id: u16) -> Option<Value> {
+fn report(id: u16) -> Option<HostReport> {
     let limit = Duration::from_secs(5);
     let mut client = admin::Client::connect(&addr(id), &Guard::default(), limit).ok()?;
     let request = Request::new(admin::Command::Status { detail: false });
     match client.ask(&request).ok()? {
-        Answer::Status(host) if host.accepts_replicas => Some(json!(host)["roster"].take()),
+        Answer::Status(host) if host.accepts_replicas => Some(host),
         _ => None,
     }
 }

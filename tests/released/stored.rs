@@ -97,7 +97,7 @@ fn until_all_show<S: Server>(cluster: &Cluster, expected: &Value) {
 }
 
 /// Compares two states. A later build may add fields to its answers.
-pub(crate) fn contains(found: &Value, expected: &Value, path: &str) -> Result<(), String> {
+fn contains(found: &Value, expected: &Value, path: &str) -> Result<(), String> {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => fields
             .iter()

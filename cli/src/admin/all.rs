@@ -52,7 +52,7 @@ pub(crate) fn run<W: Send, J: Sync>(
 }
 
 /// [`run`] for work that returns false for a group that it leaves to a later call.
-pub(super) fn run_or_postpone<W: Send, J: Sync>(
+pub(crate) fn run_or_postpone<W: Send, J: Sync>(
     jobs: &BTreeMap<u32, J>,
     passed_over: usize,
     workers: impl IntoIterator<Item = W>,
@@ -144,7 +144,7 @@ fn summary(progress: &Progress, failed: usize, passed_over: usize) -> String {
     let mut line = format!("{done} of {total} groups done");
     for (count, what) in [
         (failed, "failed"),
-        (postponed, "left to the next plan"),
+        (postponed, "put off"),
         (total - done - postponed - failed, "not begun"),
         (passed_over, "not concerned"),
     ] {

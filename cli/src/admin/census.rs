@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringraft::admin::{
-    AdminError, Command, GroupReport, Hosts, MemberReport, Request, Roster, Survey,
+    AdminError, Command, GroupReport, HostState, Hosts, MemberReport, Request, Roster, Survey,
 };
 
 use super::{all, retry};
@@ -13,14 +13,60 @@ use crate::out;
 
 pub(crate) struct Census {
     pub(crate) survey: Survey,
-    /// Each group's part of the survey.
+    /// Each group's part of the survey, without deleted generations.
     pub(crate) groups: BTreeMap<u32, Survey>,
+    /// The replicas of deleted generations, such as those of a host that was down.
+    pub(crate) deleted: BTreeMap<u32, Survey>,
 }
 
 impl Census {
     pub(crate) fn new(survey: Survey) -> Self {
-        let groups = survey.by_group();
-        Self { survey, groups }
+        let (mut groups, mut deleted) = (survey.by_group(), BTreeMap::new());
+        let is_old = |it: &GroupReport| {
+            survey
+                .roster()
+                .is_deleted(it.group, it.generation.unwrap_or(0))
+        };
+        groups.retain(|&group, part| {
+            let goes_on = part.group(group).any(|(_, report)| !is_old(report));
+            // An empty replica may be about to take the generation of its peers.
+            let is_deleted = |it: &GroupReport| is_old(it) && (it.last > 0 || !goes_on);
+            if part.group(group).any(|(_, report)| is_deleted(report)) {
+                let mut remains = part.clone();
+                for (own, other) in part.hosts.values_mut().zip(remains.hosts.values_mut()) {
+                    other.groups = own.groups.extract_if(.., |it| is_deleted(it)).collect();
+                }
+                deleted.insert(group, remains);
+            }
+            goes_on
+        });
+        Self {
+            survey,
+            groups,
+            deleted,
+        }
+    }
+
+    /// The hosts that answer, are members, or are in the roster, also as removed.
+    pub(super) fn known_hosts(&self) -> BTreeSet<u32> {
+        let listed = self.survey.roster().states().map(|(node, _)| node);
+        let seen = self.survey.hosts.keys().copied();
+        listed
+            .chain(seen)
+            .chain(self.members().into_keys())
+            .collect()
+    }
+
+    /// Refuses an id that the cluster does not know.
+    pub(super) fn check_known(&self, node: u32) -> Result<(), AdminError> {
+        let known = self.known_hosts();
+        if known.contains(&node) {
+            return Ok(());
+        }
+        Err(AdminError::Refused(format!(
+            "node {node} is not a member, and is unknown: the known hosts are {}. Check the id",
+            out::ids(&known)
+        )))
     }
 
     /// The address of each host that is a member of any group.
@@ -37,13 +83,10 @@ impl Census {
         known
     }
 
-    /// The groups that a host has deleted, and that may go on at a silent host. A host cannot tell
-    /// the end of a group from that of its own replica.
-    pub(crate) fn doubtful_groups(&self, leaving: &BTreeSet<u32>) -> BTreeSet<u32> {
-        let may_go_on = self.silent_hosts().keys().any(|it| !leaving.contains(it));
-        let deleted = self.survey.roster().deleted_groups().iter().copied();
-        let doubtful = deleted.filter(|it| may_go_on && !self.groups.contains_key(it));
-        doubtful.collect()
+    /// The groups of the roster that no host reports.
+    pub(crate) fn unseen_groups(&self) -> BTreeSet<u32> {
+        let listed = self.survey.roster().groups();
+        listed.filter(|it| !self.groups.contains_key(it)).collect()
     }
 
     /// The number of members of the smallest group that the survey has.
@@ -58,12 +101,7 @@ impl Census {
         let (roster, members) = (self.survey.roster(), self.members());
         let silent = self.silent_hosts();
         let name = |(node, addr): (&u32, &&str)| format!("node {node} at {addr}");
-        let mut unseen =
-            BTreeSet::from_iter(roster.groups().filter(|it| !self.groups.contains_key(it)));
-        // A group goes on only if at least half of its members are silent.
-        if self.smallest_group().unwrap_or(0).div_ceil(2) <= silent.len() {
-            unseen.extend(self.doubtful_groups(leaving));
-        }
+        let unseen = self.unseen_groups();
         if !unseen.is_empty() {
             let cause = if silent.is_empty() {
                 "A host is starting, has closed a group, or has lost its disk".into()
@@ -111,47 +149,80 @@ impl Census {
             .map_or(Ok(()), |why| Err(AdminError::TimedOut(why)))
     }
 
-    /// The roster with the hosts and the groups of this census. It stays empty in a cluster whose
+    /// The roster with the hosts and the groups of this census. It lists none in a cluster whose
     /// programs place the replicas by themselves.
     pub(super) fn roster(&self, leaving: &BTreeSet<u32>) -> Roster {
         let mut roster = self.survey.roster().clone();
-        let is_used = roster != Roster::default();
+        let is_used = roster.hosts().next().is_some();
         if !is_used && !self.survey.hosts.values().any(|it| it.accepts_replicas) {
             return roster;
         }
         for (node, addr) in self.members() {
-            roster.set_host(node, addr, self.survey.zone(node));
+            roster.set_place(node, addr, self.survey.zone(node));
         }
-        if roster.lists_groups() || self.gap(leaving).is_none() {
-            let groups = roster.groups().chain(self.groups.keys().copied()).collect();
-            roster.set_groups_and_deleted(groups, self.doubtful_groups(leaving));
+        for (&group, part) in &self.groups {
+            if let Some(report) = latest(part, group).filter(|it| !it.members.list.is_empty()) {
+                let is_settled = !report.members.changing;
+                let voters = voters(part, group).filter(|_| is_settled).count();
+                let generation = report.generation.unwrap_or(0);
+                roster.list_group(group, generation, report.members.index, voters);
+            }
+        }
+        if self.gap(leaving).is_none() {
+            roster.complete_groups();
         }
         roster
     }
 
-    /// Takes those of the `leaving` hosts out of the roster that are in no group.
+    /// Marks those of the `leaving` hosts as removed that are in no group.
     pub(super) fn forget(&self, roster: &mut Roster, leaving: &BTreeSet<u32>) {
         if self.gap(leaving).is_none() {
             let members = self.members();
             let gone = leaving.iter().filter(|node| !members.contains_key(node));
-            gone.for_each(|node| roster.forget_host(*node));
+            gone.for_each(|node| roster.advance(*node, HostState::Removed));
         }
     }
 
-    /// Sends the roster to each host that stores another one. Returns the errors by host.
-    pub(super) fn store(&self, hosts: &mut Hosts, roster: Roster) -> BTreeMap<u32, AdminError> {
-        let outdated = self.survey.hosts.values();
-        let outdated =
-            outdated.filter(|host| host.roster.as_ref().is_some_and(|it| **it != roster));
+    /// Sends the roster to each host of the cluster that stores another one. Returns the errors by
+    /// host.
+    fn store(&self, hosts: &mut Hosts, mut roster: Roster) -> BTreeMap<u32, AdminError> {
+        if roster == Roster::default() {
+            return BTreeMap::new();
+        }
+        roster.join_uid(self.survey.uid());
+        let outdated = self.survey.hosts.values().filter(|host| {
+            let belongs = !host.is_free() || roster.state(host.node).is_some();
+            host.stores_roster() && belongs && host.roster.as_deref() != Some(&roster)
+        });
         let nodes = Vec::from_iter(outdated.map(|host| host.node));
-        let request = Request::new(Command::MergeRoster { roster });
-        let send = |node| Some((node, retry::ask(hosts, node, &request).err()?));
+        let request = |roster| Request::new(Command::MergeRoster { roster });
+        let requests = Vec::from_iter(roster.pieces().into_iter().map(request));
+        let send = |node| {
+            let failed = |request| retry::ask(hosts, node, request).err();
+            Some((node, requests.iter().find_map(failed)?))
+        };
         nodes.into_iter().filter_map(send).collect()
     }
 
-    /// Lets the hosts store the hosts and the groups of this census.
-    pub(crate) fn update_roster(&self, hosts: &mut Hosts) {
-        self.store_or_warn(hosts, self.roster(&BTreeSet::new()));
+    /// [`store`](Self::store) before the first step of a command. Fails unless a host that stays has
+    /// the roster afterwards.
+    pub(super) fn store_first(
+        &self,
+        hosts: &mut Hosts,
+        roster: Roster,
+    ) -> Result<BTreeMap<u32, AdminError>, AdminError> {
+        let able = self.survey.hosts.values().filter(|it| it.stores_roster());
+        let able = Vec::from_iter(able.map(|host| host.node));
+        let stays = |node: &u32| roster.state(*node).unwrap_or_default() == HostState::Active;
+        let staying = Vec::from_iter(able.iter().copied().filter(stays));
+        let keepers = if staying.is_empty() { able } else { staying };
+        let errors = self.store(hosts, roster);
+        if keepers.iter().any(|node| !errors.contains_key(node)) {
+            return Ok(errors);
+        }
+        let too_old = "no host that answers stores the roster of this release: upgrade one, or use the tool of 0.1.5";
+        let first = errors.into_values().next();
+        Err(first.unwrap_or(AdminError::Refused(too_old.into())))
     }
 
     /// [`store`](Self::store) for a command that can do without: the other hosts have the roster.

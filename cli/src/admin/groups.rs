@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use ringraft::Member;
-use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport, Request, Roster, Survey};
+use ringraft::admin::{
+    AdminError, Answer, Command, HostState, Hosts, MemberReport, Request, Survey,
+};
 use serde_json::json;
 
 use super::census::Census;
+use super::consent::Consent;
 use super::retry::{ask, survey_until};
 use super::{AdminArgs, Failure, parse_member};
-use crate::out::Output;
+use crate::out::{self, Output};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum HostCommand {
@@ -24,6 +27,8 @@ pub(super) enum HostCommand {
         /// Shut the group down first where it is open
         #[arg(long)]
         close: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Creates --group from a backup on running nodes; their program then opens it
     RestoreGroup(RestoreArgs),
@@ -59,7 +64,8 @@ pub(super) fn run(
     args: &AdminArgs,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let survey = survey_for(hosts, command)?;
+    let census = Census::new(survey_for(hosts, command)?);
+    let survey = &census.survey;
     for (addr, why) in &survey.silent {
         eprintln!("ringraft: {addr} does not answer, and is left out: {why}");
     }
@@ -80,11 +86,13 @@ pub(super) fn run(
             };
             (0, Command::SpreadLeaders { enabled }, done)
         }
-        HostCommand::DeleteGroup { node, close } => {
+        HostCommand::DeleteGroup {
+            node,
+            close,
+            consent,
+        } => {
             let group = named()?;
-            let roster = survey.roster();
-            let is_listed =
-                roster.groups().any(|it| it == group) || roster.deleted_groups().contains(&group);
+            let is_listed = survey.roster().generation(group).is_some();
             nodes = replicas(
                 hosts,
                 group,
@@ -92,6 +100,15 @@ pub(super) fn run(
                 *close,
                 node.is_none() && is_listed,
             )?;
+            let action = match BTreeSet::from_iter(nodes.iter().copied()) {
+                nodes if nodes.is_empty() => format!("give group {group} up for good"),
+                nodes => format!("delete group {group} for good on {}", out::nodes(&nodes)),
+            };
+            consent.ask(&action, out)?;
+            if node.is_none() {
+                let open = survey.group(group).filter_map(|(_, it)| it.generation);
+                record_deletion(hosts, &census, group, open.max())?;
+            }
             (group, Command::DeleteGroup { close: *close }, "deleted")
         }
         HostCommand::RestoreGroup(restore) => {
@@ -101,6 +118,8 @@ pub(super) fn run(
                 .map_or_else(|| members.collect(), |node| vec![node]);
             nodes = answering(Some(wanted), nodes)?;
             check_absent(hosts, named()?, &nodes)?;
+            check_no_predecessor(&census, named()?, restore.generation)?;
+            list_hosts(hosts, &census, &restore.members)?;
             let request = Command::RestoreGroup {
                 path: restore.path.clone(),
                 members: restore.members.iter().map(MemberReport::from).collect(),
@@ -113,9 +132,12 @@ pub(super) fn run(
     if let HostCommand::RestoreGroup(restore) = command {
         request.backup_of_group = restore.backup_of_group;
     }
-    let mut answers = Vec::new();
+    let (mut answers, mut generation) = (Vec::new(), None);
     for &node in &nodes {
         let answer = ask(hosts, node, &request)?;
+        if let Answer::Done { index, .. } = answer {
+            generation = generation.max(index.and_then(|it| u16::try_from(it).ok()));
+        }
         match &answer {
             _ if args.json => answers.push(json!({ "node": node, "answer": answer })),
             Answer::Groups { stored, open } => out.line(format_args!(
@@ -126,8 +148,9 @@ pub(super) fn run(
     }
     match command {
         HostCommand::DeleteGroup { node, .. } => {
-            if node.is_none() {
-                unlist(hosts, group)?;
+            // No survey shows the generation of a closed group.
+            if node.is_none() && generation > Some(0) {
+                record_deletion(hosts, &census, group, generation)?;
             }
             confirm(hosts, group, &nodes, false)?;
             if nodes.is_empty() && !args.json {
@@ -135,7 +158,7 @@ pub(super) fn run(
             }
         }
         HostCommand::RestoreGroup(restore) => {
-            list(hosts, group, &restore.members)?;
+            list_group(hosts, group, restore)?;
             confirm(hosts, group, &nodes, true)?;
         }
         HostCommand::Groups | HostCommand::Spread { .. } => {}
@@ -152,30 +175,59 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Adds a restored group and its hosts to the roster. No survey shows the group until it is open.
-fn list(hosts: &mut Hosts, restored: u32, members: &[Member]) -> Result<(), AdminError> {
-    let census = Census::new(hosts.survey(false)?);
+/// Adds the members of a group that is about to be restored to the roster, if that lists hosts.
+fn list_hosts(hosts: &mut Hosts, census: &Census, members: &[Member]) -> Result<(), AdminError> {
     let mut roster = census.roster(&BTreeSet::new());
-    if roster.lists_groups() {
-        roster.set_listed(restored, true);
+    if roster.hosts().next().is_none() {
+        return Ok(());
     }
-    if roster != Roster::default() {
-        for member in members.iter().map(MemberReport::from) {
-            roster.set_host(member.id, &member.addr, census.survey.zone(member.id));
+    for member in members {
+        let node = member.id.0;
+        if roster.state(node) == Some(HostState::Draining) {
+            return Err(AdminError::Refused(format!(
+                "node {node} is being drained, and takes no replica. Nothing was restored"
+            )));
         }
+        roster.set_place(node, &member.addr, census.survey.zone(node));
+        roster.activate(node);
     }
     census.store_or_warn(hosts, roster);
     Ok(())
 }
 
-/// Takes a deleted group off the roster, unless it goes on elsewhere.
-fn unlist(hosts: &mut Hosts, deleted: u32) -> Result<(), AdminError> {
+/// Adds a restored group to the roster. No survey shows the group until it is open.
+fn list_group(hosts: &mut Hosts, group: u32, restore: &RestoreArgs) -> Result<(), AdminError> {
     let census = Census::new(hosts.survey(false)?);
     let mut roster = census.roster(&BTreeSet::new());
-    if roster.lists_groups() && !census.groups.contains_key(&deleted) {
-        roster.set_listed(deleted, false);
+    if roster.lists_groups() {
+        let generation = restore.generation.or(roster.generation(group));
+        let voters = restore.members.iter().filter(|it| it.votes).count();
+        roster.list_group(group, generation.unwrap_or(0), 0, voters);
     }
     census.store_or_warn(hosts, roster);
+    Ok(())
+}
+
+/// Stores the deletion of a group, so that a replica on a host that is down does not revive it.
+fn record_deletion(
+    hosts: &mut Hosts,
+    census: &Census,
+    group: u32,
+    generation: Option<u16>,
+) -> Result<(), AdminError> {
+    let mut roster = census.roster(&BTreeSet::new());
+    let generation = generation.max(roster.generation(group));
+    roster.delete_group(group, generation.unwrap_or(0));
+    census.store_first(hosts, roster).map(drop)
+}
+
+/// Deletes a replica whatever its members are, and lets the program remove its own files.
+pub(super) fn erase_replica(hosts: &mut Hosts, node: u32, group: u32) -> Result<(), AdminError> {
+    let (founding, members) = (String::new(), 0);
+    let removal = Command::RemoveReplica { founding, members };
+    for command in [Command::DeleteGroup { close: true }, removal] {
+        ask(hosts, node, &Request::new(command).of_group(group))?;
+    }
     Ok(())
 }
 
@@ -241,6 +293,25 @@ fn check_absent(hosts: &mut Hosts, group: u32, nodes: &[u32]) -> Result<(), Admi
         }
     }
     Ok(())
+}
+
+/// Refuses a later generation of a group that runs: that would count as its deletion.
+fn check_no_predecessor(
+    census: &Census,
+    group: u32,
+    generation: Option<u16>,
+) -> Result<(), AdminError> {
+    let mut replicas = census
+        .groups
+        .get(&group)
+        .into_iter()
+        .flat_map(|it| it.group(group));
+    match replicas.find(|(_, it)| it.last > 0 && it.generation < generation) {
+        None => Ok(()),
+        Some((node, _)) => Err(AdminError::Refused(format!(
+            "node {node} runs an earlier generation of group {group}, so nothing was restored. Check the number, or delete the group first"
+        ))),
+    }
 }
 
 fn absolute(path: &str) -> Result<String, &'static str> {

@@ -1,17 +1,21 @@
 //! `ringraft admin`: asks the hosts of a cluster for their status, and changes members and leaders.
 
+mod addresses;
 pub(crate) mod all;
 pub(crate) mod census;
+mod consent;
 mod groups;
 mod members;
 mod newcomers;
 mod outcome;
 mod problems;
 mod replicas;
+mod reset;
 pub(crate) mod retry;
-mod selection;
+pub(crate) mod selection;
 mod slow;
 mod status;
+mod stop;
 mod summary;
 mod transfer;
 mod wait;
@@ -66,6 +70,9 @@ pub(crate) struct AdminArgs {
     /// Let a new replica have the space that the other groups of its host need, and do not take yet
     #[arg(long, global = true, help_heading = GROUPS)]
     overcommit: bool,
+    /// Accept an address at which its node does not answer now
+    #[arg(long, global = true)]
+    offline: bool,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -190,6 +197,16 @@ enum Command {
     },
     /// Waits until the group is in a certain state
     Wait(WaitFor),
+    /// Succeeds if each group keeps a majority of sound voters without these nodes
+    #[command(after_help = stop::HELP)]
+    OkToStop {
+        /// The nodes that are to be stopped together
+        #[arg(value_name = "ID,...", value_delimiter = ',', required = true)]
+        nodes: Vec<u32>,
+    },
+    /// Lets each group that has lost its majority go on with one member; this may LOSE commands
+    #[command(after_help = reset::HELP)]
+    UnsafeResetMembers(reset::ResetArgs),
     #[command(flatten)]
     Host(groups::HostCommand),
 }
@@ -329,6 +346,8 @@ fn execute(args: &AdminArgs, out: &mut Output) -> Result<ExitCode, Failure> {
         Command::Rebalance => transfer::rebalance(&mut hosts, args, out)?,
         Command::RebalanceReplicas(wishes) => replicas::run(&mut hosts, wishes, args, out)?,
         Command::Host(command) => groups::run(&mut hosts, command, args, out)?,
+        Command::OkToStop { nodes } => stop::run(&mut hosts, nodes, args, out)?,
+        Command::UnsafeResetMembers(lost) => reset::run(&mut hosts, lost, args, out)?,
         _ if args.all => execute_for_all(&mut hosts, args, out)?,
         Command::Wait(what) => wait::run(&mut hosts, *what, None, args, out)?,
         _ => execute_for_one(&mut hosts, args, out)?,
@@ -343,9 +362,8 @@ fn execute_for_one(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Res
     };
     let group = one_group(&survey.groups(), args.group)?;
     let census = Census::new(survey);
-    let newcomers = args.group.map_or_else(Newcomers::default, |_| {
-        Newcomers::find(hosts, &args.command)
-    });
+    selection::check_leaving(&census, &args.command)?;
+    let newcomers = Newcomers::find(hosts, &census, args)?;
     let wanted = Wanted::of(&args.command, &census);
     wanted
         .iter()
@@ -356,15 +374,26 @@ fn execute_for_one(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Res
     };
     // The result is printed only once it is confirmed, so that JSON has one value.
     let mut result = out.in_memory();
-    let leader = execute_for(hosts, group, &census.survey, args, &mut result)?;
+    let leader = match execute_for(hosts, group, &census.survey, args, &mut result) {
+        // The command is repeated.
+        Err(Failure::Admin(AdminError::Unfit(MemberChangeError::NotMember { node })))
+            if matches!(args.command, Command::Remove(_) | Command::Replace { .. })
+                && census.survey.roster().state(node.0) == Some(admin::HostState::Removed) =>
+        {
+            members::show(&census.survey, group, args, &mut result)?;
+            None
+        }
+        outcome => outcome?,
+    };
     wanted.confirm(hosts, &[(group, leader)].into(), false)?;
     Ok(out.append(&result)?)
 }
 
 fn execute_for_all(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Result<(), Failure> {
     let census = selection::take_census(hosts, &args.command)?;
+    selection::check_leaving(&census, &args.command)?;
     let selected = selection::select(&census, &args.command)?;
-    let newcomers = Newcomers::find(hosts, &args.command);
+    let newcomers = Newcomers::find(hosts, &census, args)?;
     let wanted = Wanted::of(&args.command, &census);
     wanted
         .iter()

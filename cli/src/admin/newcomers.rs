@@ -1,11 +1,13 @@
-//! Lets the hosts that a change of the members adds open the group, if they accept replicas. Other
-//! programs open their groups by themselves.
+//! Checks the nodes that a command names with their addresses. Lets those that it adds open the
+//! group, if they accept replicas; other programs open their groups by themselves.
 
 use ringraft::Member;
 use ringraft::admin::{AdminError, Hosts, MemberChange, Survey};
 
+use super::addresses::{check_host, wait_for_node};
+use super::census::{self, Census};
 use super::replicas::{offer, open_replica};
-use super::{AdminArgs, Command, census, change_of};
+use super::{AdminArgs, change_of};
 
 #[derive(Default)]
 pub(super) struct Newcomers {
@@ -16,20 +18,43 @@ pub(super) struct Newcomers {
 }
 
 impl Newcomers {
-    pub(super) fn find(hosts: &Hosts, command: &Command) -> Self {
-        let change = change_of(command);
-        let mut members = match &change {
-            Some((MemberChange::Add(new) | MemberChange::Replace { new, .. }, _)) => {
-                vec![new.clone()]
+    /// Fails if a node is not at the address that the command has for it.
+    pub(super) fn find(
+        hosts: &mut Hosts,
+        census: &Census,
+        args: &AdminArgs,
+    ) -> Result<Self, AdminError> {
+        let change = change_of(&args.command);
+        let (named, may_move) = match change.as_ref().map(|(change, _)| change) {
+            Some(MemberChange::Add(new) | MemberChange::Replace { new, .. }) => {
+                (vec![new.clone()], false)
             }
-            Some((MemberChange::Set(members), _)) => members.clone(),
-            _ => return Self::default(),
+            Some(MemberChange::Set(members)) => (members.clone(), true),
+            Some(MemberChange::Move { node, addr }) => (vec![Member::voter(*node, addr)], true),
+            _ => return Ok(Self::default()),
         };
-        members.retain(|member| {
-            let host = hosts.host_at(&member.addr);
-            host.is_ok_and(|host| host.node == member.id.0 && host.accepts_replicas)
-        });
-        Self { members, change }
+        let adds = !matches!(change, Some((MemberChange::Move { .. }, _)));
+        let opens = adds && (args.all || args.group.is_some());
+        let (known, mut members) = (census.members(), Vec::new());
+        for member in named {
+            let (node, addr) = (member.id.0, member.addr.as_str());
+            let is_new = known.get(&node) != Some(&addr);
+            if is_new && !args.offline {
+                wait_for_node(hosts, node, addr)?;
+            }
+            let is_of_hosts = census.survey.hosts.values().any(|it| it.roster.is_some());
+            let host = is_of_hosts.then(|| hosts.host_at(addr).ok()).flatten();
+            let Some(host) = host.filter(|it| it.node == node) else {
+                continue;
+            };
+            if is_new {
+                check_host(hosts, census, &host, addr, may_move)?;
+            }
+            if opens && host.accepts_replicas {
+                members.push(member);
+            }
+        }
+        Ok(Self { members, change })
     }
 
     pub(super) fn members(&self) -> &[Member] {

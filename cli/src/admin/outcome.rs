@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringraft::Member;
-use ringraft::admin::{AdminError, Hosts, MemberChange, Survey};
+use ringraft::admin::{AdminError, HostState, Hosts, MemberChange, Survey};
 
 use super::census::{self, Census};
 use super::newcomers::Newcomers;
@@ -61,7 +61,19 @@ impl<'a> Wanted<'a> {
         let census = wider.as_ref().unwrap_or(self.before);
         let mut roster = census.roster(&self.leaving);
         for new in newcomers.members() {
-            roster.set_host(new.id.0, &new.addr, census.survey.zone(new.id.0));
+            let node = new.id.0;
+            roster.set_place(node, &new.addr, census.survey.zone(node));
+        }
+        let added = match change_of(self.command) {
+            Some((MemberChange::Add(new) | MemberChange::Replace { new, .. }, _)) => vec![new],
+            Some((MemberChange::Set(list), _)) => list,
+            _ => Vec::new(),
+        };
+        // Only `rebalance-replicas --add` takes back a drain that is in progress.
+        for node in added.iter().map(|it| it.id.0) {
+            if roster.state(node) == Some(HostState::Removed) {
+                roster.activate(node);
+            }
         }
         census.store_or_warn(hosts, roster);
         Ok(())
@@ -94,7 +106,22 @@ impl<'a> Wanted<'a> {
             Ok(census)
         })?;
         let mut roster = census.roster(&self.leaving);
+        // A repeated command has to know the hosts that have left, also where none was listed.
+        let members = census.members();
+        for (node, addr) in self.before.members() {
+            let has_left = self.leaving.contains(&node) && !members.contains_key(&node);
+            if has_left && roster.state(node).is_none() {
+                roster.set_place(node, addr, None);
+                roster.advance(node, HostState::Removed);
+            }
+        }
         census.forget(&mut roster, &self.leaving);
+        if let Command::Set { members, .. } = self.command {
+            let voters = members.iter().filter(|it| it.votes).count();
+            changed
+                .keys()
+                .for_each(|group| roster.set_wanted_voters(*group, voters));
+        }
         census.store_or_warn(hosts, roster);
         Ok(())
     }

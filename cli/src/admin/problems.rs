@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use ringraft::admin::Survey;
+use ringraft::admin::{GroupReport, Survey};
 
-use super::census::Census;
+use super::census::{self, Census};
 use crate::out;
 
 /// A problem of a replica, of a whole group, or of the cluster. It is displayed as one line.
@@ -27,7 +27,11 @@ impl fmt::Display for Problem {
 
 /// `is_of_all`: the census was not narrowed to one group.
 pub(super) fn find(census: &Census, is_of_all: bool) -> Vec<Problem> {
-    let Census { survey, groups } = census;
+    let Census {
+        survey,
+        groups,
+        deleted,
+    } = census;
     let mut problems = Vec::new();
     let mut report = |group, node, text| problems.push(Problem { group, node, text });
     if groups.is_empty() {
@@ -39,6 +43,24 @@ pub(super) fn find(census: &Census, is_of_all: bool) -> Vec<Problem> {
         of_replicas(part, group, |node, text| {
             report(Some(group), Some(node), text.into());
         });
+        let (voters, wanted) = (
+            census::voters(part, group).count(),
+            survey.roster().wanted_voters(group),
+        );
+        if (1..wanted).contains(&voters) {
+            let text = format!(
+                "group {group} has {voters} of {wanted} voters: `rebalance-replicas` fills it up, and its --voters changes the number"
+            );
+            report(Some(group), None, text);
+        }
+    }
+    for (&group, remains) in deleted {
+        for (node, _) in remains.group(group) {
+            let text = format!(
+                "has a replica from before the deletion of the group: drain the host, or use `delete-group --node {node} --close`"
+            );
+            report(Some(group), Some(node), text);
+        }
     }
     if is_of_all && survey.roster().lists_groups() {
         census
@@ -124,6 +146,11 @@ fn of_replicas(survey: &Survey, group: u32, mut say_of: impl FnMut(u32, &str)) {
                 "cut off: it does not answer its leader, node {leader}. Check the network between them"
             ));
         }
+        if lacks_state(survey, group, node, report) {
+            say(
+                "is a voter that lacks the state, and needs a snapshot; it counts for no majority until it has that",
+            );
+        }
         if report.healing {
             say("has lost data and is fetching it from its peers; it cannot lead until then");
         }
@@ -139,6 +166,16 @@ fn of_replicas(survey: &Survey, group: u32, mut say_of: impl FnMut(u32, &str)) {
         };
         say_of(node, what);
     }
+}
+
+/// Whether a voter is so far behind that its leader's log is of no use to it.
+fn lacks_state(survey: &Survey, group: u32, node: u32, own: &GroupReport) -> bool {
+    let leader = survey.leader(group).map(|(_, report)| report);
+    let is_behind =
+        |leader: &GroupReport| own.founding == leader.founding && own.last + 1 < leader.first;
+    let is_fetching = own.snapshot.receiving.is_some() || own.snapshot.installing.is_some();
+    (is_fetching || leader.is_some_and(is_behind))
+        && census::voters(survey, group).any(|it| it.id == node)
 }
 
 /// The group's leader, if it does not hear this member.
@@ -161,4 +198,27 @@ fn members_without(survey: &Survey, group: u32) -> BTreeSet<u32> {
         host.is_some_and(|host| host.groups.iter().all(|report| report.group != group))
     };
     members.map(|member| member.id).filter(lacks).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ringraft::admin::{HostReport, MemberReport, TransferReport};
+    use ringraft::{Member, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn a_voter_that_receives_a_snapshot_is_in_trouble_and_a_learner_is_not() {
+        let (id, addr) = (NodeId(3), "three:7100");
+        for member in [Member::voter(id, addr), Member::learner(id, addr)] {
+            let (mut report, mut host) = (GroupReport::default(), HostReport::default());
+            report.members.list.push(MemberReport::from(&member));
+            report.snapshot.receiving = Some(TransferReport::default());
+            host.groups.push(report);
+            let (mut survey, mut lines) = (Survey::default(), String::new());
+            survey.hosts.insert(3, host);
+            of_replicas(&survey, 0, |_, line| lines += line);
+            assert_eq!(lines.contains("lacks the state"), member.votes, "{lines}");
+        }
+    }
 }

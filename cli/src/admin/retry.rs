@@ -97,6 +97,7 @@ pub(super) fn ask(hosts: &mut Hosts, node: u32, request: &Request) -> Result<Ans
         || matches!(
             request.command,
             Command::ListGroups
+                | Command::Status { .. }
                 | Command::SpreadLeaders { .. }
                 | Command::OpenReplica { .. }
                 | Command::HoldLog { .. }

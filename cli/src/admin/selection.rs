@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringraft::admin::{AdminError, GroupReport, Hosts, Survey};
 
 use super::census::Census;
-use super::{Command, all, retry};
+use super::{Command, all, change_of, retry};
 use crate::out;
 
 /// The census from which a command for all groups begins.
@@ -33,6 +33,20 @@ pub(super) fn take_census(hosts: &mut Hosts, command: &Command) -> Result<Census
     };
     warn_of_silent(&census.survey);
     Ok(census)
+}
+
+/// Refuses to remove or replace a node that the cluster does not know.
+pub(super) fn check_leaving(census: &Census, command: &Command) -> Result<(), AdminError> {
+    let Some(old) = change_of(command).and_then(|(change, _)| change.leaving()) else {
+        return Ok(());
+    };
+    // A node with a single group remembers no former member. The new node's vote has to show that
+    // a replacement is repeated.
+    let remembers = census.survey.hosts.values().any(|it| it.stores_roster());
+    if matches!(command, Command::Replace { .. }) && !remembers {
+        return Ok(());
+    }
+    census.check_known(old.0)
 }
 
 /// The groups that a command concerns, each with its part of the survey.
@@ -125,7 +139,7 @@ pub(super) fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
 }
 
 /// The report of the leader, if its members are final and committed.
-pub(super) fn settled_leader(survey: &Survey, group: u32) -> Option<&GroupReport> {
+pub(crate) fn settled_leader(survey: &Survey, group: u32) -> Option<&GroupReport> {
     let (_, report) = survey.leader(group)?;
     (!report.members.changing && report.members.index <= report.committed).then_some(report)
 }

@@ -43,7 +43,7 @@ pub(super) fn show(
     }
     let census = Census::new(survey);
     let problems = problems::find(&census, args.group.is_none());
-    let Census { survey, groups } = &census;
+    let Census { survey, groups, .. } = &census;
     let code = ExitCode::from(u8::from(!problems.is_empty()));
     let rows: usize = survey.hosts.values().map(|host| host.groups.len()).sum();
     let overflows = out.width().is_some() && MAX_ROWS < rows && !args.all && !args.json;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringraft::admin::HostState;
 use serde_json::json;
 
 use super::census::{self, Census};
@@ -28,6 +29,7 @@ struct HostRow {
     /// `None` for a host that does not answer, or has no group.
     host_lag_ms: Option<u64>,
     is_slow: bool,
+    is_draining: bool,
     log_bytes: u64,
 }
 
@@ -40,7 +42,7 @@ pub(super) fn show(
     json: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let Census { survey, groups } = census;
+    let Census { survey, groups, .. } = census;
     let (mut hosts, mut troubles) = (BTreeMap::<u32, HostRow>::new(), Troubles::new());
     for (node, host) in &survey.hosts {
         let row = hosts.entry(*node).or_default();
@@ -87,17 +89,20 @@ pub(super) fn show(
     }
     for (node, row) in &mut hosts {
         row.zone = survey.zone(*node).map(String::from);
+        row.is_draining = survey.roster().state(*node) == Some(HostState::Draining);
     }
     let risks = zone_risks(census);
     let general = problems.iter().filter(|problem| problem.group.is_none());
     let general = Vec::from_iter(general.map(ToString::to_string));
+    let uid = survey.uid().anchor().map(|_| survey.uid().to_string());
     if json {
         let mut summary = as_json(&hosts, groups.len(), &troubles, &general);
         summary["zone_risks"] = risks.into();
+        summary["uid"] = uid.into();
         return out.json(&summary);
     }
     print_hosts(&hosts, out)?;
-    print_troubles(groups.len(), &troubles, out)?;
+    print_troubles(groups.len(), &troubles, uid, out)?;
     general
         .iter()
         .chain(&risks)
@@ -122,14 +127,19 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
     ];
     let mut table = Table::new(head).optional(&["LOG", "RELEASE", "MAX_LAG"]);
     for (node, row) in hosts {
-        let (state, version) = row.version.as_ref().map_or(("silent", "-"), |it| {
-            (if row.is_slow { "slow" } else { "up" }, it)
-        });
+        let state = match row {
+            HostRow { version: None, .. } => "silent",
+            HostRow { is_slow: true, .. } => "slow",
+            HostRow {
+                is_draining: true, ..
+            } => "draining",
+            _ => "up",
+        };
         table.row([
             node.to_string(),
             row.addr.clone(),
             state.into(),
-            version.into(),
+            row.version.as_deref().unwrap_or("-").into(),
             row.replicas.to_string(),
             row.leaders.to_string(),
             row.troubled.len().to_string(),
@@ -142,10 +152,18 @@ fn print_hosts(hosts: &BTreeMap<u32, HostRow>, out: &mut Output) -> Result<(), C
     table.print(out)
 }
 
-fn print_troubles(count: usize, troubles: &Troubles, out: &mut Output) -> Result<(), CliError> {
+fn print_troubles(
+    count: usize,
+    troubles: &Troubles,
+    uid: Option<String>,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let troubled = BTreeSet::from_iter(troubles.values().flatten()).len();
     let groups = if count == 1 { "group" } else { "groups" };
-    out.line(format_args!("{count} {groups}, {troubled} in trouble"))?;
+    let uid = uid.map_or(String::new(), |uid| {
+        format!("; the cluster has the uid {uid}")
+    });
+    out.line(format_args!("{count} {groups}, {troubled} in trouble{uid}"))?;
     // Problems of whole groups sort first: they are the ones that stop commands.
     for ((node, text), groups) in troubles.iter().take(MAX_TROUBLES) {
         let node = node.map_or(String::new(), |node| format!("node {node}: "));
@@ -171,6 +189,7 @@ fn as_json(
             "replicas": row.replicas, "leaders": row.leaders, "trouble": row.troubled.len(),
             "max_lag": row.max_lag, "log_bytes": row.log_bytes,
             "host_lag_ms": row.host_lag_ms, "slow": row.is_slow, "zone": row.zone,
+            "draining": row.is_draining,
         })
     });
     let troubles = troubles.iter();

@@ -134,6 +134,20 @@ pub(super) fn check_member(
     }
 }
 
+/// [`check_member`] for a node that also has to be free of problems.
+pub(super) fn check_sound(
+    survey: &Survey,
+    group: u32,
+    node: u32,
+    goal: &mut Option<Goal>,
+) -> Result<(), String> {
+    let own = survey.hosts.get(&node).and_then(|host| host.group(group));
+    match own.and_then(|own| own.problems.first()) {
+        Some(problem) => Err(format!("node {node}: {problem}")),
+        None => check_member(survey, group, node, goal),
+    }
+}
+
 fn leader_of(survey: &Survey, group: u32) -> Result<(u32, &GroupReport), String> {
     let leader = survey.leader(group);
     leader.ok_or_else(|| match problems::hidden_leader(survey, group) {

@@ -1,36 +1,40 @@
-//! `backup --all` and `restore --all`: a folder with the backup of each group.
+//! `backup --all`: a folder with the backup of each group, each with its own point in time.
 //!
-//! Each file is an ordinary backup, with its own point in time. The manifest is written last. A
-//! folder without one is an interrupted backup, which `backup` continues and `restore` refuses.
+//! A run saves every group that it can, and sends the cluster nothing but requests for backups.
+//! Groups without a leader come last, and share one wait for it. The manifest then says what the
+//! folder lacks (`manifest.rs`), and the same command tries again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use ringraft::admin::{AdminError, Hosts, Roster, Survey};
-use ringraft::{Member, Node, NodeId};
-use serde_json::{Value, json};
+use net::ClusterUid;
+use ringraft::admin::{AdminError, Hosts, Survey};
 use storage::Backup;
 use storage::lock::{Condvar, Mutex};
 
-use super::{BackupArgs, RestoreArgs, STREAM, hosts, print_made, write};
+use super::manifest::{self, Gaps, file_of};
+use super::{BackupArgs, STREAM, hosts, print_made, write};
 use crate::admin::census::Census;
+use crate::admin::selection::settled_leader;
 use crate::admin::{Failure, all, retry};
-use crate::new_file::{NewFile, folder_of};
+use crate::new_file::folder_of;
 use crate::out::{self, Output};
 use crate::{CliError, target};
 
-/// Lists the groups of a complete backup, each with the digest of its file.
-const MANIFEST: &str = "manifest.json";
-
-fn file_of(folder: &Path, group: u32) -> PathBuf {
-    folder.join(format!("group-{group}.backup"))
-}
+/// The pause between two looks for the leader of a group.
+const PAUSE: Duration = Duration::from_millis(200);
 
 fn refused(text: String) -> Failure {
     CliError::Message(text).into()
+}
+
+fn cannot_write(folder: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| refused(format!("cannot write to {}: {error}", folder.display()))
 }
 
 pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure> {
@@ -38,7 +42,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
     if folder.as_os_str() == STREAM {
         return Err(refused("--all needs a folder, not standard output".into()));
     }
-    if folder.join(MANIFEST).exists() {
+    if folder.join(manifest::WHOLE).exists() {
         return Err(refused(format!(
             "{shown} has a complete backup; choose another name"
         )));
@@ -46,47 +50,263 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
     out.allow_summary(!args.json);
     let mut hosts = hosts(args)?;
     let source = Source::find(args, &mut hosts)?;
-    let cannot_write = |error: io::Error| refused(format!("cannot write to {shown}: {error}"));
-    create_folder(folder).map_err(cannot_write)?;
+    create_folder(folder).map_err(cannot_write(folder))?;
+    manifest::remove_partial(folder).map_err(cannot_write(folder))?;
     let parallel = usize::from(args.parallel.unwrap_or(all::PARALLEL));
-    let parallel = parallel.min(source.senders).min(source.groups.len());
-    let rate = args.bytes_per_second;
-    let rate = rate.map(|rate| rate.div_ceil(parallel as u64));
-    let (senders, made) = (Senders::default(), Mutex::new(BTreeMap::new()));
-    let work = |hosts: &mut Hosts, group, part: &Survey, out: &mut Output| {
-        let one = BackupArgs {
-            file: file_of(folder, group),
-            group: Some(group),
-            data: source.folders.get(&group).cloned(),
-            bytes_per_second: rate,
-            ..args.clone()
-        };
-        let (node, backup) = if one.file.exists() {
-            (None, Backup::open(&one.file).map_err(CliError::from)?)
-        } else {
-            hosts.focus(group, part);
-            let turn = senders.wait_for_one(part, group);
-            turn.iter().for_each(|turn| hosts.prefer_source(turn.node));
-            write(&one, hosts)?
-        };
-        print_made(node, &backup, args.json, out)?;
-        let mut made = made.lock();
-        made.insert(group, backup);
-        Ok(())
+    let run = Run {
+        args,
+        source: &source,
+        parallel: parallel.min(source.senders).min(source.groups.len()),
+        senders: Senders::default(),
+        results: Mutex::default(),
     };
-    let workers = (0..parallel).map(|_| hosts.fork());
-    all::run(&source.groups, source.passed_over, workers, out, work)?;
-    if let Some(why) = source.doubt {
-        return Err(AdminError::TimedOut(why).into());
+    run.pass(&hosts, None, out)?;
+    let deadline = Instant::now() + Duration::from_secs(args.timeout);
+    run.pass(&hosts, Some(deadline), out)?;
+    let Results {
+        made,
+        failed,
+        stale,
+    } = run.results.into_inner();
+    set_aside_others(folder, &made).map_err(cannot_write(folder))?;
+    if args.data.is_none() {
+        remove_outdated(folder, &made, &stale).map_err(cannot_write(folder))?;
     }
-    let made = made.into_inner();
-    write_manifest(folder, &manifest(&made)?).map_err(cannot_write)?;
-    all::tell(format_args!(
-        "{shown} has all groups of {}; each group's backup has its own point in time. The folder has {} of {} groups",
-        source.origin,
-        made.len(),
-        made.len() + source.passed_over
-    ));
+    let is_as_asked = failed.is_empty() && source.is_as_asked;
+    let (origin, count) = (source.origin, made.len());
+    let gaps = with_failures(source.gaps, failed, &stale);
+    manifest::write(folder, &made, source.uid, &gaps).map_err(cannot_write(folder))?;
+    let has = format!(
+        "The folder has {count} of {} groups",
+        count + gaps.missing.len()
+    );
+    if gaps.reasons.is_empty() {
+        all::tell(format_args!(
+            "{shown} has all groups of {origin}; each group's backup has its own point in time. {has}"
+        ));
+        return Ok(());
+    }
+    let reasons = gaps.reasons.join("; ");
+    let text = format!(
+        "{shown} is a partial backup, which only `restore --partial` takes: {reasons}. {has}"
+    );
+    if is_as_asked {
+        all::tell(text);
+        Ok(())
+    } else {
+        Err(AdminError::TimedOut(text).into())
+    }
+}
+
+/// Adds the groups that have failed, and those that were saved without a leader.
+fn with_failures(mut gaps: Gaps, failed: BTreeMap<u32, String>, stale: &BTreeSet<u32>) -> Gaps {
+    let mut by_reason = BTreeMap::<String, BTreeSet<u32>>::new();
+    for (group, why) in failed {
+        gaps.missing.insert(group);
+        let why = why.replace(&format!("group {group} "), "the group ");
+        by_reason.entry(why).or_default().insert(group);
+    }
+    if !stale.is_empty() {
+        let why = "saved without a leader, so acknowledged commands may be missing";
+        by_reason.insert(why.into(), stale.clone());
+    }
+    let line = |(why, groups)| format!("{}: {why}", out::groups(&groups));
+    gaps.reasons.extend(by_reason.into_iter().map(line));
+    gaps
+}
+
+struct Run<'a> {
+    args: &'a BackupArgs,
+    source: &'a Source,
+    parallel: usize,
+    senders: Senders,
+    results: Mutex<Results>,
+}
+
+#[derive(Default)]
+struct Results {
+    made: BTreeMap<u32, Backup>,
+    /// Why a group has no backup.
+    failed: BTreeMap<u32, String>,
+    /// The groups whose backups were made without a leader.
+    stale: BTreeSet<u32>,
+}
+
+impl Run<'_> {
+    /// Works on the groups without a backup. The first pass has no `deadline`, and passes over the
+    /// groups without a leader.
+    fn pass(
+        &self,
+        hosts: &Hosts,
+        deadline: Option<Instant>,
+        out: &mut Output,
+    ) -> Result<(), Failure> {
+        let groups = self
+            .source
+            .groups
+            .iter()
+            .map(|(group, part)| (*group, part));
+        let mut jobs = BTreeMap::from_iter(groups);
+        jobs.retain(|group, _| !self.results.lock().made.contains_key(group));
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let work = |hosts: &mut Hosts, group, part: &&Survey, out: &mut Output| {
+            hosts.focus(group, part);
+            let saved = self.check_leader(hosts, group, part, deadline);
+            let why = match saved.and_then(|()| self.save(hosts, group, part, out)) {
+                Err(Failure::Admin(AdminError::TimedOut(why))) => why,
+                Err(Failure::Admin(error)) => error.to_string(),
+                // The group's directory may be damaged.
+                Err(Failure::Output(CliError::Message(why))) if self.args.data.is_some() => why,
+                saved => return saved.map(|()| true),
+            };
+            self.results.lock().failed.insert(group, why);
+            Ok(false)
+        };
+        let workers = (0..self.parallel).map(|_| hosts.fork());
+        all::run_or_postpone(&jobs, self.source.passed_over, workers, out, work)
+    }
+
+    /// Fails for a group that needs a leader and has none by the deadline.
+    fn check_leader(
+        &self,
+        hosts: &mut Hosts,
+        group: u32,
+        known: &Survey,
+        deadline: Option<Instant>,
+    ) -> Result<(), Failure> {
+        // The backup itself refuses two histories.
+        let may_begin = |it: &Survey| it.leader(group).is_some() || it.histories(group).len() > 1;
+        if self.args.data.is_some()
+            || self.args.node.is_some()
+            || deadline.is_none() && may_begin(known)
+        {
+            return Ok(());
+        }
+        while let Some(deadline) = deadline {
+            if may_begin(&hosts.survey(false)?) {
+                return Ok(());
+            }
+            if deadline < Instant::now() {
+                break;
+            }
+            thread::sleep(PAUSE);
+        }
+        Err(AdminError::TimedOut("no leader".into()).into())
+    }
+
+    fn save(
+        &self,
+        hosts: &mut Hosts,
+        group: u32,
+        part: &Survey,
+        out: &mut Output,
+    ) -> Result<(), Failure> {
+        let (args, file) = (self.args, file_of(&self.args.file, group));
+        let earlier = Backup::open(&file).ok();
+        let (node, backup) = match earlier.filter(|it| is_current(it, group, part)) {
+            Some(backup) => (None, backup),
+            None => {
+                set_aside(&file).map_err(cannot_write(&args.file))?;
+                let one = BackupArgs {
+                    file,
+                    group: Some(group),
+                    data: self.source.folders.get(&group).cloned(),
+                    bytes_per_second: args
+                        .bytes_per_second
+                        .map(|it| it.div_ceil(self.parallel as u64)),
+                    ..args.clone()
+                };
+                let turn = self.senders.wait_for_one(part, group);
+                turn.iter().for_each(|turn| hosts.prefer_source(turn.node));
+                write(&one, hosts)?
+            }
+        };
+        let is_stale = node.is_some() && hosts.was_backup_stale();
+        print_made(node, &backup, args.json, out)?;
+        let mut results = self.results.lock();
+        results.failed.remove(&group);
+        results.stale.extend(is_stale.then_some(group));
+        results.made.insert(group, backup);
+        Ok(())
+    }
+}
+
+/// Whether the file of an earlier attempt has every command that was acknowledged before the
+/// `survey`. Each such command is on a majority of the voters, so it is enough that the log of a
+/// majority ends within the file. A leader's word is not: it may have been deposed.
+fn is_current(backup: &Backup, group: u32, survey: &Survey) -> bool {
+    let Some(leader) = settled_leader(survey, group) else {
+        return false;
+    };
+    let history = Some(backup.last.membership.founding);
+    let voters = leader.members.list.iter().filter(|it| it.votes);
+    let reports = voters
+        .clone()
+        .filter_map(|it| survey.hosts.get(&it.id)?.group(group));
+    let covered = reports.filter(|it| {
+        let is_intact = it.is_member == Some(true) && !it.healing && !it.is_returning;
+        is_intact && it.history() == history && it.last <= backup.last.index
+    });
+    // The backup of a directory may end with entries that were never committed.
+    let is_committed = backup.snapshot_index == backup.last.index;
+    backup.group_id == group
+        && is_committed
+        && survey.histories(group).len() < 2
+        && voters.count() < 2 * covered.count()
+}
+
+/// Takes the file of an earlier attempt out of the backup. It may be the last copy of a group that
+/// has been lost or reset since, so its new name has its history and its last index.
+fn set_aside(file: &Path) -> io::Result<()> {
+    if !file.exists() {
+        return Ok(());
+    }
+    let mark = Backup::open(file).map_or("damaged".into(), |old| {
+        format!("{:x}-{}", old.last.membership.founding, old.last.index)
+    });
+    fs::rename(file, file.with_extension(format!("{mark}.outdated")))
+}
+
+/// Deletes the outdated files whose groups have a current one of the same history.
+fn remove_outdated(
+    folder: &Path,
+    made: &BTreeMap<u32, Backup>,
+    stale: &BTreeSet<u32>,
+) -> io::Result<()> {
+    let is_replaced = |name: &str| {
+        let (group, mark) = name
+            .strip_prefix("group-")?
+            .strip_suffix(".outdated")?
+            .split_once('.')?;
+        let (group, (history, index)) = (group.parse().ok()?, mark.split_once('-')?);
+        let last = &made.get(&group).filter(|_| !stale.contains(&group))?.last;
+        let is_later = index.parse::<u64>().ok()? <= last.index;
+        Some(is_later && history == format!("{:x}", last.membership.founding))
+    };
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name();
+        if name.to_str().and_then(is_replaced) == Some(true) {
+            fs::remove_file(folder.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Sets the files of earlier attempts aside whose groups this one has not saved.
+fn set_aside_others(folder: &Path, made: &BTreeMap<u32, Backup>) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name();
+        let number = name
+            .to_str()
+            .and_then(|it| it.strip_prefix("group-")?.strip_suffix(".backup"));
+        if let Some(Ok(group)) = number.map(str::parse)
+            && !made.contains_key(&group)
+        {
+            set_aside(&file_of(folder, group))?;
+        }
+    }
     Ok(())
 }
 
@@ -97,24 +317,22 @@ struct Source {
     passed_over: usize,
     /// The nodes or the directory whose groups these are.
     origin: String,
+    uid: ClusterUid,
     /// With `--data`: each group's folder.
     folders: BTreeMap<u32, PathBuf>,
     /// How many backups can be sent at a time.
     senders: usize,
-    /// Why there may be further groups.
-    doubt: Option<String>,
+    /// What the backup lacks even if it gets all these groups.
+    gaps: Gaps,
+    /// The operator has asked for no more than these groups.
+    is_as_asked: bool,
 }
 
 impl Source {
     fn find(args: &BackupArgs, hosts: &mut Hosts) -> Result<Self, Failure> {
         let source = match &args.data {
             Some(data) => Self::of_directory(data)?,
-            None => {
-                let census = Census::new(retry::all_groups(hosts)?);
-                // The next backup then misses none of these groups, also while a zone is down.
-                census.update_roster(hosts);
-                Self::of_cluster(census, args.node)
-            }
+            None => Self::of_cluster(Census::new(retry::all_groups(hosts)?), args.node),
         };
         if source.groups.is_empty() {
             return Err(refused("there is no group to back up".into()));
@@ -130,42 +348,67 @@ impl Source {
         let paths = target::groups(data)?.into_iter();
         let folders = BTreeMap::from_iter(paths.filter_map(|path| Some((number(&path)?, path))));
         let groups = folders.keys();
+        let why = "it is from the directory of one host, which may lack groups and commands";
         Ok(Self {
             groups: groups.map(|group| (*group, Survey::default())).collect(),
             origin: data.display().to_string(),
+            uid: ClusterUid::default(),
             folders,
             passed_over: 0,
             senders: usize::MAX,
-            doubt: None,
+            gaps: Gaps {
+                missing: BTreeSet::new(),
+                reasons: vec![why.into()],
+            },
+            is_as_asked: true,
         })
     }
 
     fn of_cluster(census: Census, node: Option<u32>) -> Self {
-        let doubt = census.gap(&BTreeSet::new()).filter(|_| node.is_none());
-        let deleted = census.doubtful_groups(&BTreeSet::new());
-        if node.is_none() && doubt.is_none() && !deleted.is_empty() {
-            all::tell(format_args!(
-                "ringraft: {}: left out, because deleted on a host and open on none that answers. If a silent host still has one, start that host and back up again",
-                out::groups(&deleted)
+        let mut gaps = Gaps {
+            missing: census.unseen_groups(),
+            reasons: Vec::from_iter(census.gap(&BTreeSet::new())),
+        };
+        let Census {
+            survey,
+            mut groups,
+            deleted,
+        } = census;
+        let serves =
+            |(group, remains): &(u32, Survey)| remains.group(*group).any(|it| it.1.leads());
+        let serving = BTreeSet::from_iter(deleted.into_iter().filter(serves).map(|it| it.0));
+        if !serving.is_empty() {
+            gaps.reasons.push(format!(
+                "{}: deleted, but with a leader. Finish the deletion, or save it with --group",
+                out::groups(&serving)
             ));
         }
-        let doubt =
-            doubt.map(|why| format!("the backup may lack groups, and has no manifest: {why}"));
-        let Census { survey, mut groups } = census;
-        let count = groups.len();
-        if let Some(node) = node {
-            groups.retain(|group, part| part.group(*group).any(|(id, _)| id == node));
+        if node.is_none() {
+            gaps.reasons.extend(survey.why_contested());
+        }
+        let is_as_asked = node.is_some() || gaps.reasons.is_empty();
+        let is_elsewhere = |group: &u32, part: &mut Survey| {
+            node.is_some_and(|node| part.group(*group).all(|(id, _)| id != node))
+        };
+        let others = BTreeSet::from_iter(groups.extract_if(.., is_elsewhere).map(|it| it.0));
+        let origin = match node {
+            Some(node) => format!("node {node}"),
+            None => format!("the nodes {:?}", Vec::from_iter(survey.hosts.keys())),
+        };
+        if !others.is_empty() {
+            gaps.reasons
+                .push(format!("{}: not on {origin}", out::groups(&others)));
+            gaps.missing.extend(&others);
         }
         Self {
-            passed_over: count - groups.len(),
-            origin: match node {
-                Some(node) => format!("node {node}"),
-                None => format!("the nodes {:?}", Vec::from_iter(survey.hosts.keys())),
-            },
+            passed_over: others.len(),
+            origin,
+            uid: survey.uid(),
             folders: BTreeMap::new(),
             groups,
             senders: node.map_or(survey.hosts.len(), |_| 1),
-            doubt,
+            gaps,
+            is_as_asked,
         }
     }
 }
@@ -217,117 +460,4 @@ fn create_folder(folder: &Path) -> io::Result<()> {
         DirBuilder::new().mode(0o700).create(folder)?;
     }
     File::open(folder_of(folder))?.sync_all()
-}
-
-/// Refuses files that an interrupted backup of another cluster has left.
-fn manifest(made: &BTreeMap<u32, Backup>) -> Result<Value, Failure> {
-    let clusters = BTreeSet::from_iter(made.values().map(|backup| backup.cluster_id));
-    if clusters.len() > 1 || made.iter().any(|(group, it)| it.group_id != *group) {
-        return Err(refused(
-            "the folder had files of another cluster or group; choose another name".into(),
-        ));
-    }
-    let groups = made.iter().map(|(group, backup)| {
-        json!({ "group": group, "index": backup.last.index, "digest": out::hex(backup.digest) })
-    });
-    Ok(json!({ "version": 1, "groups": Vec::from_iter(groups) }))
-}
-
-fn write_manifest(folder: &Path, manifest: &Value) -> io::Result<()> {
-    let name = folder.join(MANIFEST);
-    let mut new = NewFile::create(&name)?;
-    new.file.write_all(format!("{manifest:#}\n").as_bytes())?;
-    new.file.sync_all()?;
-    new.publish(&name)
-}
-
-/// The digest of each group's file.
-fn read_manifest(folder: &Path) -> Result<BTreeMap<u32, String>, Failure> {
-    let path = folder.join(MANIFEST);
-    let shown = path.display();
-    let bytes = fs::read(&path).map_err(|error| {
-        refused(format!(
-            "cannot read {shown}: {error}. If `backup --all` was interrupted, repeat it, or restore single files without --all"
-        ))
-    })?;
-    let parse = || {
-        let manifest: Value = serde_json::from_slice(&bytes).ok()?;
-        let groups = manifest["groups"].as_array();
-        let groups = groups.filter(|_| manifest["version"] == 1)?.iter();
-        let entry = |entry: &Value| {
-            let group = entry["group"].as_u64()?.try_into().ok()?;
-            Some((group, entry["digest"].as_str()?.to_owned()))
-        };
-        groups.map(entry).collect::<Option<_>>()
-    };
-    parse().ok_or_else(|| refused(format!("{shown} is damaged, or of a later release")))
-}
-
-pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failure> {
-    if args.cluster.is_empty() {
-        return Err(refused("--all needs --cluster: the hosts' name".into()));
-    }
-    let mut hosts = args.members.clone();
-    hosts.sort_by_key(|member| member.id);
-    let replicas = args.replicas.map_or(hosts.len(), usize::from);
-    if hosts.len() < replicas {
-        return Err(refused(format!(
-            "--replicas {replicas} needs as many --members"
-        )));
-    }
-    let digests = read_manifest(&args.file)?;
-    let (count, node) = (digests.len(), NodeId(args.id));
-    let (mut jobs, mut roster) = (BTreeMap::new(), Roster::default());
-    roster.set_groups(&digests.keys().copied().collect());
-    for (position, (group, digest)) in digests.into_iter().enumerate() {
-        let members = founders(&hosts, replicas, position);
-        members
-            .iter()
-            .for_each(|it| roster.set_host(it.id.0, &it.addr, None));
-        if members.iter().any(|member| member.id == node) {
-            jobs.insert(group, (members, digest));
-        }
-    }
-    // The hosts may be more than a group can have members.
-    let own = hosts.iter().filter(|member| member.id == node).cloned();
-    let host = Node::builder(node, &args.dir, own.collect()).cluster(&args.cluster);
-    let restorer = host
-        .restorer()
-        .map_err(|error| refused(error.to_string()))?;
-    let work = |(): &mut (), group, job: &(Vec<Member>, String), out: &mut Output| {
-        let (members, digest) = job;
-        let backup = Backup::open(&file_of(&args.file, group)).map_err(CliError::from)?;
-        if out::hex(backup.digest) != *digest || backup.group_id != group {
-            let file = backup.path.display();
-            return Err(refused(format!("{file} is not the file in {MANIFEST}")));
-        }
-        let restored = restorer.restore(&backup, members.clone());
-        restored.map_err(|error| refused(error.to_string()))?;
-        let index = backup.last.index;
-        if args.json {
-            out.json(
-                &json!({ "path": args.dir, "node": args.id, "group": group, "index": index }),
-            )?;
-        } else {
-            out.line(format_args!(
-                "group {group}: node {node} begins with everything up to entry {index}"
-            ))?;
-        }
-        Ok(())
-    };
-    let workers = vec![(); args.parallel.unwrap_or(all::PARALLEL).into()];
-    out.allow_summary(!args.json);
-    all::run(&jobs, count - jobs.len(), workers, out, work)?;
-    // The hosts may share no group.
-    restorer
-        .set_roster(&roster)
-        .map_err(|error| refused(error.to_string()))
-}
-
-/// The hosts of the group at this position of the manifest. Every host has to find the same ones.
-fn founders(hosts: &[Member], replicas: usize, position: usize) -> Vec<Member> {
-    let chosen = hosts.iter().cycle().skip(position % hosts.len());
-    let mut chosen = Vec::from_iter(chosen.take(replicas).cloned());
-    chosen.sort_by_key(|member| member.id);
-    chosen
 }

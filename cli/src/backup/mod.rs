@@ -1,6 +1,8 @@
 //! `backup` and `restore`: the state of a group in a file, and new clusters that begin with one.
 
 mod all;
+mod manifest;
+mod restore_all;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Seek, Write};
@@ -35,7 +37,8 @@ const STOPPED: &str = "From a stopped node";
 pub(crate) struct BackupArgs {
     /// The file to write, which must not exist; `-` for standard output; with --all, a folder
     file: PathBuf,
-    /// The node to ask [default: a follower that has everything]
+    /// The node to ask; needed if the group has two histories [default: a follower that has
+    /// everything]
     #[arg(long, value_name = "ID", requires = "peers")]
     node: Option<u32>,
     /// The highest rate at which the backup is received
@@ -54,7 +57,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, help_heading = GROUPS)]
     group: Option<u32>,
     /// Back up every group into the folder FILE, each at its own point in time; the same command
-    /// continues an interrupted backup
+    /// continues an interrupted or partial backup
     #[arg(long, help_heading = GROUPS, conflicts_with_all = ["group", "to_index"])]
     all: bool,
     /// With --all: the most groups in progress [default: 8]
@@ -106,6 +109,9 @@ pub(crate) struct RestoreArgs {
     /// interrupted restore
     #[arg(long, help_heading = GROUPS, conflicts_with_all = ["group", "backup_of_group"])]
     all: bool,
+    /// With --all: accept a backup that lacks groups or acknowledged commands
+    #[arg(long, help_heading = GROUPS, requires = "all")]
+    partial: bool,
     /// With --all: the members of each group, taken from --members in turn; the same on each node
     /// [default: all of them]
     #[arg(long, help_heading = GROUPS, value_name = "COUNT", requires = "all", value_parser = clap::value_parser!(u8).range(1..))]
@@ -317,7 +323,7 @@ fn lock(dir: &Path) -> Result<Option<DiskLock>, CliError> {
 /// Creates the directory of a node of a new cluster.
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<ExitCode, CliError> {
     if args.all {
-        let outcome = all::restore(args, out).map(|()| ExitCode::SUCCESS);
+        let outcome = restore_all::restore(args, out).map(|()| ExitCode::SUCCESS);
         return admin::conclude(outcome, args.json, out);
     }
     if args.file.as_os_str() != STREAM {

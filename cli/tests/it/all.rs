@@ -132,8 +132,12 @@ fn all_groups_are_backed_up_and_restored_and_both_continue_after_an_interruption
         fs::remove_file(folder.join(lost)).expect("it is there");
     }
     assert!(restore(1, 2, 2).contains("was interrupted"));
-    let text = fleet.says(&back_up, 0, "6 of 6 groups done");
-    assert_eq!(text.matches("from node").count(), 1, "{text}");
+    let text = fleet.says(&back_up, 0, "The folder has 6 of 6 groups");
+    // An election makes a file outdated too.
+    assert!(
+        (1..6).contains(&text.matches("from node").count()),
+        "{text}"
+    );
 
     for id in 1..=3 {
         assert!(restore(id, 2, 0).contains("4 of 4 groups done, 2 not concerned"));

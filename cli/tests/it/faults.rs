@@ -2,7 +2,9 @@
 //! during the command. The hosts themselves tell the state, and not the tool.
 //!
 //! Each step gives a random command, and strikes once the first new replica is being opened. The
-//! tool is paused meanwhile, so its last survey comes later. `SEEDS=1..20` chooses more runs.
+//! tool is paused meanwhile, so its last survey comes later. Other steps mistype a command, let a
+//! drained host return, or kill a backup and work on its restored copy. `SEEDS=1..20` chooses more
+//! runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Stdio};
@@ -14,6 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use test_support::rng::Rng;
 use test_support::wait::until;
 
+use super::backup::says;
 use super::fleet::Fleet;
 use super::text;
 
@@ -30,6 +33,16 @@ enum Fault {
     Rival,
     /// A second operator gives the same command, and both tools run at the same time.
     Twin,
+    /// A second operator drains another host.
+    OtherDrain,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Strike(Fault),
+    Mistype,
+    ReturningHost,
+    RestoredCopy,
 }
 
 /// A command, by the state that it wants.
@@ -39,18 +52,34 @@ enum Wish {
     Replace { old: u32, new: u32 },
 }
 
+impl Wish {
+    fn drain(host: u32) -> Self {
+        Self::Spread {
+            add: Vec::new(),
+            drain: Some(host),
+        }
+    }
+}
+
 #[test]
 fn status_0_means_the_wanted_state_while_hosts_fail_and_a_second_tool_runs() {
     let seeds = std::env::var("SEEDS").unwrap_or("1..2".into());
     let (first, end) = seeds.split_once("..").expect("SEEDS=FIRST..END");
     for seed in first.parse().expect("a number")..end.parse().expect("a number") {
         let mut run = Run::new(seed);
-        use Fault::{Death, FullVolume, NewDisk, Restart, Rival, Twin};
-        let mut faults = [Death, Restart, NewDisk, FullVolume, Rival, Twin];
-        run.rng.shuffle(&mut faults);
-        for fault in faults {
-            print!("seed {seed}: ");
-            run.step(fault);
+        use Fault::{Death, FullVolume, NewDisk, OtherDrain, Restart, Rival, Twin};
+        let faults = [Death, Restart, NewDisk, FullVolume, Rival, Twin, OtherDrain];
+        let mut steps = Vec::from(faults.map(Step::Strike));
+        steps.extend([Step::Mistype, Step::ReturningHost, Step::RestoredCopy]);
+        run.rng.shuffle(&mut steps);
+        for step in steps {
+            println!("seed {seed}: {step:?}");
+            match step {
+                Step::Strike(fault) => run.step(fault),
+                Step::Mistype => run.mistype(),
+                Step::ReturningHost => run.let_a_drained_host_return(),
+                Step::RestoredCopy => run.work_on_a_restored_copy(),
+            }
             run.repair();
         }
     }
@@ -138,7 +167,18 @@ impl Run {
     }
 
     fn step(&mut self, fault: Fault) {
-        let (wish, other) = (self.wish(), self.wish());
+        let (wish, other) = match fault {
+            Fault::OtherDrain => {
+                let mut hosts = Vec::from_iter(1..=HOSTS);
+                self.admin(&format!(
+                    "rebalance-replicas --add {}",
+                    self.fleet.list(&hosts)
+                ));
+                self.rng.shuffle(&mut hosts);
+                (Wish::drain(hosts[0]), Wish::drain(hosts[1]))
+            }
+            _ => (self.wish(), self.wish()),
+        };
         let (opening, is_opening) = sync_channel(0);
         self.fleet.announce_openings(Some(opening));
         let peer = self.peer();
@@ -157,6 +197,7 @@ impl Run {
 
         let any = 1 + self.rng.below(HOSTS as usize) as u32;
         let victim = self.pick(&[target.unwrap_or(any), peer, any]);
+        let mut has_drained = false;
         match fault {
             Fault::Death => self.fleet.stop(victim),
             Fault::Restart | Fault::NewDisk => {
@@ -167,7 +208,8 @@ impl Run {
                 self.fleet.start(victim);
             }
             Fault::FullVolume => self.fleet.running[&victim].1.is_full.store(true, SeqCst),
-            Fault::Rival => self.finish(vec![self.spawn(&other)], &other),
+            Fault::Rival => _ = self.finish(vec![self.spawn(&other)], &other),
+            Fault::OtherDrain => has_drained = self.finish(vec![self.spawn(&other)], &other),
             Fault::Twin => tools.push(self.spawn(&wish)),
         }
         println!("{wish:?} meets {fault:?}, with the victim {victim} or {other:?}");
@@ -177,10 +219,161 @@ impl Run {
         } else {
             tools.iter_mut().for_each(|tool| drop(tool.wait()));
         }
+        if let (
+            true,
+            Wish::Spread {
+                drain: Some(host), ..
+            },
+        ) = (has_drained, other)
+        {
+            assert!(!self.loads().contains_key(&host), "node {host} is back");
+        }
     }
 
-    /// Waits for the tools, and checks the state if all report success.
-    fn finish(&self, tools: Vec<Child>, wish: &Wish) {
+    /// Runs a command that has to succeed.
+    fn admin(&self, words: &str) {
+        let line = format!("admin --peers {} {words}", self.fleet.addr(self.peer()));
+        self.fleet.says(&line, 0, "");
+    }
+
+    /// The members of each group, and the groups of each host.
+    fn state(&self) -> (Vec<u64>, Vec<Vec<u32>>) {
+        let members = (1..=GROUPS).map(|it| self.fleet.leader(it).members().index);
+        let hosts = self.fleet.running.values();
+        let stored = hosts.map(|(host, _)| host.stored_groups().expect("listed"));
+        (members.collect(), stored.collect())
+    }
+
+    /// Runs a command that has to fail, and to change nothing.
+    fn assert_refused(&self, line: &str) {
+        let before = self.state();
+        let done = self.fleet.command(line).output().expect("it runs");
+        assert!(
+            matches!(done.status.code(), Some(1 | 2 | 4)),
+            "{line}: {}",
+            text(&done)
+        );
+        assert_eq!(self.state(), before, "{line}");
+    }
+
+    fn mistype(&mut self) {
+        let used = Vec::from_iter(self.loads().into_keys());
+        let (host, unused) = (self.pick(&used), self.fleet.unused_addr());
+        let (typo, other) = (11 * host, 1 + host % HOSTS);
+        let (addr, peer) = (self.fleet.addr(other), self.fleet.addr(self.peer()));
+        for words in [
+            format!("rebalance-replicas --drain {host},{typo}"),
+            format!("rebalance-replicas --add {typo}={addr}"),
+            format!("rebalance-replicas --add {host}={addr}"),
+            format!("rebalance-replicas --zone a={typo}"),
+            format!("--all remove {typo}"),
+            format!("--all replace {typo} {other} {addr}"),
+            format!("--all replace {host} {typo} {unused}"),
+            format!("--all move {host} {unused}"),
+            format!("--group {typo} delete-group --close --yes"),
+            format!("--group {host} delete-group --close"),
+            format!("unsafe-reset-members --lost {host} --yes"),
+        ] {
+            self.assert_refused(&format!("admin --peers {peer} --timeout 0 {words}"));
+        }
+    }
+
+    /// Drains a host, with all others as targets.
+    fn drain(&self, host: u32) {
+        let others = Vec::from_iter((1..=HOSTS).filter(|it| *it != host));
+        let peer = *self
+            .loads()
+            .keys()
+            .find(|it| **it != host)
+            .expect("a voter");
+        let (peer, add) = (self.fleet.addr(peer), self.fleet.list(&others));
+        let line = format!("admin --peers {peer} rebalance-replicas --add {add} --drain {host}");
+        self.fleet.says(&line, 0, "");
+    }
+
+    /// The host has missed its drain, and the deletion of one of its groups.
+    fn let_a_drained_host_return(&mut self) {
+        const DELETED: u32 = 100;
+        let mut hosts = Vec::from_iter(self.loads().into_keys());
+        self.rng.shuffle(&mut hosts);
+        self.fleet.found(DELETED, &hosts[..3], 0);
+        self.fleet.stop(hosts[0]);
+        self.drain(hosts[0]);
+        self.admin(&format!("--group {DELETED} delete-group --close --yes"));
+        self.fleet.start(hosts[0]);
+        self.drain(hosts[0]);
+        self.check(&Wish::drain(hosts[0]));
+        self.admin("--all members");
+    }
+
+    /// Kills a backup, finishes it after further commands, and restores it. The copy gets a drained
+    /// host of the original, and returns it.
+    fn work_on_a_restored_copy(&mut self) {
+        const COPY: u32 = HOSTS + 1;
+        let (folder, peer) = (self.fleet.path("backup"), self.fleet.addr(self.peer()));
+        let back_up = format!(
+            "backup --all --parallel 1 --peers {peer} {}",
+            folder.display()
+        );
+        let mut command = self
+            .fleet
+            .command(&format!("{back_up} --bytes-per-second 2000"));
+        let mut tool = command.stdout(Stdio::null()).spawn().expect("it runs");
+        let file = folder.join(format!("group-{}.backup", 1 + self.rng.below(2)));
+        until("a file is written", || file.exists());
+        tool.kill().expect("it is ours");
+        tool.wait().expect("it ends");
+        let _ = std::fs::remove_file(folder.join("manifest.json")); // The tool may have been quick.
+        for (group, count) in &mut self.counts {
+            *count += u64::from(self.rng.flip() && self.fleet.increment(*group));
+        }
+        self.fleet.says(&back_up, 0, "");
+
+        let mut copy = Fleet::stopped(COPY);
+        let (dir, members) = (copy.path(COPY), copy.list(&[COPY]));
+        let (from, to) = (folder.display(), dir.display());
+        let restore =
+            format!("restore --all {from} {to} --id {COPY} --cluster fleet --members {members}");
+        says(&Vec::from_iter(restore.split(' ')), 0);
+        copy.start(COPY);
+        for (group, count) in &self.counts {
+            assert!(
+                copy.count(*group) >= *count,
+                "the backup of group {group} is old"
+            );
+        }
+
+        let used = Vec::from_iter(self.loads().into_keys());
+        let guest = self.pick(&used);
+        let admin = format!("admin --peers {}", copy.addr(COPY));
+        let add = format!(
+            "{admin} rebalance-replicas --add {}",
+            self.fleet.list(&[guest])
+        );
+        let delete = format!(
+            "--group {} delete-group --close --yes",
+            self.pick(&[1, 2, 3])
+        );
+        self.assert_refused(&add);
+        self.assert_refused(&format!("{admin},{peer} {delete}"));
+        self.drain(guest);
+        let before = self.state();
+        copy.says(&add, 0, "2 moves");
+        copy.says(&format!("{admin} {delete}"), 0, "deleted");
+        copy.says(
+            &format!("{admin} rebalance-replicas --drain {guest}"),
+            0,
+            "",
+        );
+        assert_eq!(self.state(), before);
+        self.admin(&format!(
+            "rebalance-replicas --add {}",
+            self.fleet.list(&[guest])
+        ));
+    }
+
+    /// Waits for the tools, and checks the state if all report success. Returns whether they do.
+    fn finish(&self, tools: Vec<Child>, wish: &Wish) -> bool {
         let outputs = tools
             .into_iter()
             .map(|it| it.wait_with_output().expect("it ends"));
@@ -189,9 +382,11 @@ impl Run {
             assert!(matches!(done.status.code(), Some(0..=4)), "it has crashed");
             !done.status.success()
         });
-        if failures.count() == 0 {
+        let has_succeeded = failures.count() == 0;
+        if has_succeeded {
             self.check(wish);
         }
+        has_succeeded
     }
 
     /// Ends all faults. The tool then has to succeed.
@@ -214,11 +409,10 @@ impl Run {
             );
         }
         let peers = Vec::from_iter((1..=HOSTS).map(|id| self.fleet.addr(id))).join(",");
-        println!(
-            "{}",
-            self.fleet
-                .says(&format!("admin --peers {peers} rebalance-replicas"), 0, "")
-        );
+        // That takes back the drains that have failed.
+        let used = self.fleet.list(&Vec::from_iter(self.loads().into_keys()));
+        let line = format!("admin --peers {peers} rebalance-replicas --add {used}");
+        println!("{}", self.fleet.says(&line, 0, ""));
         self.check(&Wish::Spread {
             add: Vec::new(),
             drain: None,

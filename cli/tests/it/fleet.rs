@@ -227,6 +227,11 @@ impl Fleet {
         self.addrs[&id].clone()
     }
 
+    /// Gives a further host the address of a stopped one.
+    pub(super) fn reuse_address(&mut self, old: u32, new: u32) {
+        self.addrs.insert(new, self.addr(old));
+    }
+
     pub(super) fn unused_addr(&mut self) -> String {
         format!("127.0.0.1:{}", self.ports.next())
     }

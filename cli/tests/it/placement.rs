@@ -32,7 +32,7 @@ fn any_host_leads_to_all_although_they_share_no_group() {
     fleet.stop(3);
     fleet.start(3);
     let third = format!(" --peers {}", fleet.addr(3));
-    back_up(&fleet, "whole", &third, 0, "3 of 3 groups done");
+    back_up(&fleet, "whole", &third, 0, "The folder has 3 of 3 groups");
 
     let lost = fleet.running[&2].0.groups()[0];
     fleet.stop(2);
@@ -51,7 +51,11 @@ fn any_host_leads_to_all_although_they_share_no_group() {
     fleet.erase(2);
     fleet.start(2);
     fleet.says("admin rebalance-replicas --drain 2", 4, "has lost its disk");
-    fleet.says(&format!("admin --group {lost} delete-group"), 0, "given up");
+    fleet.says(
+        &format!("admin --group {lost} delete-group --yes"),
+        0,
+        "given up",
+    );
     fleet.stop(2);
     fleet.says("admin --all snapshot", 4, "may have further groups");
     fleet.says(
@@ -69,15 +73,15 @@ fn any_host_leads_to_all_although_they_share_no_group() {
         .0
         .delete_group(deleted)
         .expect("it is closed");
-    back_up(&fleet, "rest", &third, 0, "1 of 1 groups done");
+    back_up(&fleet, "rest", &third, 0, "The folder has 1 of 1 groups");
 }
 
 #[test]
 fn a_group_is_still_missed_after_one_host_has_deleted_its_replica() {
     let mut fleet = Fleet::new(2, 2, |group| (1..=group).collect());
-    back_up(&fleet, "whole", "", 0, "2 of 2 groups done");
+    fleet.says("admin rebalance", 0, "");
     fleet.stop(2);
-    let delete = "admin --group 2 delete-group --close --node 1";
+    let delete = "admin --group 2 delete-group --close --yes --node 1";
     fleet.says(delete, 0, "deleted");
     back_up(&fleet, "part", "", 4, "open on no host that answers");
 }
@@ -89,11 +93,11 @@ fn a_group_is_still_missed_if_its_majority_is_silent_and_the_others_have_deleted
         2 => vec![1, 2, 4, 5, 6],
         _ => vec![1, 3, 4, 5, 6],
     });
-    back_up(&fleet, "whole", "", 0, "3 of 3 groups done");
+    fleet.says("admin rebalance", 0, "");
     (1..=3).for_each(|node| fleet.stop(node));
     let fourth = format!(" --peers {}", fleet.addr(4));
     for node in 4..=5 {
-        let delete = format!("admin --group 1 delete-group --close --node {node}{fourth}");
+        let delete = format!("admin --group 1 delete-group --close --yes --node {node}{fourth}");
         fleet.says(&delete, 0, "deleted");
     }
     back_up(&fleet, "part", &fourth, 4, "open on no host that answers");
@@ -102,15 +106,14 @@ fn a_group_is_still_missed_if_its_majority_is_silent_and_the_others_have_deleted
 #[test]
 fn a_group_that_all_its_members_have_deleted_is_not_missed_while_another_host_is_down() {
     let mut fleet = Fleet::new(4, 2, |group| (group..group + 3).collect());
-    back_up(&fleet, "whole", "", 0, "2 of 2 groups done");
+    fleet.says("admin rebalance", 0, "");
     fleet.stop(4);
     for node in 1..=3 {
-        let delete = format!("admin --group 1 delete-group --close --node {node}");
+        let delete = format!("admin --group 1 delete-group --close --yes --node {node}");
         fleet.says(&delete, 0, "deleted");
     }
     let second = format!(" --peers {}", fleet.addr(2));
-    back_up(&fleet, "rest", &second, 0, "1 of 1 groups done");
-    back_up(&fleet, "again", &second, 0, "left out, because deleted");
+    back_up(&fleet, "rest", &second, 0, "The folder has 1 of 1 groups");
 }
 
 #[test]

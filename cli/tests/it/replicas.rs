@@ -102,10 +102,7 @@ fn a_learner_that_does_not_apply_gets_no_vote_and_is_removed() {
         4,
         "keeps its voters",
     );
-    assert!(
-        text.contains("0 of 3 groups done, 3 left to the next plan"),
-        "{text}"
-    );
+    assert!(text.contains("0 of 3 groups done, 3 put off"), "{text}");
     assert!((1..=4).all(|group| fleet.members(group) == (vec![1, 2, 3], vec![])));
 
     fleet.kill(4);
@@ -184,6 +181,11 @@ fn the_leftovers_of_an_interruption_are_removed_and_the_operators_learner_stays(
     assert_eq!(fleet.running[&4].0.stored_groups().expect("listed"), [4]);
     assert_eq!(fleet.members(2), (vec![1, 2, 3], vec![]));
     assert_eq!(fleet.members(4), (vec![1, 2, 3], vec![4]));
+    fleet.says(
+        &format!("admin --group 1 learner 4 {new}"),
+        1,
+        "it is drained, and takes no replica",
+    );
 }
 
 #[test]
@@ -193,14 +195,20 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
     let says = |fleet: &Fleet, options: &str, code, words| {
         fleet.says(&format!("admin rebalance-replicas {options}"), code, words);
     };
-    // A drain may be repeated after it has emptied the host.
-    let unknown = "node 9 of --drain is unknown: the known hosts are 1, 2, 3.";
-    says(&fleet, "--drain 9", 0, unknown);
+    says(&fleet, "--drain 9", 1, "the known hosts are 1, 2, 3.");
     says(
         &fleet,
         "--drain 3",
         1,
         "2 groups (1-2): node 3 stays a voter",
+    );
+    fleet.says("admin status --summary", 0, "draining");
+    says(&fleet, "--dry-run", 1, "node 3 stays a voter");
+    says(
+        &fleet,
+        &format!("--add {}", fleet.list(&[3])),
+        0,
+        "no replica has to move",
     );
     says(&fleet, "--zone a=1,2", 1, "node 3 is in no zone");
     says(&fleet, "--zone a=1,2 --zone b=3", 0, "the loss of one zone");
@@ -210,9 +218,6 @@ fn the_tool_says_what_it_cannot_do_and_changes_nothing() {
         1,
         "node 9 of zone c is unknown: the known hosts are 1, 2, 3.",
     );
-    // The roster lacks a host that has left before it was begun.
-    let repeated = "--zone a=1 --zone b=2 --zone c=3,9 --drain 9";
-    says(&fleet, repeated, 0, unknown);
     says(
         &fleet,
         "--zone a=1,2 --zone b=2,3",

@@ -160,15 +160,21 @@ fn the_alarms_for_no_group_and_for_two_histories_begin_and_end_with_their_causes
     });
     let found_alone = |at: usize| {
         let (host, member) = &hosts[at];
-        let group = host.group(0, vec![member.clone()]).one_of_many();
+        let group = host.group(1, vec![member.clone()]).one_of_many();
         group.start(Nothing).expect("it opens")
     };
     let peers = format!("{},{}", hosts[0].1.addr, hosts[1].1.addr);
     until_status(&peers, 1, "no group is open");
+    // With two histories of their lowest group, the hosts would be two clusters.
+    let both = Vec::from_iter(hosts.iter().map(|(_, member)| member.clone()));
+    let _shared = hosts.each_ref().map(|(host, _)| {
+        let group = host.group(0, both.clone()).one_of_many();
+        group.start(Nothing).expect("it opens")
+    });
     let _first = found_alone(0);
     until_status(&peers, 0, "leader");
     let second = found_alone(1);
-    until_status(&peers, 1, "group 0 EXISTS 2 TIMES");
+    until_status(&peers, 1, "group 1 EXISTS 2 TIMES");
     second.shutdown().expect("it ends in order");
     drop(second); // A host reports a group until its last handle is gone.
     until_status(&peers, 0, "leader");

@@ -5,7 +5,32 @@ use std::time::Duration;
 
 use super::harness::{CLUSTER, Raw, Seen, World, frame, hello, hello_frame, listener};
 use crate::hello::{HELLO, Hello, REFUSE};
-use crate::{Lane, Reason, Refusal};
+use crate::{ClusterUid, Lane, Reason, Refusal};
+
+#[test]
+fn peers_learn_a_new_uid_and_part_once_both_have_stored_different_ones() {
+    let mut world = World::connected(2, |_| {});
+    let [ours, theirs] = [10, 20].map(|random| ClusterUid::new(0, random));
+    let announce = |world: &mut World, id, uid| {
+        let net = &mut world.node(id).net;
+        net.config.uid.set(uid);
+        net.announce_uid();
+    };
+    announce(&mut world, 1, ours.stored());
+    announce(&mut world, 2, theirs);
+    world.until("both have heard", |w| {
+        w.node(1).net.peer_uids().eq([(2, theirs)])
+            && w.node(2).net.peer_uids().eq([(1, ours.stored())])
+    });
+    announce(&mut world, 2, theirs.stored());
+    world.until("a dial is refused", |w| {
+        let refusals = w.node(1).refusals(2);
+        refusals
+            .iter()
+            .any(|(_, it)| matches!(it, Refusal::Uid { .. }))
+    });
+    assert_eq!(world.node(1).ups(2), 1);
+}
 
 #[test]
 fn two_nodes_connect_and_exchange_frames() {

@@ -300,6 +300,7 @@ pub(super) fn hello(node: u64, target: u64) -> Hello {
         version: 2,
         oldest: 2,
         cluster: CLUSTER,
+        uid: crate::ClusterUid::default(),
         node,
         target,
         nonce: node * 100,

@@ -315,8 +315,8 @@ impl HostDirectory {
         remove_folder(&deleted)
     }
 
-    /// The content of the file `roster`, if this cluster has written one.
-    pub fn roster(&self) -> Result<Option<Vec<u8>>, StorageError> {
+    /// The version and the content of the file `roster`, if this cluster has written one.
+    pub fn roster(&self) -> Result<Option<(u16, Vec<u8>)>, StorageError> {
         roster::read(&Disk::new(&self.root), self.identity.cluster_id)
     }
 

@@ -17,13 +17,17 @@ use crate::record::u64_at;
 
 const ROSTER_NAME: &str = "roster";
 const HEAD: usize = 22;
-const VERSION: u16 = 1;
+/// The versions differ only in the content.
+const VERSION: u16 = 2;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr rost\n");
 /// A longer file is damaged, and is not read into memory.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
-/// `None` without a file, or with one from the time when another cluster had the directory.
-pub(crate) fn read<D: Dir>(dir: &D, cluster_id: u64) -> Result<Option<Vec<u8>>, StorageError> {
+/// The version and the content. `None` without a file, or with one from the time when another cluster had the directory.
+pub(crate) fn read<D: Dir>(
+    dir: &D,
+    cluster_id: u64,
+) -> Result<Option<(u16, Vec<u8>)>, StorageError> {
     let path = dir.path(ROSTER_NAME);
     let damaged = |detail| Err(StorageError::corrupt(&path, 0, detail));
     let file = match dir.open(ROSTER_NAME) {
@@ -42,8 +46,11 @@ pub(crate) fn read<D: Dir>(dir: &D, cluster_id: u64) -> Result<Option<Vec<u8>>, 
     if !small_file::is_intact(&bytes, MAGIC) {
         return damaged("its magic number or checksum is wrong");
     }
-    small_file::check_version(&bytes, VERSION, &path)?;
-    Ok((u64_at(&bytes, 14) == cluster_id).then(|| bytes.split_off(HEAD)))
+    let version = small_file::version(&bytes);
+    if version != 1 {
+        small_file::check_version(&bytes, VERSION, &path)?;
+    }
+    Ok((u64_at(&bytes, 14) == cluster_id).then(|| (version, bytes.split_off(HEAD))))
 }
 
 /// Replaces the file, durably.
@@ -65,7 +72,7 @@ mod tests {
         write(&dir, 7, b"a longer content").expect("written");
         write(&dir, 7, b"{}").expect("written");
         let dir = dir.power_cut(Loss::All);
-        assert_eq!(read(&dir, 7).expect("read"), Some(b"{}".to_vec()));
+        assert_eq!(read(&dir, 7).expect("read"), Some((2, b"{}".to_vec())));
         assert_eq!(read(&dir, 8).expect("read"), None);
 
         let later = |bytes: &mut [u8]| small_file::write_header(bytes, MAGIC, VERSION + 1);

@@ -208,7 +208,7 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     admin("delete-group", 2, "--group");
     admin("delete-group --group 2", 1, "--close");
     admin("delete-group --group 7", 1, "has a directory of group 7");
-    admin("delete-group --group 2 --close", 0, "node 3: deleted");
+    admin("delete-group --group 2 --close --yes", 0, "node 3: deleted");
     admin("status --group 2", 2, "group 2");
     admin("delete-group --group 1 --node 9", 2, "node 9 is unknown");
     let members = hosts
@@ -243,7 +243,7 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     admin("--json status --group 2", 0, "\"generation\": 1");
 
     admin(
-        "delete-group --group 2 --close --node 3",
+        "delete-group --group 2 --close --yes --node 3",
         0,
         "node 3: deleted",
     );

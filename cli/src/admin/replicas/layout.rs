@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringraft::admin::{AdminError, GroupReport, Hosts, MemberReport, Roster, Survey};
+use ringraft::admin::{
+    AdminError, GroupReport, HostReport, HostState, Hosts, MemberReport, Roster, Survey,
+};
 
 use super::planner::{Group, Host};
 use super::setbacks::Setbacks;
 use super::{NO_ZONE, ReplicaArgs};
 use crate::admin::census::{self, Census};
 use crate::admin::selection::{settled_leader, warn_of_silent};
-use crate::admin::{problems, retry};
+use crate::admin::{AdminArgs, addresses, one_group, problems, retry};
+use crate::out;
 
 /// The priority that marks the learner of a move. It is part of the members, so a later run tells
 /// such a learner from the operator's own, whichever process has been killed. The new voter gets
@@ -27,18 +30,15 @@ const START_TIME: Duration = Duration::from_secs(2);
 pub(super) struct Layout {
     pub(super) hosts: Vec<Host>,
     pub(super) groups: Vec<Group>,
+    /// The hosts of `--drain`, and those of drains that the roster has.
     pub(super) draining: BTreeSet<u32>,
-    /// The hosts that answer, are members of a group, or are in the roster or in `--add`.
-    known: BTreeSet<u32>,
     /// The addresses of the hosts that answer and accept replicas. Only these open or delete one.
     pub(super) addrs: BTreeMap<u32, String>,
     /// Why a group cannot move.
     pub(super) pinned: BTreeMap<u32, String>,
     pub(super) census: Census,
-    /// The zones of the known hosts, with those of `--zone`.
-    zones: BTreeMap<u32, String>,
-    /// The addresses of the hosts over which the voters are spread.
-    staying: BTreeMap<u32, String>,
+    /// The roster with the wishes of the command.
+    pub(super) roster: Roster,
 }
 
 impl Layout {
@@ -46,14 +46,14 @@ impl Layout {
     pub(super) fn survey(
         hosts: &mut Hosts,
         wishes: &ReplicaArgs,
-        timeout: Duration,
+        args: &AdminArgs,
         is_first: bool,
     ) -> Result<Self, AdminError> {
-        let census = take_census(hosts, wishes, timeout);
+        let census = take_census(hosts, wishes, args.timeout(), is_first);
         if let (Ok(census), true) = (&census, is_first) {
             warn_of_silent(&census.survey);
         }
-        let layout = census.and_then(|census| Self::new(census, wishes));
+        let layout = census.and_then(|census| Self::new(census, wishes, args.group, is_first));
         let more = if is_first { ". Nothing was moved" } else { "" };
         layout.map_err(|error| match error {
             AdminError::Refused(why) => AdminError::Refused(why + more),
@@ -62,13 +62,54 @@ impl Layout {
         })
     }
 
-    fn new(census: Census, wishes: &ReplicaArgs) -> Result<Self, AdminError> {
+    /// `only`: the group that `--voters` is for.
+    fn new(
+        census: Census,
+        wishes: &ReplicaArgs,
+        only: Option<u32>,
+        is_first: bool,
+    ) -> Result<Self, AdminError> {
         let survey = &census.survey;
-        let staying = staying_hosts(&census.groups, wishes);
-        let draining = BTreeSet::from_iter(wishes.drain.iter().copied());
-        let mut known = BTreeSet::from_iter(survey.hosts.keys().chain(staying.keys()).copied());
-        known.extend(census.silent_hosts().into_keys());
-        let zones = zones(survey, wishes, &known)?;
+        wishes
+            .drain
+            .iter()
+            .try_for_each(|node| census.check_known(*node))?;
+        check_returned(&census, wishes)?;
+        let draining = draining_hosts(&census, wishes, is_first);
+        let staying = staying_hosts(&census, wishes, is_first);
+        let zones = zones(&census, wishes)?;
+        let mut roster = census.roster(&draining);
+        let others = wishes
+            .drain
+            .iter()
+            .filter_map(|node| Some((*node, survey.addr(*node)?)));
+        let listed = roster
+            .hosts()
+            .chain(others.filter(|it| roster.state(it.0).is_none()));
+        let mut places = BTreeMap::from_iter(listed.map(|(node, addr)| (node, addr.to_owned())));
+        places.extend(staying.clone());
+        for (node, addr) in &places {
+            roster.set_place(*node, addr, zones.get(node).map(String::as_str));
+        }
+        staying.keys().for_each(|node| roster.activate(*node));
+        draining
+            .iter()
+            .for_each(|node| roster.advance(*node, HostState::Draining));
+        if let Some(voters) = wishes.voters.filter(|_| is_first) {
+            let mut groups = Vec::from_iter(census.groups.keys().copied());
+            if only.is_some() {
+                groups = vec![one_group(&groups, only)?];
+            }
+            if staying.len() < voters.into() {
+                return Err(AdminError::Refused(format!(
+                    "--voters {voters} needs as many hosts, and there are {}: name further ones in --add",
+                    staying.len()
+                )));
+            }
+            groups
+                .iter()
+                .for_each(|it| roster.set_wanted_voters(*it, voters.into()));
+        }
         let mut addrs = BTreeMap::new();
         for node in survey.hosts.keys().filter(|node| is_ready(survey, **node)) {
             let addr = staying.get(node).map(String::as_str).or(survey.addr(*node));
@@ -99,32 +140,16 @@ impl Layout {
         let pinned = pinned.filter_map(|(id, part)| Some((*id, why_pinned(part, *id)?.into())));
         let pinned = BTreeMap::from_iter(pinned);
         let groups = census.groups.iter();
-        let groups = groups.map(|(id, part)| group(part, *id, pinned.contains_key(id)));
+        let groups = groups.map(|(id, part)| group(part, *id, &roster, pinned.contains_key(id)));
         Ok(Self {
             hosts,
             groups: groups.collect(),
             draining,
-            known,
             addrs,
             pinned,
             census,
-            zones,
-            staying,
+            roster,
         })
-    }
-
-    /// A line for each id in `--drain` that is of no present or former host.
-    pub(super) fn unknown_drains(&self) -> Vec<String> {
-        let roster = self.census.survey.roster();
-        let others = self.draining.difference(&self.known);
-        let unknown = others.filter(|node| roster.former_addr(**node).is_none());
-        let line = |node| {
-            format!(
-                "node {node} of --drain is unknown: the known hosts are {}. Check the id",
-                list(&self.known)
-            )
-        };
-        unknown.map(line).collect()
     }
 
     /// Keeps the next plan from repeating the setbacks of earlier ones.
@@ -141,7 +166,14 @@ impl Layout {
     }
 
     pub(super) fn zone(&self, node: u32) -> Option<&str> {
-        self.zones.get(&node).map(String::as_str)
+        self.roster.zone(node)
+    }
+
+    /// Whether the host is draining, or has been removed.
+    pub(super) fn is_drained(&self, node: u32) -> bool {
+        self.roster
+            .state(node)
+            .is_some_and(|it| it != HostState::Active)
     }
 
     /// Whether the plan may give the host a replica.
@@ -149,49 +181,23 @@ impl Layout {
         let found = self.hosts.binary_search_by_key(&node, |host| host.id);
         found.is_ok_and(|at| !self.hosts[at].is_draining && !self.hosts[at].is_refusing)
     }
-
-    /// The roster with the new hosts and zones.
-    pub(super) fn roster(&self) -> Roster {
-        let mut roster = self.census.roster(&self.draining);
-        let listed = roster.hosts().map(|(node, addr)| (node, addr.to_owned()));
-        let mut addrs = BTreeMap::from_iter(listed);
-        addrs.extend(self.staying.clone());
-        for (node, addr) in &addrs {
-            roster.set_host(*node, addr, self.zone(*node));
-        }
-        roster
-    }
 }
 
 fn take_census(
     hosts: &mut Hosts,
     wishes: &ReplicaArgs,
     timeout: Duration,
+    is_first: bool,
 ) -> Result<Census, AdminError> {
-    wishes.add.iter().for_each(|new| hosts.include(&new.addr));
-    let mut survey = retry::all_groups(hosts)?;
-    // A host that has left the roster may run, and still have files to delete.
-    let former = wishes
-        .drain
-        .iter()
-        .filter(|node| !survey.hosts.contains_key(node));
-    let former = former.filter_map(|node| Some((*node, survey.roster().former_addr(*node)?)));
-    let running =
-        former.filter(|(node, addr)| hosts.host_at(addr).is_ok_and(|it| it.node == *node));
-    let running = Vec::from_iter(running.map(|(_, addr)| addr));
-    if !running.is_empty() {
-        running.iter().for_each(|addr| hosts.include(addr));
-        survey = retry::all_groups(hosts)?;
-    }
+    let mut census = Census::new(retry::all_groups(hosts)?);
     let deadline = Instant::now() + timeout;
-    // The survey knows the hosts by their ids, so it would hide a wrong address.
-    for new in wishes.add.iter().filter(|it| is_ready(&survey, it.id.0)) {
-        wait_for_host(hosts, new.id.0, &new.addr, deadline)?;
+    if is_first && include_named(hosts, &census, wishes, deadline)? {
+        census = Census::new(retry::all_groups(hosts)?);
     }
     // A busy host may miss any one survey, also the one after a wait.
     loop {
-        let mut late = staying_hosts(&survey.by_group(), wishes);
-        late.retain(|node, _| !is_ready(&survey, *node));
+        let mut late = staying_hosts(&census, wishes, is_first);
+        late.retain(|node, _| !is_ready(&census.survey, *node));
         if late.is_empty() {
             break;
         }
@@ -199,14 +205,47 @@ fn take_census(
             wait_for_host(hosts, *node, addr, deadline)
                 .map_err(|error| name_other_silent(error, hosts, *node, &late))?;
         }
-        survey = retry::all_groups(hosts)?;
+        census = Census::new(retry::all_groups(hosts)?);
         if deadline < Instant::now() {
             break;
         }
     }
-    let mut census = Census::new(survey);
     settle(&mut hosts.fork(), &mut census.groups, timeout);
     Ok(census)
+}
+
+/// Checks the hosts of `--add`, and lets the surveys ask them and the removed hosts of `--drain`:
+/// these may run, and still have files to delete. Returns whether there is any.
+fn include_named(
+    hosts: &mut Hosts,
+    census: &Census,
+    wishes: &ReplicaArgs,
+    deadline: Instant,
+) -> Result<bool, AdminError> {
+    let survey = &census.survey;
+    let mut addrs = Vec::new();
+    for new in &wishes.add {
+        let host = wait_for_host(hosts, new.id.0, &new.addr, deadline)?;
+        addresses::check_host(hosts, census, &host, &new.addr, false)?;
+        addrs.push(new.addr.as_str());
+    }
+    for &node in &wishes.drain {
+        let runs = |addr: &&str| {
+            let host = hosts.host_at(addr);
+            host.is_ok_and(|it| it.node == node && hosts.why_foreign(&it, survey).is_none())
+        };
+        let is_unasked = survey.roster().state(node) == Some(HostState::Removed)
+            && !survey.hosts.contains_key(&node);
+        addrs.extend(
+            survey
+                .roster()
+                .addr(node)
+                .filter(|_| is_unasked)
+                .filter(runs),
+        );
+    }
+    addrs.iter().for_each(|addr| hosts.include(addr));
+    Ok(!addrs.is_empty())
 }
 
 /// Adds the other `late` hosts that are still silent to the timeout of the host `first`.
@@ -225,12 +264,12 @@ fn name_other_silent(
         others.retain(|node| !survey.hosts.contains_key(node));
     }
     if !others.is_empty() {
-        why += &format!(". Further nodes that do not answer: {}", list(&others));
+        why += &format!(". Further nodes that do not answer: {}", out::ids(&others));
     }
     AdminError::TimedOut(why)
 }
 
-fn group(survey: &Survey, id: u32, is_pinned: bool) -> Group {
+fn group(survey: &Survey, id: u32, roster: &Roster, is_pinned: bool) -> Group {
     let voters = Vec::from_iter(census::voters(survey, id).map(|member| member.id));
     let is_missing = |it: &&MemberReport| !it.votes || census::lacks_replica(survey, id, it.id);
     let missing = census::voters(survey, id).filter(is_missing);
@@ -243,18 +282,16 @@ fn group(survey: &Survey, id: u32, is_pinned: bool) -> Group {
         missing: missing.map(|member| member.id).collect(),
         learners: learners.iter().map(|member| member.id).collect(),
         incoming: incoming.iter().map(|member| member.id).collect(),
+        vacancies: roster.wanted_voters(id).saturating_sub(voters.len()),
         voters,
         is_pinned,
     }
 }
 
-/// The zones that the hosts have, changed by `--zone`. A host of `--drain` may be unknown, because
-/// the command is repeated after that host has lost its last replica.
-fn zones(
-    survey: &Survey,
-    wishes: &ReplicaArgs,
-    known: &BTreeSet<u32>,
-) -> Result<BTreeMap<u32, String>, AdminError> {
+/// The zones that the hosts have, changed by `--zone`.
+fn zones(census: &Census, wishes: &ReplicaArgs) -> Result<BTreeMap<u32, String>, AdminError> {
+    let (survey, mut known) = (&census.survey, census.known_hosts());
+    known.extend(wishes.add.iter().map(|it| it.id.0));
     let stored = known
         .iter()
         .filter_map(|node| Some((*node, survey.zone(*node)?.to_owned())));
@@ -262,10 +299,10 @@ fn zones(
     for zone in &wishes.zones {
         let name = &zone.name;
         for node in &zone.hosts {
-            if !known.contains(node) && !wishes.drain.contains(node) {
+            if !known.contains(node) {
                 return Err(AdminError::Refused(format!(
                     "node {node} of zone {name} is unknown: the known hosts are {}. Correct the id, or name a new host in --add",
-                    list(known)
+                    out::ids(&known)
                 )));
             }
             match survey.hosts.get(node).and_then(|host| host.zone.as_ref()) {
@@ -279,28 +316,88 @@ fn zones(
             };
         }
     }
+    if !wishes.new_zones {
+        check_zone_names(census, wishes, &zones)?;
+    }
     Ok(zones)
 }
 
-/// The ids, separated by commas.
-fn list(nodes: &BTreeSet<u32>) -> String {
-    Vec::from_iter(nodes.iter().map(u32::to_string)).join(", ")
+/// Refuses a further zone: a mistyped name would let two voters of a group share the real zone.
+fn check_zone_names(
+    census: &Census,
+    wishes: &ReplicaArgs,
+    zones: &BTreeMap<u32, String>,
+) -> Result<(), AdminError> {
+    let (survey, roster) = (&census.survey, census.survey.roster());
+    let stored = roster.states().filter_map(|(node, _)| roster.zone(node));
+    let used = census
+        .members()
+        .into_keys()
+        .filter_map(|node| survey.zone(node));
+    let names = BTreeSet::from_iter(stored.chain(used));
+    let named = wishes
+        .zones
+        .iter()
+        .flat_map(|zone| zone.hosts.iter().copied());
+    let named = named.chain(wishes.add.iter().map(|it| it.id.0));
+    let mut zones = named.filter_map(|node| zones.get_key_value(&node));
+    match zones.find(|(_, zone)| !names.is_empty() && !names.contains(zone.as_str())) {
+        None => Ok(()),
+        Some((node, zone)) => Err(AdminError::Refused(format!(
+            "the zone {zone} of node {node} is unknown: the zones are {}. Correct the name, or confirm it with --new-zones",
+            Vec::from_iter(names).join(", ")
+        ))),
+    }
 }
 
 pub(super) fn is_incoming(member: &MemberReport) -> bool {
     !member.votes && member.priority == Some(INCOMING)
 }
 
-/// The hosts over which the voters are spread, with the addresses that the members have for them.
-fn staying_hosts(surveys: &BTreeMap<u32, Survey>, wishes: &ReplicaArgs) -> BTreeMap<u32, String> {
-    let mut hosts = BTreeMap::from_iter(wishes.add.iter().map(|it| (it.id.0, it.addr.clone())));
-    for voter in surveys
+/// Refuses to decide about a removed host that votes again, as when a program has added it.
+fn check_returned(census: &Census, wishes: &ReplicaArgs) -> Result<(), AdminError> {
+    let is_named =
+        |node: &u32| wishes.drain.contains(node) || wishes.add.iter().any(|it| it.id.0 == *node);
+    let is_removed = |node| census.survey.roster().state(node) == Some(HostState::Removed);
+    let mut voters = census
+        .groups
         .iter()
-        .flat_map(|(id, part)| census::voters(part, *id))
-    {
+        .flat_map(|(id, part)| census::voters(part, *id));
+    match voters.find(|it| is_removed(it.id) && !is_named(&it.id)) {
+        None => Ok(()),
+        Some(voter) => Err(AdminError::Refused(format!(
+            "node {} was drained, and votes again: name it in --add or in --drain",
+            voter.id
+        ))),
+    }
+}
+
+/// The hosts that are to lose their replicas. Only the first round of `--add` takes a drain back,
+/// so that a slow run undoes no later one.
+fn draining_hosts(census: &Census, wishes: &ReplicaArgs, is_first: bool) -> BTreeSet<u32> {
+    let members = census.members();
+    let stored = census.survey.roster().states().filter(|(node, state)| {
+        let is_added = wishes.add.iter().any(|it| it.id.0 == *node);
+        match state {
+            HostState::Active => false,
+            _ if is_added => !is_first,
+            HostState::Draining => true,
+            HostState::Removed => members.contains_key(node),
+        }
+    });
+    let stored = stored.map(|(node, _)| node);
+    stored.chain(wishes.drain.iter().copied()).collect()
+}
+
+/// The hosts over which the voters are spread, with the addresses that the members have for them.
+fn staying_hosts(census: &Census, wishes: &ReplicaArgs, is_first: bool) -> BTreeMap<u32, String> {
+    let mut hosts = BTreeMap::from_iter(wishes.add.iter().map(|it| (it.id.0, it.addr.clone())));
+    let groups = census.groups.iter();
+    for voter in groups.flat_map(|(id, part)| census::voters(part, *id)) {
         hosts.insert(voter.id, voter.addr.clone());
     }
-    hosts.retain(|node, _| !wishes.drain.contains(node));
+    let draining = draining_hosts(census, wishes, is_first);
+    hosts.retain(|node, _| !draining.contains(node));
     hosts
 }
 
@@ -315,7 +412,7 @@ fn wait_for_host(
     node: u32,
     addr: &str,
     deadline: Instant,
-) -> Result<(), AdminError> {
+) -> Result<HostReport, AdminError> {
     let mut was_starting = Instant::now();
     loop {
         let error = match hosts.host_at(addr) {
@@ -325,7 +422,7 @@ fn wait_for_host(
                     host.node
                 )));
             }
-            Ok(host) if host.accepts_replicas => return Ok(()),
+            Ok(host) if host.accepts_replicas => return Ok(host),
             Ok(host) if host.opening.is_empty() => {
                 let refusal = AdminError::Refused(format!(
                     "node {node} takes no replicas: its program has to call Host::accept_replicas"

@@ -19,7 +19,7 @@ use ringraft::admin::{AdminError, Hosts};
 use serde_json::{Value, json};
 use storage::lock::Mutex;
 
-use super::{AdminArgs, Failure, all, parse_member};
+use super::{AdminArgs, Failure, all, groups, parse_member};
 use crate::CliError;
 use crate::out::Output;
 use layout::Layout;
@@ -33,18 +33,21 @@ pub(super) use moves::{offer, open_replica};
 const MAX_ROUNDS: usize = 5;
 /// The name in `--zone` that takes hosts out of their zones.
 const NO_ZONE: &str = "none";
+/// As for `Builder::zone`.
+const MAX_ZONE_BYTES: usize = 64;
 /// The moves in flight unless `--parallel` says otherwise. Each copies the state of a group.
 const PARALLEL: u8 = 4;
 
 pub(super) const HELP: &str = "\
 The voters are spread over the hosts that have one already, and those of --add. A move adds a \
 learner, waits until it has caught up, lets it take the place of the old voter, and deletes the \
-old replica. A voter that has lost its disk is refilled. Repeat an \
+old replica. A voter that has lost its disk is refilled, and a group with fewer voters than wanted \
+gets further ones. The hosts store a drain, so any later run continues it. Repeat an \
 interrupted command. Afterwards `rebalance` spreads the leaders.";
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct ReplicaArgs {
-    /// New hosts that are to get replicas
+    /// New hosts that are to get replicas; this also takes a drain back
     #[arg(long, value_name = "ID=HOST:PORT,...", value_delimiter = ',', value_parser = parse_member)]
     add: Vec<Member>,
     /// Hosts that are to lose all their replicas; they may be dead
@@ -54,6 +57,13 @@ pub(super) struct ReplicaArgs {
     /// group are spread over the zones
     #[arg(long = "zone", value_name = "NAME=ID,...", value_parser = parse_zone)]
     zones: Vec<Zone>,
+    /// Accept zones that the cluster has never had beside its present ones
+    #[arg(long)]
+    new_zones: bool,
+    /// Store that each group, or --group, is to have at least so many voters [default: as many as
+    /// it had when the tool first listed it]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
+    voters: Option<u8>,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -67,6 +77,11 @@ struct Zone {
 
 fn parse_zone(text: &str) -> Result<Zone, String> {
     let (name, ids) = text.split_once('=').ok_or("not NAME=ID,...")?;
+    if !(1..=MAX_ZONE_BYTES).contains(&name.len()) {
+        return Err(format!(
+            "the name does not have 1 to {MAX_ZONE_BYTES} bytes"
+        ));
+    }
     let parse = |id: &str| id.parse().map_err(|_| format!("{id:?} is not a node id"));
     Ok(Zone {
         name: name.into(),
@@ -82,7 +97,7 @@ impl ReplicaArgs {
 
     fn check(&self, args: &AdminArgs) -> Result<(), CliError> {
         let refuse = |text| Err(CliError::Message(text));
-        if args.group.is_some() {
+        if args.group.is_some() && self.voters.is_none() {
             return refuse("replicas are balanced over all groups: leave --group out".into());
         }
         if let Some(both) = self.add.iter().find(|it| self.drain.contains(&it.id.0)) {
@@ -154,15 +169,16 @@ impl Run<'_> {
     /// Surveys, plans, and runs the jobs. Returns whether another round has to follow.
     fn round(&mut self, hosts: &mut Hosts, out: &mut Output) -> Result<bool, Failure> {
         let (wishes, args) = (self.wishes, self.args);
-        let mut layout = Layout::survey(hosts, wishes, args.timeout(), self.rounds == 0)?;
+        let mut layout = Layout::survey(hosts, wishes, args, self.rounds == 0)?;
         if !wishes.dry_run {
             // A host that does not know the others must get no group that they might lack.
-            for (node, error) in layout.census.store(hosts, layout.roster()) {
+            for (node, error) in layout.census.store_first(hosts, layout.roster.clone())? {
                 self.setbacks.refusing.entry(node).or_insert(error);
             }
+            self.erase_deleted(hosts, &layout, out)?;
         }
         layout.avoid(&self.setbacks);
-        let plan = Plan::new(&layout, &self.setbacks);
+        let plan = Plan::new(&layout, &self.setbacks, layout.draining.is_empty());
         let is_last = wishes.dry_run
             || plan.jobs.is_empty()
             || self.rounds >= MAX_ROUNDS + self.setbacks.refusing.len();
@@ -201,6 +217,34 @@ impl Run<'_> {
         Ok(true)
     }
 
+    /// Deletes the replicas of deleted groups on the draining hosts.
+    fn erase_deleted(
+        &mut self,
+        hosts: &Hosts,
+        layout: &Layout,
+        out: &mut Output,
+    ) -> Result<(), CliError> {
+        let mut hosts = hosts.fork();
+        for (&group, remains) in &layout.census.deleted {
+            hosts.focus(group, remains);
+            let nodes = remains.group(group).map(|(node, _)| node);
+            for node in nodes.filter(|node| layout.draining.contains(node)) {
+                let serves = remains.group(group).any(|(_, it)| it.leads());
+                let serves = serves.then(|| {
+                    AdminError::Refused("the group counts as deleted, but has a leader".into())
+                });
+                let stuck = serves.or_else(|| self.setbacks.why_stuck(node));
+                match stuck.map_or_else(|| groups::erase_replica(&mut hosts, node, group), Err) {
+                    Ok(()) => out.line(format_args!(
+                        "group {group}: removed the leftover replica on node {node}"
+                    ))?,
+                    Err(error) => self.setbacks.note_undeleted(group, node, error),
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn remark(&mut self, line: String, out: &mut Output) -> Result<(), CliError> {
         if !self.remarks.contains(&line) {
             out.wrapped(&line)?;
@@ -220,6 +264,8 @@ impl Run<'_> {
         let wishes = self.wishes;
         let mut obstacles = plan.obstacles();
         self.may_pass = layout.census.gap(&layout.draining).is_some();
+        let undone = wishes.add.iter().filter(|it| layout.is_drained(it.id.0));
+        obstacles.extend(undone.map(|it| format!("node {} of --add was drained meanwhile", it.id)));
         if !wishes.dry_run && !plan.jobs.is_empty() {
             let why = self
                 .setbacks
@@ -260,11 +306,11 @@ impl Run<'_> {
                 .add
                 .iter()
                 .map(|it| it.id.0)
-                .chain(wishes.drain.iter().copied());
+                .chain(layout.draining.iter().copied());
             let leaving = BTreeSet::from_iter(named.filter(|it| !self.setbacks.keeps_files(*it)));
-            let mut roster = layout.roster();
+            let mut roster = layout.roster.clone();
             layout.census.forget(&mut roster, &leaving);
-            if roster != layout.roster() {
+            if roster != layout.roster {
                 layout.census.store_or_warn(hosts, roster);
             }
             if obstacles.is_empty() && self.rounds > 0 {

@@ -9,6 +9,8 @@
 //! An interruption leaves an empty replica, a marked learner, or a replica that is no member. The
 //! next plan continues with each of these, or removes it as a *leftover*.
 //!
+//! A *fill* gives a group a further voter. It has the steps 1 to 3, without an old voter.
+//!
 //! A *refill* gives a voter that has lost its replica a new one. That replica asks for its seat,
 //! and the leader makes all further steps (`docs/life-cycle-rules.md`).
 
@@ -25,7 +27,7 @@ use storage::lock::Mutex;
 
 use super::holds::{self, LastCopy};
 use super::layout::{INCOMING, Layout, is_incoming};
-use super::planner::Move;
+use super::planner::{Move, Steps};
 use super::setbacks::Setbacks;
 use crate::CliError;
 use crate::admin::selection::settled_leader;
@@ -46,6 +48,8 @@ pub(super) struct Job {
     pub(super) leftovers: BTreeSet<u32>,
     /// The voters that stay, and lack their replicas.
     pub(super) refills: Vec<u32>,
+    /// The hosts of further voters.
+    pub(super) fills: Vec<u32>,
     pub(super) moves: Vec<Move>,
 }
 
@@ -79,16 +83,22 @@ impl Job {
     /// The jobs of the groups that need any, by group.
     pub(super) fn for_plan(
         layout: &Layout,
-        moves: &[Move],
+        steps: &Steps,
         setbacks: &Setbacks,
     ) -> BTreeMap<u32, Self> {
         let mut moves_by_group = BTreeMap::<u32, Vec<Move>>::new();
-        for step in moves {
+        for step in &steps.moves {
             moves_by_group.entry(step.group).or_default().push(*step);
+        }
+        let mut fills_by_group = BTreeMap::<u32, Vec<u32>>::new();
+        for fill in &steps.fills {
+            fills_by_group.entry(fill.group).or_default().push(fill.to);
         }
         let jobs = layout.groups.iter().filter(|it| !it.is_pinned).map(|it| {
             let moves = moves_by_group.remove(&it.id).unwrap_or_default();
-            let is_target = |node: &u32| moves.iter().any(|step| step.to == *node);
+            let fills = fills_by_group.remove(&it.id).unwrap_or_default();
+            let is_target =
+                |node: &u32| fills.contains(node) || moves.iter().any(|step| step.to == *node);
             let members = [&it.voters, &it.learners, &it.incoming];
             let strays = layout.census.groups[&it.id]
                 .group(it.id)
@@ -107,10 +117,13 @@ impl Job {
                 refills: missing
                     .filter(|node| layout.takes_replicas(*node))
                     .collect(),
+                fills,
                 moves,
             }
         });
-        let jobs = jobs.filter(|it| it.moves.len() + it.leftovers.len() + it.refills.len() > 0);
+        let jobs = jobs.filter(|it| {
+            it.moves.len() + it.fills.len() + it.leftovers.len() + it.refills.len() > 0
+        });
         jobs.map(|job| (job.group, job)).collect()
     }
 
@@ -160,7 +173,7 @@ impl Job {
         let group = self.group;
         for &node in &self.leftovers {
             worker.remove_incoming(node)?;
-            if self.moves.iter().any(|step| step.to == node) {
+            if self.fills.contains(&node) || self.moves.iter().any(|step| step.to == node) {
                 worker.delete(node)?;
             } else if !worker.delete_or_note(node)? {
                 continue;
@@ -173,11 +186,16 @@ impl Job {
             worker.refill(node)?;
             out.line(format_args!("group {group}: refilled node {node}"))?;
         }
+        for &node in &self.fills {
+            worker.fill(node)?;
+            out.line(format_args!("group {group}: added a voter on node {node}"))?;
+        }
         for &step @ Move { from, to, .. } in &self.moves {
-            worker.add_learner(step)?;
+            worker.add_learner(to, from, |survey| check_planned(survey, step))?;
             let survey = worker.wait_until_healthy(to, |survey| check_planned(survey, step))?;
             let survey = worker.wait_for_holds(from, survey)?;
-            worker.swap(step, &survey)?;
+            check_planned(&survey, step)?;
+            worker.promote(to, Some(from), &survey)?;
             out.line(format_args!(
                 "group {group}: moved from node {from} to node {to}"
             ))?;
@@ -273,13 +291,36 @@ impl Worker<'_> {
         self.wait_until_healthy(node, check).map(drop)
     }
 
-    fn add_learner(&mut self, step: Move) -> Result<(), Stop> {
+    fn fill(&mut self, node: u32) -> Result<(), Stop> {
+        let (group, wanted) = (self.group, self.layout.roster.wanted_voters(self.group));
+        let check = |survey: &Survey| {
+            let has_vacancy = census::voters(survey, group).count() < wanted;
+            (has_vacancy && may_arrive(survey, group, node))
+                .then_some(())
+                .ok_or_else(changed_meanwhile)
+        };
+        self.add_learner(node, node, check)?;
+        let survey = self.wait_until_healthy(node, check)?;
+        Ok(self.promote(node, None, &survey)?)
+    }
+
+    /// Adds a learner with the holds of the replica on `like`, if the members pass `check`.
+    fn add_learner(
+        &mut self,
+        node: u32,
+        like: u32,
+        check: impl Fn(&Survey) -> Result<(), AdminError>,
+    ) -> Result<(), Stop> {
         let (survey, _) = self.settled()?;
-        check_planned(&survey, step)?;
-        self.open(&survey, step.to, step.from, Vec::new())?;
-        let learner = Member::learner(NodeId(step.to), &self.layout.addrs[&step.to]);
+        check(&survey)?;
+        self.open(&survey, node, like, Vec::new())?;
+        let learner = Member::learner(NodeId(node), &self.layout.addrs[&node]);
         let change = MemberChange::Add(learner.with_priority(INCOMING));
-        Ok(self.hosts.change_members(step.group, &change, None)?)
+        match self.hosts.change_members(self.group, &change, None) {
+            // The leader has refused the node itself, as it would in any later plan.
+            Err(error @ AdminError::Refused(_)) => Err(Stop::Target(node, error)),
+            added => Ok(added?),
+        }
     }
 
     /// Waits for a new replica as long as it makes progress, and the members pass `check`. Returns
@@ -348,19 +389,19 @@ impl Worker<'_> {
         Ok(survey)
     }
 
-    /// Lets the learner take the place of the old voter. A leader that leaves hands over by itself.
-    fn swap(&mut self, step: Move, survey: &Survey) -> Result<(), AdminError> {
-        check_planned(survey, step)?;
-        let leader = settled_leader(survey, step.group).ok_or_else(changed_meanwhile)?;
+    /// Lets the learner vote, in the place of the `old` voter if there is one. A leader that leaves
+    /// hands over by itself.
+    fn promote(&mut self, node: u32, old: Option<u32>, survey: &Survey) -> Result<(), AdminError> {
+        let leader = settled_leader(survey, self.group).ok_or_else(changed_meanwhile)?;
         let mut members = Vec::from_iter(leader.members.list.iter().map(Member::from));
-        let old = members.extract_if(.., |it| it.id.0 == step.from).next();
-        let new = members.iter_mut().find(|member| member.id.0 == step.to);
-        let (old, new) = old.zip(new).ok_or_else(changed_meanwhile)?;
+        let old = members.extract_if(.., |it| Some(it.id.0) == old).next();
+        let new = members.iter_mut().find(|member| member.id.0 == node);
+        let new = new.ok_or_else(changed_meanwhile)?;
         new.votes = true;
-        new.priority = old.priority;
+        new.priority = old.and_then(|old| old.priority);
         let change = MemberChange::Set(members);
         self.hosts
-            .change_members(step.group, &change, Some(leader.members.index))
+            .change_members(self.group, &change, Some(leader.members.index))
     }
 
     /// Deletes the replica of a node that is no member, if its host can be asked to.
@@ -447,16 +488,15 @@ pub(in crate::admin) fn open_replica(
 
 /// Refuses if someone else has changed the members since the plan was made.
 fn check_planned(survey: &Survey, step: Move) -> Result<(), AdminError> {
-    let target = census::members(survey, step.group)
-        .iter()
-        .find(|it| it.id == step.to);
-    if census::voters(survey, step.group).any(|it| it.id == step.from)
-        && target.is_none_or(is_incoming)
-    {
-        Ok(())
-    } else {
-        Err(changed_meanwhile())
-    }
+    let is_there = census::voters(survey, step.group).any(|it| it.id == step.from);
+    let is_planned = is_there && may_arrive(survey, step.group, step.to);
+    is_planned.then_some(()).ok_or_else(changed_meanwhile)
+}
+
+/// Whether the node is no member, or the learner of a move.
+fn may_arrive(survey: &Survey, group: u32, node: u32) -> bool {
+    let mut members = census::members(survey, group).iter();
+    members.find(|it| it.id == node).is_none_or(is_incoming)
 }
 
 fn changed_meanwhile() -> AdminError {
@@ -469,11 +509,7 @@ fn check_healthy(
     node: u32,
     goal: &mut Option<wait::Goal>,
 ) -> Result<(), String> {
-    let own = survey.hosts.get(&node).and_then(|host| host.group(group));
-    if let Some(problem) = own.and_then(|own| own.problems.first()) {
-        return Err(format!("node {node}: {problem}"));
-    }
-    wait::check_member(survey, group, node, goal)?;
+    wait::check_sound(survey, group, node, goal)?;
     let settled = settled_leader(survey, group).map(drop);
     settled.ok_or("a change of the members is in progress".into())
 }

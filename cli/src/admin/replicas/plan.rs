@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::layout::{INCOMING, Layout};
 use super::moves::Job;
-use super::planner::{self, Host, Move};
+use super::planner::{self, Host, Move, Steps};
 use super::setbacks::Setbacks;
 use crate::CliError;
 use crate::admin::census;
@@ -16,7 +16,7 @@ use crate::table::Table;
 
 pub(super) struct Plan<'a> {
     layout: &'a Layout,
-    moves: Vec<Move>,
+    steps: Steps,
     pub(super) jobs: BTreeMap<u32, Job>,
     /// The voters of each group afterwards.
     voters: BTreeMap<u32, Vec<u32>>,
@@ -32,9 +32,10 @@ struct Load {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(layout: &'a Layout, setbacks: &Setbacks) -> Self {
-        let moves = planner::plan(&layout.hosts, &layout.groups);
-        let voters = voters_after(layout, &moves);
+    /// `scatters`: also break up teams of hosts.
+    pub(super) fn new(layout: &'a Layout, setbacks: &Setbacks, scatters: bool) -> Self {
+        let steps = planner::plan(&layout.hosts, &layout.groups, scatters);
+        let voters = voters_after(layout, &steps);
         let mut loads = BTreeMap::from_iter(layout.hosts.iter().map(|it| (it.id, Load::default())));
         for group in &layout.groups {
             for node in &group.voters {
@@ -45,10 +46,10 @@ impl<'a> Plan<'a> {
         for node in voters.values().flatten() {
             loads.entry(*node).or_default().planned += 1;
         }
-        let jobs = Job::for_plan(layout, &moves, setbacks);
+        let jobs = Job::for_plan(layout, &steps, setbacks);
         Self {
             layout,
-            moves,
+            steps,
             jobs,
             voters,
             loads,
@@ -65,13 +66,22 @@ impl<'a> Plan<'a> {
                 say(format!("cannot move: {why}"));
                 continue;
             }
+            let (voters, wanted) = (
+                self.voters[&group.id].len(),
+                layout.roster.wanted_voters(group.id),
+            );
+            if voters < wanted {
+                say(format!(
+                    "stays with {voters} of {wanted} voters, since no other host is left for it; add one with --add, or change --voters"
+                ));
+            }
             let survey = &layout.census.groups[&group.id];
             for node in &self.voters[&group.id] {
                 let own = survey.hosts.get(node).and_then(|host| host.group(group.id));
                 let is_missing = group.missing.contains(node);
                 if layout.draining.contains(node) {
                     say(format!(
-                        "node {node} stays a voter, since no other host is left for it; add one with --add"
+                        "node {node} stays a voter, since no other host is left for it; add one with --add, or take the drain back by naming node {node} there"
                     ));
                 } else if is_missing && !layout.takes_replicas(*node) {
                     say(format!("node {node} stays a voter without a replica"));
@@ -111,7 +121,7 @@ impl<'a> Plan<'a> {
             is_refusing: false,
             ..host.clone()
         });
-        let moves = planner::plan(&Vec::from_iter(willing), &layout.groups);
+        let steps = planner::plan(&Vec::from_iter(willing), &layout.groups, false);
         let crowding = |voters: &BTreeMap<u32, Vec<u32>>| -> usize {
             let pairs = |nodes: &Vec<u32>| {
                 let pairs = nodes
@@ -123,7 +133,7 @@ impl<'a> Plan<'a> {
             };
             voters.values().map(pairs).sum()
         };
-        crowding(&voters_after(layout, &moves)) < crowding(&self.voters)
+        crowding(&voters_after(layout, &steps)) < crowding(&self.voters)
     }
 
     /// Weaknesses that the best placement has too.
@@ -160,8 +170,6 @@ impl<'a> Plan<'a> {
                 ));
             }
         }
-        // A repeated drain has to succeed, also of a host that no roster has ever listed.
-        remarks.extend(layout.unknown_drains());
         remarks
     }
 
@@ -175,6 +183,11 @@ impl<'a> Plan<'a> {
             }
             for node in &job.refills {
                 out.line(format_args!("group {group}: would refill node {node}"))?;
+            }
+            for node in &job.fills {
+                out.line(format_args!(
+                    "group {group}: would add a voter on node {node}"
+                ))?;
             }
             for Move { from, to, .. } in &job.moves {
                 out.line(format_args!(
@@ -198,13 +211,16 @@ impl<'a> Plan<'a> {
         table.print(out)
     }
 
-    /// The numbers of moves and refills.
+    /// The numbers of moves, fills and refills.
     pub(super) fn summary(&self) -> String {
         let groups = self.jobs.values().filter(|it| !it.moves.is_empty()).count();
-        let moves = match self.moves.len() {
+        let mut moves = match self.steps.moves.len() {
             0 => "no replica has to move".into(),
             moves => format!("{moves} moves in {groups} groups"),
         };
+        if let fills @ 1.. = self.steps.fills.len() {
+            moves = format!("{fills} voters to add; {moves}");
+        }
         match self.jobs.values().map(|job| job.refills.len()).sum() {
             0_usize => moves,
             refills => format!("{refills} lost replicas to refill; {moves}"),
@@ -215,8 +231,10 @@ impl<'a> Plan<'a> {
         let hosts = self.loads.iter().map(|(node, load)| {
             json!({ "node": node, "zone": self.layout.zone(*node), "now": load.now, "planned": load.planned })
         });
-        let moves = self.moves.iter();
+        let moves = self.steps.moves.iter();
         let moves = moves.map(|it| json!({ "group": it.group, "from": it.from, "to": it.to }));
+        let fills = self.steps.fills.iter();
+        let fills = fills.map(|it| json!({ "group": it.group, "node": it.to }));
         let (mut leftovers, mut refills) = (Vec::new(), Vec::new());
         for (group, job) in &self.jobs {
             let replica = |node: &u32| json!({ "group": group, "node": node });
@@ -225,14 +243,17 @@ impl<'a> Plan<'a> {
         }
         json!({
             "hosts": Vec::from_iter(hosts), "moves": Vec::from_iter(moves),
-            "leftovers": leftovers, "refills": refills,
+            "leftovers": leftovers, "refills": refills, "fills": Vec::from_iter(fills),
         })
     }
 }
 
-fn voters_after(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, Vec<u32>> {
+fn voters_after(layout: &Layout, steps: &Steps) -> BTreeMap<u32, Vec<u32>> {
     let mut voters = BTreeMap::from_iter(layout.groups.iter().map(|it| (it.id, it.voters.clone())));
-    for step in moves {
+    for fill in &steps.fills {
+        voters.entry(fill.group).or_default().push(fill.to);
+    }
+    for step in &steps.moves {
         let voters = voters.entry(step.group).or_default();
         voters.retain(|voter| *voter != step.from);
         voters.push(step.to);

@@ -117,9 +117,13 @@ fn a_command_that_cannot_be_executed_says_why_and_changes_nothing() {
     for (line, code, says) in [
         ("remove 2", 1, "node 2 is not a member"),
         ("remove 1", 1, "members"),
-        ("learner 0 127.0.0.1:1", 1, "members"),
+        ("learner 0 127.0.0.1:1 --offline", 1, "members"),
         ("learner 2 host", 1, "the port is missing"),
-        ("learner 2 host:1 --expected 77", 1, "not of entry 77"),
+        (
+            "learner 2 host:1 --expected 77 --offline",
+            1,
+            "not of entry 77",
+        ),
         ("abandon", 1, "has begun no change"),
         ("transfer 2", 1, "node 2 does not vote"),
         ("--group 9 members", 2, "group 9 is not open"),

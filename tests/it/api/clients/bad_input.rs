@@ -88,12 +88,12 @@ fn garbage_and_oversized_frames_close_their_connection() {
 fn a_wrong_version_and_a_server_of_garbage_are_named() {
     let service = Service::one(&ServeOptions::new());
     let mut raw = Raw::connect(service.addresses[0]);
-    raw.send(&hello(5, 4));
+    raw.send(&hello(6, 5));
     let refusal: OwnedFrame = raw.next().expect("a refusal");
     assert_eq!((refusal.kind, refusal.head[0], raw.next()), (0xF1, 1, None));
     let answers = [
         (refusal.encode(false), "no common version"),
-        (hello(5, 4), "no common version"),
+        (hello(6, 5), "no common version"),
         (vec![b'x'; 99], "ringraft protocol"),
     ];
     for (answer, says) in answers {
@@ -105,7 +105,7 @@ fn a_wrong_version_and_a_server_of_garbage_are_named() {
         .expect("a client");
         let pending = client.propose(b"+");
         let mut server = Raw(listener.accept().expect("it connects").0);
-        assert_eq!(server.next().expect("a hello").encode(false), hello(3, 1));
+        assert_eq!(server.next().expect("a hello").encode(false), hello(4, 1));
         server.send(&answer);
         let result = outcome(pending);
         assert!(

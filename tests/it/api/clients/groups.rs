@@ -384,8 +384,17 @@ fn assert_other_cluster<T: std::fmt::Debug>(result: Result<T, Error>) {
 
 #[test]
 fn no_group_of_a_client_goes_to_another_cluster() {
+    assert_clusters_stay_apart(["orders", "staging"]);
+}
+
+#[test]
+fn no_group_of_a_client_goes_to_another_cluster_of_the_same_name() {
+    assert_clusters_stay_apart(["orders", "orders"]);
+}
+
+fn assert_clusters_stay_apart(names: [&str; 2]) {
     let options = ServeOptions::new().max_hold_bytes(1 << 20);
-    let [ours, theirs] = ["orders", "staging"].map(|name| Shards::named(name, [1], &options));
+    let [ours, theirs] = names.map(|name| Shards::named(name, [1], &options));
     let _nodes = [0, 1, 2].map(|id| ours.open(id, &[0]));
     let foreign = [0, 1, 2, 3].map(|id| theirs.open(id, &[0]).remove(0));
     until("they are fit", || {

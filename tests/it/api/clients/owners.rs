@@ -51,6 +51,7 @@ fn status(takes_claims: bool) -> Vec<u8> {
         has_sessions: true,
         takes_claims,
         generation: 0,
+        uid: 0,
     };
     frame(wire::STATUS, |out| status.encode(out))
 }

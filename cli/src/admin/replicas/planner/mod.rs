@@ -8,10 +8,12 @@
 //! (`placement.rs`), and chains of moves reach it (`chains.rs`).
 //!
 //! Among moves of equal cost, the plan takes the one that leaves the voters of the group with the
-//! fewest other groups in common. That scatters the replicas: no fixed teams of hosts form.
+//! fewest other groups in common. That scatters the replicas: no fixed teams of hosts form. Teams
+//! that exist already take further moves (`scatter.rs`).
 
 mod chains;
 mod placement;
+mod scatter;
 #[cfg(test)]
 mod tests;
 
@@ -26,8 +28,47 @@ pub(super) struct Move {
     pub(super) to: u32,
 }
 
-/// Returns the moves, by group. Those of one group have to be made in their order.
-pub(super) fn plan(hosts: &[Host], groups: &[Group]) -> Vec<Move> {
+/// A further voter of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fill {
+    pub(super) group: u32,
+    pub(super) to: u32,
+}
+
+/// The steps of a plan, by group. A group's fills come first, and then its moves in their order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Steps {
+    pub(super) fills: Vec<Fill>,
+    pub(super) moves: Vec<Move>,
+}
+
+/// Plans each vacancy as a missing voter on a draining host that does not exist. `scatters`: the
+/// plan also breaks up teams of hosts.
+pub(super) fn plan(hosts: &[Host], groups: &[Group], scatters: bool) -> Steps {
+    let is_real = |id: u32| hosts.iter().any(|host| host.id == id);
+    let most = groups.iter().map(|it| it.vacancies).max().unwrap_or(0);
+    let vacant = Vec::from_iter((0..).filter(|id| !is_real(*id)).take(most));
+    let zones = hosts.iter().map(|it| it.zone + 1).max().unwrap_or(0)..;
+    let (mut all_hosts, mut groups) = (hosts.to_vec(), groups.to_vec());
+    all_hosts.extend(vacant.iter().zip(zones).map(|(&id, zone)| Host {
+        id,
+        zone,
+        is_draining: true,
+        is_refusing: false,
+    }));
+    for group in &mut groups {
+        group.voters.extend(&vacant[..group.vacancies]);
+        group.missing.extend(&vacant[..group.vacancies]);
+    }
+    let mut moves = plan_moves(&all_hosts, &groups, scatters);
+    let fills = moves.extract_if(.., |it| vacant.contains(&it.from));
+    let fills = fills
+        .map(|Move { group, to, .. }| Fill { group, to })
+        .collect();
+    Steps { fills, moves }
+}
+
+fn plan_moves(hosts: &[Host], groups: &[Group], scatters: bool) -> Vec<Move> {
     let mut goal = Placement::new(hosts, groups);
     // The moves that drains and zones force come first. Otherwise other moves would even out the
     // counts before them, and chains would have to take each of these back.
@@ -37,6 +78,9 @@ pub(super) fn plan(hosts: &[Host], groups: &[Group]) -> Vec<Move> {
     goal.make_single_moves(goal.shuffled_turns(), any);
     while goal.make_single_moves(goal.movable(), any) {}
     while chains::improve(&mut goal) {}
+    if scatters {
+        scatter::scatter(&mut goal);
+    }
     let mut now = Placement::new(hosts, groups);
     let mut moves = Vec::new();
     for (at, group) in groups.iter().enumerate() {

@@ -27,6 +27,8 @@ pub(in crate::admin::replicas) struct Group {
     pub(crate) learners: Vec<u32>,
     /// The learners of interrupted moves, which have some of the data already.
     pub(crate) incoming: Vec<u32>,
+    /// The number of voters that the group lacks.
+    pub(crate) vacancies: usize,
     /// The group cannot move now, and only counts.
     pub(crate) is_pinned: bool,
 }
@@ -115,8 +117,18 @@ impl<'a> Placement<'a> {
         (0..groups.len()).filter(|group| !groups[*group].is_pinned)
     }
 
+    pub(super) fn movable_on(&self, host: usize) -> impl Iterator<Item = usize> {
+        let groups = self.groups_on[host].iter().copied();
+        groups.filter(|it| !self.groups[*it].is_pinned)
+    }
+
+    /// For each other host, the number of groups in which both vote.
+    pub(super) fn common(&self, host: usize) -> &[i32] {
+        &self.common[host]
+    }
+
     /// Whether the host can get a voter of the group, or get its own one back.
-    fn is_target(&self, group: usize, host: usize) -> bool {
+    pub(super) fn is_target(&self, group: usize, host: usize) -> bool {
         let (of, it) = (&self.groups[group], &self.hosts[host]);
         let is_open = !it.is_draining && !it.is_refusing && !of.learners.contains(&it.id);
         (is_open || of.voters.contains(&it.id)) && !self.voters[group].contains(&host)
@@ -162,7 +174,7 @@ impl<'a> Placement<'a> {
     }
 
     /// The change of the number of groups that the moved voter has in common with the others.
-    fn overlap_of_move(&self, group: usize, from: usize, to: usize) -> i32 {
+    pub(super) fn overlap_of_move(&self, group: usize, from: usize, to: usize) -> i32 {
         let others = self.voters[group].iter().filter(|host| **host != from);
         others
             .map(|host| self.common[to][*host] - self.common[from][*host])
@@ -171,8 +183,7 @@ impl<'a> Placement<'a> {
 
     /// The group whose move between two hosts is the best, with its [cost](Self::cost_of_move).
     pub(super) fn best_group(&self, from: usize, to: usize) -> Option<(usize, Cost)> {
-        let groups = self.groups_on[from].iter().copied();
-        let groups = groups.filter(|it| !self.groups[*it].is_pinned && self.is_target(*it, to));
+        let groups = self.movable_on(from).filter(|it| self.is_target(*it, to));
         let moves = groups.map(|group| (group, self.cost_of_move(group, from, to)));
         moves.min_by_key(|&(group, cost)| (cost, self.overlap_of_move(group, from, to)))
     }

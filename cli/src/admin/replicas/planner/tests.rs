@@ -5,6 +5,11 @@ use proptest::prelude::*;
 
 use super::*;
 
+/// The moves of a plan without vacancies and swaps.
+fn plan(hosts: &[Host], groups: &[Group]) -> Vec<Move> {
+    super::plan(hosts, groups, false).moves
+}
+
 /// The hosts 0, 1, 2 and so on, in these zones.
 fn hosts(zones: impl IntoIterator<Item = usize>) -> Vec<Host> {
     let host = |(zone, id)| Host {
@@ -126,6 +131,7 @@ fn clusters(max_hosts: usize, max_groups: usize) -> impl Strategy<Value = (Vec<H
                     missing: with(0..1),
                     learners: with(4..5),
                     incoming: with(5..6),
+                    vacancies: 0,
                     is_pinned,
                 }
             });
@@ -266,9 +272,68 @@ fn no_pair_of_hosts_shares_more_than_three_times_its_even_part() {
     check_scattering(24, 1200);
 }
 
+/// The placement of `restore --all`.
+fn ring(hosts: u32, groups: u32) -> Vec<Group> {
+    let group = |id| Group {
+        id,
+        voters: (id..id + 3).map(|it| it % hosts).collect(),
+        ..Group::default()
+    };
+    (0..groups).map(group).collect()
+}
+
+fn check_ring(count: usize, group_count: u32) {
+    let even = (6 * group_count as usize).div_ceil(count * (count - 1));
+    for zones in [1, 3] {
+        let hosts = hosts((0..count).map(|id| id % zones));
+        let before = ring(count as u32, group_count);
+        let begin = std::time::Instant::now();
+        let moves = super::plan(&hosts, &before, true).moves;
+        let (time, groups) = (begin.elapsed(), after(&hosts, &before, &moves));
+        let (most, moved) = (most_in_common(&groups), moves.len());
+        println!(
+            "ring, {zones} zones: {moved} moves in {time:.2?}; a pair shares up to {most} groups"
+        );
+        assert!(most_in_common(&before) > 3 * even && most <= 2 * even);
+        let loads = loads(&hosts, &groups);
+        assert!(loads.iter().max() <= Some(&(loads.iter().min().expect("a host") + 1)));
+        assert!(zones == 1 || groups.iter().all(|it| crowding(&hosts, it) == 0));
+        assert_eq!(super::plan(&hosts, &groups, true), Steps::default());
+    }
+}
+
+#[test]
+fn the_ring_of_a_restore_is_scattered_once() {
+    check_ring(18, 360);
+}
+
+#[test]
+fn vacancies_are_filled_in_the_zones_that_the_groups_lack_while_there_are_hosts() {
+    let hosts = hosts([0, 1, 2, 0, 1, 2]);
+    let alone = |id, vacancies| Group {
+        id,
+        voters: vec![id % 6],
+        vacancies,
+        ..Group::default()
+    };
+    let mut groups = Vec::from_iter((0..12).map(|id| alone(id, 2)));
+    let steps = super::plan(&hosts, &groups, true);
+    assert_eq!((steps.fills.len(), steps.moves.len()), (24, 0));
+    for Fill { group, to } in steps.fills {
+        groups[group as usize].voters.push(to);
+    }
+    assert_eq!(loads(&hosts, &groups), [6; 6]);
+    assert!(groups.iter().all(|it| crowding(&hosts, it) == 0));
+    assert_eq!(
+        super::plan(&hosts[..2], &[alone(0, 4)], true).fills.len(),
+        1
+    );
+}
+
 /// The figures of `docs/scaling.md`.
 #[test]
 #[ignore = "takes minutes without --release"]
 fn a_hundred_hosts_with_33000_groups_are_scattered() {
     check_scattering(100, 33_000);
+    check_ring(100, 33_000);
 }
