@@ -7,6 +7,9 @@ use std::time::Instant;
 use crate::admin::hosts::{AdminError, Hosts, Survey};
 use crate::admin::message::{Answer, Command, Request};
 
+/// How far the skew of a source may be from the median of the voters.
+const SKEW_TOLERANCE_MS: u64 = 1000;
+
 /// The destination of a backup.
 struct Destination<'a> {
     to: &'a mut dyn Write,
@@ -18,9 +21,9 @@ impl Hosts {
     /// Writes a backup of a group to `to`
     /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
     /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
-    /// node to ask; `None` for the followers in turn, and the leader last. Until the first byte
-    /// arrives, it waits for elections, restarts and other backups, within the `timeout` given to
-    /// `new`.
+    /// node to ask; `None` for the followers in turn, then the leader, and last the nodes whose
+    /// clocks disagree with those of the voters. Until the first byte arrives, it waits for
+    /// elections, restarts and other backups, within the `timeout` given to `new`.
     ///
     /// If the group has two histories, a node has to be named.
     /// A node that is named also answers without a leader, with what it has: at once if no majority
@@ -61,8 +64,7 @@ impl Hosts {
                 Some(node) if awaits_leader && may_elect(&survey, group, node) => Vec::new(),
                 Some(node) => vec![node],
             };
-            nodes.sort_by_key(|node| hosts.preferred_source != Some(*node));
-            nodes.sort_by_key(|node| hosts.failed_source == Some(*node));
+            hosts.order_sources(&mut nodes, &survey, group);
             let mut request = Request::new(Command::ExportSnapshot { stale }).of_group(group);
             hosts.complete(&mut request);
             hosts.was_backup_stale = stale;
@@ -84,6 +86,17 @@ impl Hosts {
                 ))
             }))
         })
+    }
+
+    /// Sorts the nodes into the order in which they are asked.
+    fn order_sources(&self, nodes: &mut [u32], survey: &Survey, group: u32) {
+        nodes.sort_by_key(|&node| {
+            (
+                survey.has_odd_clock(group, node),
+                self.failed_source == Some(node),
+                self.preferred_source != Some(node),
+            )
+        });
     }
 
     /// Lets [`back_up`](Hosts::back_up) ask this node first: a host sends one backup at a time.
@@ -132,6 +145,25 @@ impl Hosts {
     }
 }
 
+impl Survey {
+    /// Whether the skew of a node is more than a second from the median of the voters that answer;
+    /// of two medians, the lower one counts. A backup records the lag of log time by the wall clock
+    /// of its source, so one from such a node spoils the time of the restored group.
+    #[doc(hidden)]
+    pub fn has_odd_clock(&self, group: u32, node: u32) -> bool {
+        let voters = self
+            .group(group)
+            .filter(|(id, own)| own.members.list.iter().any(|it| it.id == *id && it.votes));
+        let mut skews = Vec::from_iter(voters.filter_map(|(_, it)| it.log_time_skew_ms));
+        skews.sort_unstable();
+        let median = skews.get(skews.len().saturating_sub(1) / 2);
+        let own = self.hosts.get(&node);
+        let own = own.and_then(|host| host.group(group)?.log_time_skew_ms);
+        own.zip(median)
+            .is_some_and(|(own, median)| own.abs_diff(*median) > SKEW_TOLERANCE_MS)
+    }
+}
+
 /// The sound followers, the most advanced first, and then their leader. Empty without a leader.
 fn sources(survey: &Survey, group: u32) -> Vec<u32> {
     let Some((leader, leaders_report)) = survey.leader(group) else {
@@ -166,5 +198,57 @@ impl Write for Destination<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use net::Guard;
+
+    use super::*;
+    use crate::admin::report::{GroupReport, MemberReport};
+
+    /// The order of the nodes 1, 2, … with these skews, if node 1 is preferred and node 2 has
+    /// failed. The nodes up to `voters` vote.
+    fn order(skews: &[Option<u64>], voters: u32) -> Vec<u32> {
+        let mut survey = Survey::default();
+        for (id, skew) in (1..).zip(skews) {
+            let mut report = GroupReport {
+                log_time_skew_ms: *skew,
+                ..GroupReport::default()
+            };
+            report.members.list.push(MemberReport {
+                id,
+                votes: id <= voters,
+                ..MemberReport::default()
+            });
+            survey.hosts.entry(id).or_default().groups.push(report);
+        }
+        let mut hosts = Hosts::new(&[], Guard::default(), Duration::ZERO);
+        hosts.prefer_source(1);
+        hosts.failed_source = Some(2);
+        let mut nodes = Vec::from_iter(survey.hosts.keys().copied());
+        hosts.order_sources(&mut nodes, &survey, 0);
+        nodes
+    }
+
+    #[test]
+    fn a_node_whose_clock_disagrees_with_the_voters_is_asked_last() {
+        let [right, far] = [Some(0), Some(600_000)];
+        assert_eq!(order(&[right, right, right], 3), [1, 3, 2]);
+        assert_eq!(order(&[far, right, right], 3), [3, 2, 1]);
+        assert_eq!(order(&[far, right], 2), [2, 1]);
+        // Log time lags, and only the wrong clock agrees with it.
+        assert_eq!(order(&[right, far, far], 3), [3, 2, 1]);
+        assert_eq!(order(&[Some(601_000), far, far], 3), [1, 3, 2]);
+        assert_eq!(order(&[Some(601_001), far, far], 3), [3, 2, 1]);
+        // Learners are judged, and do not judge.
+        assert_eq!(order(&[right, far, far], 1), [1, 3, 2]);
+        assert_eq!(order(&[far, right, right, far, far], 3), [3, 2, 1, 4, 5]);
+        // Hosts of 0.1.5 report no skew.
+        assert_eq!(order(&[None, far, far], 3), [1, 3, 2]);
+        assert_eq!(order(&[None, None, None], 3), [1, 3, 2]);
     }
 }

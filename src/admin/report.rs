@@ -89,6 +89,8 @@ pub struct GroupReport {
     pub host_lag_ms: Option<u64>,
     /// [`Status::is_host_slow`]
     pub is_host_slow: bool,
+    /// [`Status::log_time_skew`], in milliseconds. A host of 0.1.5 does not report it.
+    pub log_time_skew_ms: Option<u64>,
     /// [`Status::pending`]
     pub pending: u64,
     /// [`Status::members`]
@@ -340,6 +342,7 @@ impl GroupReport {
             flushed_entries: status.flush_sizes.sum,
             host_lag_ms: Some(status.host_lag.as_millis() as u64),
             is_host_slow: status.is_host_slow,
+            log_time_skew_ms: Some(status.log_time_skew.as_millis() as u64),
             pending: status.pending as u64,
             members: MembersReport::from(&status.members),
             open_seats: status.open_seats.iter().map(|id| id.0).collect(),

@@ -41,7 +41,8 @@ impl Restorer {
     }
 
     /// The uid of a restored cluster. It conflicts with that of the original, which has the same
-    /// `anchor`. Each host derives it from the same `inputs`: the backups and their placement.
+    /// `anchor`. Each host derives it from the same `inputs`: a label, the backups and their
+    /// placement.
     pub fn new_uid(anchor: u32, inputs: &str) -> ClusterUid {
         ClusterUid::new(anchor, crc32c::crc32c(inputs.as_bytes()))
     }

@@ -83,9 +83,13 @@ impl Census {
         known
     }
 
-    /// The groups of the roster that no host reports.
-    pub(crate) fn unseen_groups(&self) -> BTreeSet<u32> {
-        let listed = self.survey.roster().groups();
+    /// The groups of the roster that no host reports. The doubtful ones count while a host is
+    /// silent that is not `leaving`.
+    pub(crate) fn unseen_groups(&self, leaving: &BTreeSet<u32>) -> BTreeSet<u32> {
+        let roster = self.survey.roster();
+        let may_go_on = self.silent_hosts().keys().any(|it| !leaving.contains(it));
+        let doubtful = roster.doubtful_groups().filter(|_| may_go_on);
+        let listed = roster.groups().chain(doubtful);
         listed.filter(|it| !self.groups.contains_key(it)).collect()
     }
 
@@ -101,7 +105,7 @@ impl Census {
         let (roster, members) = (self.survey.roster(), self.members());
         let silent = self.silent_hosts();
         let name = |(node, addr): (&u32, &&str)| format!("node {node} at {addr}");
-        let unseen = self.unseen_groups();
+        let unseen = self.unseen_groups(leaving);
         if !unseen.is_empty() {
             let cause = if silent.is_empty() {
                 "A host is starting, has closed a group, or has lost its disk".into()
@@ -170,6 +174,10 @@ impl Census {
         }
         if self.gap(leaving).is_none() {
             roster.complete_groups();
+            let doubtful = self.survey.roster().doubtful_groups();
+            for group in doubtful.filter(|it| !self.groups.contains_key(it)) {
+                roster.end_doubtful_group(group);
+            }
         }
         roster
     }
@@ -204,8 +212,8 @@ impl Census {
         nodes.into_iter().filter_map(send).collect()
     }
 
-    /// [`store`](Self::store) before the first step of a command. Fails unless a host that stays has
-    /// the roster afterwards.
+    /// [`store`](Self::store) before the first step of a command. Fails unless a host that stays
+    /// has the roster afterwards.
     pub(super) fn store_first(
         &self,
         hosts: &mut Hosts,

@@ -366,7 +366,7 @@ impl Source {
 
     fn of_cluster(census: Census, node: Option<u32>) -> Self {
         let mut gaps = Gaps {
-            missing: census.unseen_groups(),
+            missing: census.unseen_groups(&BTreeSet::new()),
             reasons: Vec::from_iter(census.gap(&BTreeSet::new())),
         };
         let Census {
@@ -432,6 +432,7 @@ impl Senders {
         let (leader, _) = survey.leader(group)?;
         let followers = survey.group(group).filter(|(node, own)| {
             let is_sound = own.problems.is_empty() && !own.healing && !own.removed;
+            let is_sound = is_sound && !survey.has_odd_clock(group, *node);
             *node != leader && own.leader == Some(leader) && is_sound
         });
         let mut nodes = Vec::from_iter(followers.map(|(node, _)| node));

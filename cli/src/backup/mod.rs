@@ -112,6 +112,10 @@ pub(crate) struct RestoreArgs {
     /// With --all: accept a backup that lacks groups or acknowledged commands
     #[arg(long, help_heading = GROUPS, requires = "all")]
     partial: bool,
+    /// With --all: any text, the same on each node, that gives this restore another uid than other
+    /// ones of this folder with these --members
+    #[arg(long, help_heading = GROUPS, value_name = "TEXT", requires = "all")]
+    label: Option<String>,
     /// With --all: the members of each group, taken from --members in turn; the same on each node
     /// [default: all of them]
     #[arg(long, help_heading = GROUPS, value_name = "COUNT", requires = "all", value_parser = clap::value_parser!(u8).range(1..))]

@@ -46,7 +46,8 @@ pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failur
     let groups = manifest.digests.keys().enumerate();
     let placement = groups.map(|(at, group)| (*group, founders(&hosts, replicas, at)));
     let mut placement = BTreeMap::from_iter(placement);
-    let roster = roster(&manifest, &placement);
+    let label = args.label.as_deref().unwrap_or_default();
+    let roster = roster(&manifest, &placement, label);
     let node = NodeId(args.id);
     placement.retain(|_, members| members.iter().any(|member| member.id == node));
     // The hosts may be more than a group can have members.
@@ -82,8 +83,8 @@ pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failur
 
 /// The roster of the new cluster. It also lists the groups that the backup lacks, so that the tool
 /// misses them until they are restored or given up.
-fn roster(manifest: &Manifest, placement: &BTreeMap<u32, Vec<Member>>) -> Roster {
-    let (mut roster, mut inputs) = (Roster::default(), String::new());
+fn roster(manifest: &Manifest, placement: &BTreeMap<u32, Vec<Member>>, label: &str) -> Roster {
+    let (mut roster, mut inputs) = (Roster::default(), label.to_owned());
     for (group, members) in placement {
         let voters = members.iter().filter(|it| it.votes).count();
         roster.list_group(*group, 0, 0, voters);

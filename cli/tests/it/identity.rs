@@ -1,11 +1,11 @@
-//! Tests of the names in a command: clusters with one name, machines with one id, and typing errors.
+//! Tests of the names in a command: clusters with one name, machines with one id, and typos.
 
 use std::collections::BTreeSet;
 
 use ringraft::admin::Hosts;
 use ringraft::error::StartError;
 use ringraft::options::Guard;
-use ringraft::{Member, NodeId};
+use ringraft::{Member, NodeId, Pending};
 use test_support::wait::{DEADLINE, until};
 
 use super::backup::says;
@@ -287,4 +287,43 @@ fn a_replacement_of_a_learner_can_be_repeated_and_a_host_that_returns_stays() {
     fleet.says(&format!("admin --group 1 add 2 {second} --offline"), 0, "");
     fleet.says("admin rebalance-replicas", 0, "no replica has to move");
     assert_eq!(fleet.members(1).0, [1, 2]);
+}
+
+#[test]
+fn a_removed_host_that_the_program_has_added_again_is_not_drained_unasked() {
+    let mut fleet = Fleet::new(2, 1, |_| vec![1]);
+    let learner = format!("admin --group 1 learner 2 {}", fleet.addr(2));
+    fleet.says(&learner, 0, "");
+    fleet.says("admin --all remove 2", 0, "");
+    fleet.stop(2);
+    let leader = fleet.leader(1);
+    let mut members = leader.members();
+    members.list.push(Member::learner(NodeId(2), fleet.addr(2)));
+    let added = leader.change_members(&members.list, members.index);
+    added.and_then(Pending::wait).expect("it is added");
+
+    fleet.says("admin rebalance-replicas", 1, "is a member again");
+    fleet.says(&format!("{learner} --offline"), 0, "");
+    fleet.says("admin rebalance-replicas", 0, "no replica has to move");
+    assert_eq!(fleet.members(1), (vec![1], vec![2]));
+}
+
+#[test]
+fn a_label_tells_two_restores_of_one_backup_apart() {
+    let (old, mut new) = (Fleet::new(1, 1, |_| vec![1]), Fleet::stopped(1));
+    let (folder, dir, members) = (old.path("backup"), new.path(1), new.list(&[1]));
+    let (from, to) = (folder.display(), dir.display());
+    old.says(&format!("backup --all {from}"), 0, "");
+    let restore = format!("restore --all {from} {to} --id 1 --cluster fleet --members {members}");
+    let [plain, first, again] = ["", " --label a", " --label a"].map(|label| {
+        says(&Vec::from_iter(format!("{restore}{label}").split(' ')), 0);
+        new.start(1);
+        until("it has a uid", || !uids(&new).is_empty());
+        let uids = uids(&new);
+        new.kill(1);
+        new.erase(1);
+        uids
+    });
+    assert_ne!(plain, first);
+    assert_eq!(first, again);
 }

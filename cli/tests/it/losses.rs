@@ -4,7 +4,10 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use ringraft::Pending;
-use test_support::wait::until;
+use ringraft::admin::{Answer, Command, HostReport, Hosts, Roster};
+use ringraft::options::Guard;
+use serde_json::json;
+use test_support::wait::{DEADLINE, until};
 
 use super::backup::says;
 use super::fleet::Fleet;
@@ -193,4 +196,81 @@ fn one_command_resets_the_groups_without_a_majority_and_another_fills_them_up() 
         let done = fleet.command("admin status --summary").output();
         done.expect("it runs").status.success()
     });
+}
+
+/// Lets host 1 store these facts.
+fn store(fleet: &Fleet, roster: Roster) {
+    let mut hosts = Hosts::new(&[fleet.addr(1)], Guard::default(), DEADLINE);
+    hosts.survey(false).expect("a survey");
+    let answer = hosts.ask(1, 0, Command::MergeRoster { roster });
+    assert!(matches!(answer, Ok(Answer::Done { .. })), "{answer:?}");
+}
+
+#[test]
+fn a_group_that_one_host_of_0_1_5_has_deleted_is_missed_until_all_hosts_have_answered() {
+    let mut fleet = Fleet::new(3, 1, |_| vec![1, 2, 3]);
+    let groups = json!({ "revision": 1, "ranges": [[1, 2]], "deleted": [2] });
+    let report = serde_json::from_value::<HostReport>(json!({ "roster": { "groups": groups } }));
+    store(&fleet, *report.expect("valid").roster.expect("it has one"));
+    let back_up = format!("backup --all {}", fleet.path("backup").display());
+    fleet.stop(3);
+    fleet.says(&back_up, 4, "group 2: open on no host that answers");
+    fleet.start(3);
+    fleet.says("admin rebalance", 0, "");
+    fleet.stop(3);
+    fleet.says(&back_up, 0, "1 of 1 groups");
+}
+
+#[test]
+fn a_drain_keeps_a_group_that_counts_as_deleted_and_serves() {
+    let fleet = Fleet::new(2, 2, |group| vec![group]);
+    let mut roster = Roster::default();
+    roster.delete_group(1, 0);
+    store(&fleet, roster);
+    let peers = format!("--peers {},{}", fleet.addr(1), fleet.addr(2));
+    let drain = format!("admin {peers} rebalance-replicas --drain 1");
+    fleet.says(&drain, 1, "has a leader");
+    assert_eq!(fleet.running[&1].0.groups(), [1]);
+    until("a command is applied", || fleet.increment(1));
+}
+
+#[test]
+fn repeated_backups_keep_the_last_file_of_a_former_history() {
+    let fleet = Fleet::new(2, 2, |group| vec![group]);
+    let folder = fleet.path("backup");
+    let peers = format!("--peers {},{}", fleet.addr(1), fleet.addr(2));
+    let back_up = format!("backup --all --node 1 {peers} {}", folder.display());
+    fleet.says(&back_up, 0, "1 of 2 groups");
+    let first = std::fs::read(folder.join("group-1.backup")).expect("saved");
+    fleet.says("admin --group 1 delete-group --close --yes", 0, "deleted");
+    fleet.found(1, &[1], 1);
+    for _ in 0..2 {
+        until("a command is applied", || fleet.increment(1));
+        fleet.says(&back_up, 0, "1 of 2 groups");
+    }
+    let files = std::fs::read_dir(&folder).expect("listed").flatten();
+    let outdated = files.filter(|it| it.path().extension() == Some("outdated".as_ref()));
+    let kept = outdated.map(|it| std::fs::read(it.path()).expect("read"));
+    assert_eq!(Vec::from_iter(kept), [first]);
+}
+
+#[test]
+fn a_backup_of_a_directory_saves_the_groups_beside_a_damaged_one() {
+    let mut fleet = Fleet::new(1, 2, |_| vec![1]);
+    fleet.stop(1);
+    let (data, folder) = (fleet.path(1), fleet.path("backup"));
+    let files = std::fs::read_dir(data.join("group-1")).expect("listed");
+    for file in files.flatten().map(|it| it.path()) {
+        if file.is_file() {
+            std::fs::write(file, "damaged").expect("written");
+        }
+    }
+    let line = format!(
+        "backup --all --data {} {}",
+        data.display(),
+        folder.display()
+    );
+    let text = says(&Vec::from_iter(line.split(' ')), 4);
+    assert!(text.contains("The folder has 1 of 2 groups"), "{text}");
+    assert!(folder.join("partial.json").exists() && folder.join("group-2.backup").exists());
 }

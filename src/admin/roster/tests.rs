@@ -65,8 +65,17 @@ fn a_roster_of_version_1_is_read_and_a_stale_one_undoes_nothing() {
     let returned = merged(read(r#""revision":3,"has_left":false"#, ""), &roster);
     assert_eq!(returned.state(2), Some(HostState::Active));
 
-    roster.list_group(7, 0, 2, 3);
-    assert!(roster.groups().any(|group| group == 7), "it has gone on");
+    assert!(roster.doubtful_groups().eq([7]));
+    let mut ended = roster.clone();
+    ended.end_doubtful_group(7);
+    ended.merge(&roster);
+    assert!(ended.doubtful_groups().eq([0; 0]) && ended.groups().eq([0, 1, 2]));
+
+    for roster in [&mut roster, &mut ended] {
+        roster.list_group(7, 0, 2, 3);
+        assert!(roster.groups().any(|group| group == 7), "it has gone on");
+        assert_eq!(roster.doubtful_groups().count(), 0);
+    }
 }
 
 /// Makes a random change. The values are few, so that changes meet.

@@ -51,13 +51,7 @@ impl From<RosterVersion1> for Roster {
         let listed = |[first, last]: [u32; 2]| (first..=last, GroupEntry::default());
         let mut entries = Runs::from_iter(groups.ranges.into_iter().map(listed));
         for group in groups.deleted {
-            // The host is unknown. The group counts as ended, until a survey finds it.
-            let dropped = Dropped {
-                members: 0,
-                voters: 1,
-                by: [0].into(),
-            };
-            entries.change(group..=group, |it| it.dropped.clone_from(&dropped));
+            entries.change(group..=group, |it| it.dropped = by_unknown_host(0));
         }
         Self {
             uid: 0,
@@ -65,5 +59,33 @@ impl From<RosterVersion1> for Roster {
             lists_groups: groups.revision > 0,
             groups: entries,
         }
+    }
+}
+
+/// The deletion by a host that version 1 does not name. The number of `voters` is 0 while it is
+/// unknown whether the group goes on, and 1 once this deletion counts as that of a majority.
+fn by_unknown_host(voters: usize) -> Dropped {
+    Dropped {
+        members: 0,
+        voters,
+        by: [0].into(),
+    }
+}
+
+/// # Deletions of 0.1.5
+impl Roster {
+    /// The groups that some host has deleted under 0.1.5, and that may go on at a silent one. They
+    /// are not among the [`groups`](Self::groups), until a survey finds and lists them.
+    pub fn doubtful_groups(&self) -> impl Iterator<Item = u32> {
+        let (runs, doubtful) = (self.groups.iter(), by_unknown_host(0));
+        let runs = runs.filter(move |(_, entry)| entry.dropped == doubtful);
+        runs.flat_map(|(groups, _)| groups)
+    }
+
+    /// Records that no host has a [doubtful](Self::doubtful_groups) group open.
+    pub fn end_doubtful_group(&mut self, group: u32) {
+        let ended = by_unknown_host(1);
+        self.groups
+            .change(group..=group, |it| it.dropped.join(&ended));
     }
 }

@@ -354,20 +354,21 @@ pub(super) fn is_incoming(member: &MemberReport) -> bool {
     !member.votes && member.priority == Some(INCOMING)
 }
 
-/// Refuses to decide about a removed host that votes again, as when a program has added it.
+/// Refuses to decide about a removed host that is a member again, as when a program has added it.
+/// The learner of a move is the tool's own.
 fn check_returned(census: &Census, wishes: &ReplicaArgs) -> Result<(), AdminError> {
     let is_named =
         |node: &u32| wishes.drain.contains(node) || wishes.add.iter().any(|it| it.id.0 == *node);
     let is_removed = |node| census.survey.roster().state(node) == Some(HostState::Removed);
-    let mut voters = census
+    let mut members = census
         .groups
         .iter()
-        .flat_map(|(id, part)| census::voters(part, *id));
-    match voters.find(|it| is_removed(it.id) && !is_named(&it.id)) {
+        .flat_map(|(id, part)| census::members(part, *id));
+    match members.find(|it| is_removed(it.id) && !is_named(&it.id) && !is_incoming(it)) {
         None => Ok(()),
-        Some(voter) => Err(AdminError::Refused(format!(
-            "node {} was drained, and votes again: name it in --add or in --drain",
-            voter.id
+        Some(member) => Err(AdminError::Refused(format!(
+            "node {} was drained, and is a member again: name it in --add or in --drain",
+            member.id
         ))),
     }
 }
