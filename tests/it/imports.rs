@@ -143,7 +143,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/counter/src",
         order: &[
-            "access cluster guard join limits pattern resp saves servers skew store unsupported",
+            "access cluster guard join limits pattern resp saves servers shard skew trim unsupported",
+            "store",
             "keyspace members reply table",
             "encoding help own_node",
             "answer reservations syntax",

@@ -5,7 +5,7 @@
 //! new state on another thread, hence in another arena, so a server would keep several states.
 
 /// Releases the free pages of the system's allocator. It locks each arena in turn, so call it only
-/// after a whole state was dropped.
+/// after much was freed.
 pub fn release() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: glibc lets any thread call this at any time. It touches no memory that is in use.

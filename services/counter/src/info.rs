@@ -55,6 +55,9 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
             writeln!(out, "total_connections_received:{}\r", clients.accepted)?;
             writeln!(out, "total_commands_processed:{}\r", context.commands)?;
             writeln!(out, "rejected_connections:{}\r", clients.rejected)?;
+            let expired = context.key_counts.expired.load(Relaxed);
+            writeln!(out, "expired_keys:{expired}\r")?;
+            writeln!(out, "evicted_keys:0\r")?;
             writeln!(out, "evicted_clients:{}\r", clients.evicted)
         }),
         ("Replication", &|out| {

@@ -2,43 +2,37 @@
 //! key exists.
 //!
 //! An *expired* key is past its deadline and still stored. No command finds it, so no result
-//! depends on when a *sweep* removes it. Sweeps take the keys in the order of deadline and name, so
-//! all nodes store the same keys at each index. A key without a lifetime is only in `values`.
+//! depends on when a *sweep* removes it. Sweeps take the keys in the order of their deadlines and
+//! [`Ties`], so all nodes store the same keys at each index.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::store::{self, Store};
+pub use crate::shard::Counter;
+use crate::store::{self, Store, Ties};
 
 /// The removal of a key takes about as long as hashing this many further bytes of its name.
 const REMOVAL_BYTES: usize = 64;
-/// The memory of a key with a lifetime, beside its name: two tables that may be half empty, a tree,
-/// and the head of an allocation. A key without a lifetime counts the same, so that `EXPIRE` never
-/// needs room. Replies depend on this number: another one needs a new version of the commands.
-const KEY_BYTES: u64 = 176;
+/// The memory of a key with a lifetime, beside its name: the head of its record, its share of the
+/// table and the heap, and room to grow. A key without a lifetime counts the same, so that `EXPIRE`
+/// never needs room. Replies depend on this number: another one needs a new version of the commands.
+const KEY_BYTES: u64 = 64;
 const READ_BYTES: usize = 64 << 10;
-
-/// The state of one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counter {
-    pub value: i64,
-    pub deadline_ms: Option<i64>,
-}
 
 #[derive(Debug, Default)]
 pub struct Keyspace {
-    values: Store,
-    /// The deadlines of those keys in `values` that have one.
-    deadlines: Store,
-    /// The content of `deadlines`, the earliest first. All three share the bytes of a key.
-    by_deadline: BTreeSet<(i64, Arc<[u8]>)>,
+    store: Store,
+    /// The number of stored keys for each deadline. So the keys that expire together are counted in
+    /// one step.
+    deadline_counts: BTreeMap<i64, usize>,
     deadline_sum_ms: i128,
     /// The log time of the last entry. It is 0 after a restore, until the next entry.
     now_ms: i64,
     /// The number of deadlines before `now_ms`.
     expired_count: usize,
+    /// The number of expired keys that were removed, since the start or the last restore.
+    removed_count: u64,
 }
 
 /// This machine's time since the Unix epoch. `apply` must not use it.
@@ -67,50 +61,54 @@ impl Keyspace {
         if self.earliest_deadline_ms().is_none_or(|it| end_ms <= it) {
             return 0;
         }
-        let passed = (self.now_ms, Arc::default())..(end_ms, Arc::default());
-        self.by_deadline.range(passed).count()
+        let passed = self.deadline_counts.range(self.now_ms..end_ms);
+        passed.map(|(_, count)| count).sum()
+    }
+
+    pub fn set_ties(&mut self, ties: Ties) {
+        self.store.set_ties(ties);
+    }
+
+    pub fn removed_count(&self) -> u64 {
+        self.removed_count
     }
 
     /// The number of keys, without the expired ones.
     pub fn len(&self) -> usize {
-        self.values.len() - self.expired_count
+        self.store.len() - self.expired_count
     }
 
     /// The number of stored keys, also the expired ones.
     pub fn stored_count(&self) -> usize {
-        self.values.len()
+        self.store.len()
     }
 
     /// The size of the stored keys for the quota. It is the same on every node.
     #[inline]
     pub fn size_bytes(&self) -> u64 {
-        self.values.len() as u64 * KEY_BYTES + self.values.key_bytes()
+        self.store.len() as u64 * KEY_BYTES + self.store.key_bytes()
     }
 
     /// The number of stored keys with a lifetime.
     pub fn lifetime_count(&self) -> usize {
-        self.deadlines.len()
+        self.store.deadline_count()
     }
 
     #[inline]
     pub fn earliest_deadline_ms(&self) -> Option<i64> {
-        self.by_deadline
-            .first()
-            .map(|(deadline_ms, _)| *deadline_ms)
+        self.store.earliest_deadline_ms()
     }
 
     pub fn mean_deadline_ms(&self) -> Option<i64> {
         let mean = self
             .deadline_sum_ms
-            .checked_div(self.deadlines.len() as i128);
+            .checked_div(self.store.deadline_count() as i128);
         mean.map(|mean| mean as i64)
     }
 
-    /// Differs if the stored keys, values or deadlines do. Without lifetimes it is the digest of
-    /// version 0.
+    /// Differs if the stored keys, values or deadlines do.
     pub fn digest(&self) -> u64 {
-        let deadlines = self.deadlines.digest().rotate_left(32);
-        self.values.digest().wrapping_add(deadlines)
+        self.store.digest()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<Counter> {
@@ -131,13 +129,13 @@ impl Keyspace {
     #[inline]
     pub fn add(&mut self, key: &[u8], delta: i64) -> Option<i64> {
         self.remove_if_expired(key);
-        self.values.add(key, delta)
+        self.store.add(key, delta)
     }
 
     /// Sets a counter, which keeps its lifetime. Returns the previous value.
     pub fn set(&mut self, key: &[u8], value: i64) -> Option<i64> {
         self.remove_if_expired(key);
-        self.values.insert(key, value)
+        self.store.insert(key, value)
     }
 
     /// Returns whether the key existed.
@@ -152,56 +150,61 @@ impl Keyspace {
             self.remove_stored(key);
             return;
         }
-        let shared = self.values.shared_key(key).expect("the key exists").clone();
-        if let Some(old_ms) = self.deadlines.insert_shared(&shared, deadline_ms) {
-            self.unlist(old_ms, shared.clone());
-        }
-        self.by_deadline.insert((deadline_ms, shared));
+        let old_ms = self.store.set_deadline(key, Some(deadline_ms));
+        self.uncount(old_ms);
+        *self.deadline_counts.entry(deadline_ms).or_default() += 1;
         self.deadline_sum_ms += i128::from(deadline_ms);
         // With this, keys are removed faster than any load can create them.
         self.sweep(2 * (REMOVAL_BYTES + key.len()));
     }
 
-    /// Lets a key live for ever. Returns whether it had a deadline.
-    pub fn clear_deadline(&mut self, key: &[u8]) -> bool {
-        if self.deadlines.len() == 0 {
-            return false;
+    /// Lets a key live for ever.
+    pub fn clear_deadline(&mut self, key: &[u8]) {
+        if self.lifetime_count() > 0 {
+            let old_ms = self.store.set_deadline(key, None);
+            self.uncount(old_ms);
         }
-        let Some((shared, deadline_ms)) = self.deadlines.remove(key) else {
-            return false;
-        };
-        self.unlist(deadline_ms, shared);
-        true
     }
 
     /// Removes expired keys until they amount to `bytes`, with [`REMOVAL_BYTES`] extra for each.
     pub fn sweep(&mut self, mut bytes: usize) {
         while self.expired_count > 0 && bytes > 0 {
-            let (deadline_ms, key) = self.by_deadline.pop_first().expect("an expired key");
-            self.deadline_sum_ms -= i128::from(deadline_ms);
-            self.expired_count -= 1;
-            self.deadlines.remove(&key);
-            self.values.remove(&key);
-            bytes = bytes.saturating_sub(REMOVAL_BYTES + key.len());
+            let (deadline_ms, key_bytes) = self.store.remove_earliest().expect("an expired key");
+            self.uncount(Some(deadline_ms));
+            bytes = bytes.saturating_sub(REMOVAL_BYTES + key_bytes);
         }
     }
 
     #[inline]
     fn remove_if_expired(&mut self, key: &[u8]) {
-        if self.expired_count > 0 && self.deadlines.get(key).is_some_and(|it| it < self.now_ms) {
+        let is_expired = |it: Counter| it.deadline_ms.is_some_and(|ms| ms < self.now_ms);
+        if self.expired_count > 0 && self.store.get(key).is_some_and(is_expired) {
             self.remove_stored(key);
         }
     }
 
     fn remove_stored(&mut self, key: &[u8]) -> bool {
-        self.clear_deadline(key);
-        self.values.remove(key).is_some()
+        let removed = self.store.remove(key);
+        self.uncount(removed.and_then(|it| it.deadline_ms));
+        removed.is_some()
     }
 
-    fn unlist(&mut self, deadline_ms: i64, key: Arc<[u8]>) {
-        self.by_deadline.remove(&(deadline_ms, key));
+    /// Takes a deadline that the store no longer has out of the counts.
+    fn uncount(&mut self, deadline_ms: Option<i64>) {
+        let Some(deadline_ms) = deadline_ms else {
+            return;
+        };
+        let count = self.deadline_counts.get_mut(&deadline_ms);
+        let count = count.expect("each deadline is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.deadline_counts.remove(&deadline_ms);
+        }
         self.deadline_sum_ms -= i128::from(deadline_ms);
-        self.expired_count -= usize::from(deadline_ms < self.now_ms);
+        if deadline_ms < self.now_ms {
+            self.expired_count -= 1;
+            self.removed_count += 1;
+        }
     }
 
     /// Captures the values, and with `has_lifetimes` the deadlines. The result writes them.
@@ -209,24 +212,20 @@ impl Keyspace {
         &mut self,
         has_lifetimes: bool,
     ) -> impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<> {
-        let values = self.values.capture();
-        let deadlines = has_lifetimes.then(|| self.deadlines.capture());
-        move |to| {
-            values.write(to)?;
-            deadlines.map_or(Ok(()), |deadlines| deadlines.write(to))
-        }
+        let captured = self.store.capture();
+        move |to| captured.write(to, has_lifetimes)
     }
 
     /// Reads what a [capture](Self::capture) wrote, and requires the end of input after it.
     pub fn read(from: &mut dyn Read, has_lifetimes: bool) -> io::Result<Self> {
         let mut from = io::BufReader::with_capacity(READ_BYTES, from);
         let mut keyspace = Self {
-            values: Store::read(&mut from)?,
+            store: Store::read(&mut from)?,
             ..Self::default()
         };
         if has_lifetimes {
             store::read_each(&mut from, |key, deadline_ms| {
-                if deadline_ms < 0 || keyspace.values.get(key).is_none() {
+                if deadline_ms < 0 || keyspace.store.get(key).is_none() {
                     return Err("its deadline is negative, or it has a deadline and no value");
                 }
                 keyspace.set_deadline(key, deadline_ms);
@@ -234,7 +233,7 @@ impl Keyspace {
             })?;
         }
         if from.read(&mut [0])? != 0 {
-            let count = keyspace.values.len() as u64;
+            let count = keyspace.store.len() as u64;
             return Err(store::invalid(
                 count,
                 "unexpected data after the last counter",
@@ -263,10 +262,8 @@ impl<'a> View<'a> {
     }
 
     pub fn get(&mut self, key: &[u8]) -> Option<Counter> {
-        let value = self.keyspace.values.get(key)?;
-        let deadline_ms = self.deadline_ms(key);
-        self.is_alive(deadline_ms)
-            .then_some(Counter { value, deadline_ms })
+        let counter = self.keyspace.store.get(key)?;
+        self.is_alive(counter.deadline_ms).then_some(counter)
     }
 
     pub fn len(&mut self) -> usize {
@@ -276,21 +273,12 @@ impl<'a> View<'a> {
 
     /// The stored keys of a shard, in no defined order.
     pub fn stored_keys(&self, shard: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
-        self.keyspace.values.keys(shard)
+        self.keyspace.store.keys(shard)
     }
 
     /// Whether a stored key exists.
     pub fn has_stored(&mut self, key: &[u8]) -> bool {
-        self.is_alive(self.deadline_ms(key))
-    }
-
-    fn deadline_ms(&self, key: &[u8]) -> Option<i64> {
-        let deadlines = &self.keyspace.deadlines;
-        if deadlines.len() == 0 {
-            None
-        } else {
-            deadlines.get(key)
-        }
+        self.keyspace.lifetime_count() == 0 || self.get(key).is_some()
     }
 
     fn is_alive(&mut self, deadline_ms: Option<i64>) -> bool {

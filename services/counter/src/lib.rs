@@ -38,11 +38,13 @@ mod resp;
 mod saves;
 mod server;
 mod servers;
+mod shard;
 mod skew;
 mod store;
 mod syntax;
 mod table;
 mod transaction;
+mod trim;
 mod unsupported;
 
 /// The parser of requests and a check of the state machine, for the fuzz target. Not part of the

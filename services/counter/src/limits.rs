@@ -18,8 +18,8 @@ pub const MIN_MEMBERS: usize = 5;
 /// The minimum for a node, which uses about 20 when idle.
 const LEAST_OPEN_FILES: u64 = 48;
 
-/// The memory that a server needs at its peak, in sizes of its keys. A snapshot copies the tables
-/// and sorts the keys, tables do not shrink, and the buffers of the clients need room too.
+/// The memory that a server needs at its peak, in sizes of its keys. A snapshot copies the shards
+/// and sorts the keys, shards hold some garbage, and the buffers of the clients need room too.
 pub const STATE_COPIES: u64 = 3;
 /// The buffers of one client with the longest request and its reply fit into this.
 pub const MIN_CLIENT_MEMORY: u64 = 4 << 20;

@@ -26,7 +26,7 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use common::quota::{Exceeded, Quota, Usage};
@@ -44,7 +44,7 @@ use crate::listing::{self, Cost};
 use crate::log_clock::LogClock;
 use crate::servers::Servers;
 use crate::skew::Skew;
-use crate::store::MAGIC;
+use crate::store::{MAGIC, Ties};
 
 /// Begins a snapshot with a version.
 const VERSIONED: &[u8; 8] = b"COUNTERV";
@@ -75,6 +75,8 @@ pub struct Counters {
 pub struct KeyCounts {
     pub keys: AtomicUsize,
     pub with_lifetime: AtomicUsize,
+    /// The expired keys that were removed since the start or the last restore.
+    pub expired: AtomicU64,
     pub mean_deadline_ms: AtomicI64,
 }
 
@@ -150,6 +152,7 @@ impl StateMachine for Counters {
 
     fn upgrade(&mut self, to: u16, _: Index) -> io::Result<()> {
         self.version = to;
+        self.set_ties();
         Ok(())
     }
 
@@ -204,6 +207,7 @@ impl StateMachine for Counters {
         self.usage.set_quota(&self.quota);
         self.clock.publish(&self.skew);
         self.keyspace = Keyspace::read(&mut from, self.version >= LIFETIMES)?;
+        self.set_ties();
         self.publish_counts();
         self.publish_mean_deadline();
         Ok(())
@@ -237,6 +241,14 @@ impl Counters {
 
     pub fn clock(&self) -> LogClock {
         self.clock.clone()
+    }
+
+    fn set_ties(&mut self) {
+        self.keyspace.set_ties(if self.version >= SELF_CHECKS {
+            Ties::ByShard
+        } else {
+            Ties::ByName
+        });
     }
 
     /// Appends the part of the state that the servers report, as the version in force has it.
@@ -379,7 +391,10 @@ impl Counters {
                 write_integer(reply, expire(keyspace, key, deadline_ms, only_if).into());
             }
             Command::Persist { key } => {
-                let had_lifetime = keyspace.get(key).is_some() && keyspace.clear_deadline(key);
+                let had_lifetime = keyspace.get(key).is_some_and(|it| it.deadline_ms.is_some());
+                if had_lifetime {
+                    keyspace.clear_deadline(key);
+                }
                 write_integer(reply, had_lifetime.into());
             }
             Command::Register { node, addr } => {
@@ -472,6 +487,7 @@ impl Counters {
         counts
             .with_lifetime
             .store(keyspace.lifetime_count(), Relaxed);
+        counts.expired.store(keyspace.removed_count(), Relaxed);
     }
 
     fn publish_mean_deadline(&self) {
@@ -495,7 +511,7 @@ fn set_with(
     if is_set {
         keyspace.set(key, value);
         match options.lifetime {
-            Lifetime::Unlimited => _ = keyspace.clear_deadline(key),
+            Lifetime::Unlimited => keyspace.clear_deadline(key),
             Lifetime::Kept => {}
             Lifetime::Until(deadline) => {
                 keyspace.set_deadline(key, deadline.resolve(keyspace.now_ms(), skew_ms))

@@ -24,7 +24,7 @@ impl Node {
     fn of_version(version: u16) -> Self {
         let (mut log, mut counters) = (TestLog::default(), Counters::default());
         log.advance_time(Duration::from_secs(1_000));
-        counters.version = version;
+        counters.upgrade(version, 0).expect("it cannot fail");
         Self { log, counters }
     }
 
@@ -126,7 +126,7 @@ fn limit_of(node: u32, bytes: u64) -> Vec<u8> {
 /// A node whose keys `a` and `b` fill the quota exactly.
 fn full_node() -> Node {
     let mut node = Node::new();
-    node.apply(&limit_of(1, 2 * 177));
+    node.apply(&limit_of(1, 2 * 65));
     assert_eq!(node.run("set a 1; set b 1 px 50"), "+OK; +OK");
     node
 }
@@ -295,7 +295,7 @@ fn a_full_quota_refuses_exactly_the_entries_that_create_a_key() {
                 !is_refused || node.counters.digest().ok() == before,
                 "{command}"
             );
-            assert!(node.counters.usage.used_bytes() <= 2 * 177, "{command}");
+            assert!(node.counters.usage.used_bytes() <= 2 * 65, "{command}");
         }
     }
 }
@@ -305,7 +305,7 @@ fn a_deletion_an_expiry_or_a_higher_limit_makes_room() {
     let ways: [fn(&mut Node); 3] = [
         |node| _ = node.run("del a"),
         |node| node.wait_ms(51),
-        |node| _ = node.apply(&limit_of(1, 3 * 177)),
+        |node| _ = node.apply(&limit_of(1, 3 * 65)),
     ];
     for make_room in ways {
         let mut node = full_node();

@@ -41,6 +41,7 @@ use crate::members;
 use crate::reservations::Reservations;
 use crate::resp::Writer;
 use crate::saves::Saves;
+use crate::trim::Trimmer;
 
 /// The parts of a completion tag: the slot of the connection, the slot's generation, the request.
 const SLOT_BITS: u32 = 16;
@@ -93,6 +94,7 @@ pub struct Server {
     clock: LogClock,
     usage: Usage,
     saves: Saves,
+    trimmer: Trimmer,
     administration: Administration,
     completions: CompletionQueue,
     port: u16,
@@ -229,8 +231,9 @@ impl Service for Server {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        let fault = self.node.status().error;
-        fault.map_or(Ok(()), |fault| Err(fault.to_string()))
+        let status = self.node.status();
+        (self.trimmer).check(self.usage.used_bytes(), status.snapshot.taken);
+        status.error.map_or(Ok(()), |fault| Err(fault.to_string()))
     }
 }
 
@@ -273,6 +276,7 @@ impl Server {
             clock,
             usage,
             saves: Saves::default(),
+            trimmer: Trimmer::default(),
             administration,
             completions,
             port,
