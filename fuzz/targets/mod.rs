@@ -16,6 +16,7 @@ mod recovery;
 mod resp;
 mod rings;
 mod runs;
+mod scripts;
 mod wire;
 
 /// A fuzz target.
@@ -80,6 +81,11 @@ pub const TARGETS: &[Target] = &[
         name: "rings",
         check: rings::check,
         seeds: rings::seeds,
+    },
+    Target {
+        name: "scripts",
+        check: scripts::check,
+        seeds: scripts::seeds,
     },
     Target {
         name: "wire",

@@ -1,9 +1,13 @@
 //! The replies of the state machine, and their encoding. Sessions store them, so a tag keeps its
 //! meaning.
 
+use std::borrow::Cow;
+
 use common::quota::Exceeded;
 
 use crate::encoding::{Keys, Parts};
+use crate::resp::Writer;
+use crate::script::library::{MAX_LOADED, MAX_LOADED_BYTES};
 
 pub const DONE: u8 = 1;
 const INTEGER: u8 = 2;
@@ -24,6 +28,11 @@ pub const TOO_MANY_KEYS: u8 = 15;
 /// this node's estimate has decided whether that key exists. Only a stale read may use the reply.
 pub const BY_ESTIMATED_TIME: u8 = 16;
 const OUT_OF_MEMORY: u8 = 17;
+pub const NO_SUCH_KEY: u8 = 18;
+pub const TOO_MANY_SCRIPTS: u8 = 19;
+pub const VERBATIM: u8 = 20;
+/// The verdict on a step that follows a conflict of its client. That of a conflict is [`ABORTED`].
+pub const SKIPPED: u8 = 21;
 
 /// A reply of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +67,11 @@ pub enum Answer<'a> {
     TooManyKeys,
     /// The entry would create a key beyond the quota: nothing was applied.
     OutOfMemory(Exceeded),
+    NoSuchKey,
+    /// The step would load a script beyond the limits: nothing was applied.
+    TooManyScripts,
+    /// The reply to a script, in the client's protocol. It is from this server, not from the log.
+    Verbatim(&'a [u8]),
 }
 
 impl<'a> Answer<'a> {
@@ -98,9 +112,35 @@ impl<'a> Answer<'a> {
                     node: u32::from_le_bytes(node.try_into().ok()?),
                 })
             }
+            (&NO_SUCH_KEY, []) => Self::NoSuchKey,
+            (&TOO_MANY_SCRIPTS, []) => Self::TooManyScripts,
+            (&VERBATIM, rest) => Self::Verbatim(rest),
             (&BY_ESTIMATED_TIME, rest) => Self::try_decode(rest)?,
             _ => return None,
         })
+    }
+
+    /// The client's error for an answer that is no result.
+    pub fn error(&self) -> Cow<'static, str> {
+        match self {
+            Self::Overflow => "ERR increment or decrement would overflow".into(),
+            Self::NoSuchKey => "ERR no such key".into(),
+            Self::TooManyKeys => "ERR the listing exceeds the limits of one command, 32 MiB of keys or a search of a few million: use SCAN, outside of a transaction".into(),
+            Self::TooManyScripts => format!(
+                "ERR the loaded scripts would exceed the limit of {MAX_LOADED} scripts or {} MiB, so nothing has changed: remove them with SCRIPT FLUSH",
+                MAX_LOADED_BYTES >> 20
+            )
+            .into(),
+            Self::OutOfMemory(exceeded) => format!(
+                "OOM command not allowed when used memory > 'maxmemory': {exceeded} or --maxmemory"
+            )
+            .into(),
+            // This server has encoded the command, so only its version can be the cause.
+            Self::Malformed => "ERR not applied: lifetimes, options of SET and listings work once all servers run 0.1.5 or later, \
+                and scripts, MSET, GETDEL, GETEX and RENAME once they run 0.2.0, without a lower --max-command-version. \
+                INFO raft on the leader names the server that is missing".into(),
+            _ => "ERR the command in the log is malformed".into(),
+        }
     }
 }
 
@@ -130,4 +170,38 @@ pub fn write_out_of_memory(reply: &mut Vec<u8>, exceeded: Exceeded) {
     reply.push(OUT_OF_MEMORY);
     reply.extend_from_slice(&exceeded.quota_bytes.to_le_bytes());
     reply.extend_from_slice(&exceeded.node.to_le_bytes());
+}
+
+/// Writes an answer for the client.
+pub fn write_answer(answer: Answer<'_>, out: &mut Vec<u8>, resp3: bool) {
+    let mut reply = Writer { out, resp3 };
+    match answer {
+        Answer::Done => reply.simple("OK"),
+        Answer::Integer(value) => reply.integer(value),
+        Answer::Value(value) => reply.value(value),
+        Answer::Values(bytes) => {
+            let values = values(bytes);
+            reply.array(values.len());
+            values.for_each(|value| reply.value(value));
+        }
+        Answer::Replies(replies) => {
+            reply.array(replies.clone().count());
+            replies.for_each(|answer| write_answer(Answer::decode(answer), reply.out, resp3));
+        }
+        Answer::Aborted => reply.null_array(),
+        Answer::Type { exists } => reply.simple(if exists { "string" } else { "none" }),
+        Answer::Names(keys) => write_keys(keys, &mut reply),
+        Answer::Page { cursor, keys } => {
+            reply.array(2);
+            reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
+            write_keys(keys, &mut reply);
+        }
+        Answer::Verbatim(bytes) => reply.out.extend_from_slice(bytes),
+        other => reply.error(&other.error()),
+    }
+}
+
+fn write_keys(keys: Keys<'_>, reply: &mut Writer<'_>) {
+    reply.array(keys.iter().count());
+    keys.iter().for_each(|key| reply.bulk(key));
 }

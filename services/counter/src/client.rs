@@ -5,6 +5,7 @@ use ringraft::session::SessionMetrics;
 use ringraft::{Consistency, Node};
 
 use crate::access::{Access, Login};
+use crate::errors::ErrorCounts;
 use crate::limits::{ClientStats, Limits};
 use crate::log_clock::LogClock;
 use crate::machine::KeyCounts;
@@ -74,6 +75,7 @@ pub struct Context<'a> {
     pub clock: &'a LogClock,
     pub usage: &'a Usage,
     pub saves: &'a Saves,
+    pub errors: &'a ErrorCounts,
     pub clients: ClientStats,
     pub limits: &'a Limits,
     pub access: &'a Access,

@@ -4,21 +4,23 @@
 //! it is sent, and always returns the first reply (`ringraft::session`).
 //!
 //! Between `MULTI` and `EXEC`, commands are queued ([`Transaction`]). A command that cannot be
-//! queued gets an error immediately, and `EXEC` then applies nothing.
+//! queued gets an error immediately, and `EXEC` then applies nothing. As in Redis, an invalid
+//! argument fails only its own command.
 
 use ringraft::session::{self, Request};
 
 use crate::access::NOT_TRUSTED;
-use crate::answer::{Answer, values};
+use crate::answer::{Answer, write_answer};
 use crate::client::{Client, Context};
-use crate::encoding::{Command, Keys, Read, encode_transaction};
+use crate::encoding::{Command, Read, encode_transaction};
 use crate::help;
 use crate::local;
 use crate::members;
 use crate::resp::{Writer, number};
+use crate::script::call;
 use crate::syntax;
 use crate::table::look_up;
-use crate::transaction::{Transaction, WATCHED_BYTES, Watches};
+use crate::transaction::{Local, Locals, Transaction, WATCHED_BYTES, Watches};
 
 /// How the server completes a request.
 #[derive(Debug)]
@@ -35,8 +37,11 @@ pub enum Action {
     Read,
     /// Read the values of the keys to watch with the encoded query.
     Watch,
-    /// Propose the encoded transaction. Call [`Client::end_transaction`] once it is accepted.
+    /// Propose the encoded transaction, or run it as a job if it has scripts. Call
+    /// [`Client::end_transaction`] once it is accepted.
     Exec,
+    /// Run the encoded call as a job.
+    Script,
     /// Show or change the members of the group.
     Members(members::Command),
 }
@@ -73,6 +78,14 @@ pub fn dispatch(
     }
     let name = match look_up(lower, args) {
         Ok(name) => name,
+        Err(text) if lower == "exec" => {
+            client.end_transaction();
+            let cause = text.trim_start_matches("ERR ");
+            reply.error(&format!(
+                "EXECABORT Transaction discarded because of: {cause}"
+            ));
+            return Action::Replied;
+        }
         Err(text) => {
             if let Some(transaction) = &mut client.transaction {
                 transaction.fail();
@@ -90,14 +103,14 @@ pub fn dispatch(
         return Action::Replied;
     }
     encoded.clear();
-    if client.transaction.is_none()
-        && let Some(lines) = help::lines(name, rest)
-    {
-        reply.array(lines.len());
-        lines.iter().for_each(|line| reply.simple(line));
+    if client.transaction.is_none() && help::lines(name, rest).is_some() {
+        local::answer(name, rest, client, context, reply);
         return Action::Replied;
     }
     let done = match name {
+        "unwatch" if client.transaction.is_some() => {
+            queue(name, rest, client, context, encoded, &mut reply)
+        }
         "multi" | "exec" | "discard" | "watch" | "unwatch" | "session" => {
             handle_transaction(name, rest, client, context, encoded, &mut reply)
         }
@@ -127,10 +140,12 @@ pub fn dispatch(
                 }
                 Ok(Some(command)) => {
                     command.encode(encoded);
-                    client.watches.touch(written_keys(name, rest));
                     Ok(Action::Write)
                 }
                 Err(text) => Err(text),
+                Ok(None) if call::is_call(name) => {
+                    call::encode(name, rest, encoded).map(|()| Action::Script)
+                }
                 Ok(None) => {
                     local::answer(name, rest, client, context, reply);
                     Ok(Action::Replied)
@@ -164,19 +179,19 @@ fn handle_transaction(
         ("exec", _) => return encode_exec(Request::Plain, client, context, encoded, reply),
         ("discard", None) => return Err("ERR DISCARD without MULTI".into()),
         ("discard", Some(_)) => client.end_transaction(),
-        ("session", None) => {
-            let (request, command) = session_request(args, encoded)?;
-            if matches!(request, Request::Numbered { .. }) {
-                // The first reply may be older than the watched values.
-                client.watches.touch(command);
-            }
-            return Ok(Action::Write);
-        }
+        ("session", None) => return session_request(args, encoded).map(|()| Action::Write),
         ("session", Some(transaction)) => {
             return match session_prefix(args) {
                 Ok((request @ Request::Numbered { .. }, [exec]))
                     if exec.eq_ignore_ascii_case(b"exec") =>
                 {
+                    if transaction.has_scripts {
+                        client.end_transaction();
+                        return Err(
+                            "EXECABORT Transaction discarded: a script is not allowed in a session"
+                                .into(),
+                        );
+                    }
                     encode_exec(request, client, context, encoded, reply)
                 }
                 _ => {
@@ -185,13 +200,7 @@ fn handle_transaction(
                 }
             };
         }
-        (_, Some(transaction)) => {
-            transaction.fail();
-            return Err(format!(
-                "ERR {} inside MULTI is not allowed",
-                name.to_uppercase()
-            ));
-        }
+        (_, Some(_)) => return Err("ERR WATCH inside MULTI is not allowed".into()),
         ("watch", None) => {
             if !client
                 .watches
@@ -252,7 +261,7 @@ fn encode_exec(
 
 /// Queues a command between `MULTI` and `EXEC`.
 fn queue(
-    name: &str,
+    name: &'static str,
     args: &[&[u8]],
     client: &mut Client,
     context: &Context<'_>,
@@ -262,22 +271,35 @@ fn queue(
     let Some(transaction) = &mut client.transaction else {
         unreachable!("the caller checked that a transaction is open");
     };
-    let command = match syntax::parse(name, args) {
-        Ok(Some(command)) => Ok(command),
-        Err(text) => Err(text),
-        Ok(None) => Err(format!(
-            "ERR {} is not allowed in a transaction, only commands for counters are",
-            name.to_uppercase()
-        )),
-    };
-    match command {
-        Ok(command) => command.encode(encoded),
-        Err(text) => {
+    let is_help = help::lines(name, args).is_some();
+    let local = match syntax::parse(name, args) {
+        Ok(Some(command)) => {
+            command.encode(encoded);
+            None
+        }
+        // Redis would apply all commands, so applying only the others would be a silent difference.
+        Err(text) if syntax::is_refusal(&text) => {
             transaction.fail();
             return Err(text);
         }
-    }
-    if !transaction.push(encoded, context.limits.max_entry_bytes) {
+        Err(text) => Some(Local::Error(text)),
+        Ok(None) if name == "raft" && !is_help => {
+            transaction.fail();
+            return Err("ERR RAFT is not allowed in a transaction".into());
+        }
+        Ok(None) if call::is_call(name) && !is_help => {
+            call::encode(name, args, encoded).err().map(Local::Error)
+        }
+        Ok(None) => Some(Local::Command {
+            name,
+            args: args.iter().map(|arg| Box::from(*arg)).collect(),
+        }),
+    };
+    let has_room = match local {
+        Some(local) => transaction.push_local(local, context.limits.max_entry_bytes),
+        None => transaction.push(encoded, context.limits.max_entry_bytes),
+    };
+    if !has_room {
         return Err(format!(
             "ERR the transaction exceeds the limit of {} bytes; send fewer commands at a time",
             context.limits.max_entry_bytes
@@ -287,12 +309,36 @@ fn queue(
     Ok(Action::Replied)
 }
 
-/// The keys that a counter command names.
-fn written_keys<'b, 'a>(name: &str, args: &'b [&'a [u8]]) -> &'b [&'a [u8]] {
-    match name {
-        "del" => args,
-        _ => &args[..args.len().min(1)],
+/// Writes the reply to `EXEC`. If the transaction was applied, its local commands are executed in
+/// their places.
+pub fn finish_exec(
+    answer: Answer<'_>,
+    locals: Locals,
+    client: &mut Client,
+    context: &Context<'_>,
+    out: &mut Vec<u8>,
+) {
+    let resp3 = client.resp3;
+    let Answer::Replies(replies) = answer else {
+        return write_answer(answer, out, resp3);
+    };
+    Writer { out, resp3 }.array(replies.clone().count() + locals.len());
+    let mut replies = replies.map(Answer::decode).enumerate().peekable();
+    for (position, local) in locals {
+        let resp3 = client.resp3;
+        while let Some((_, answer)) = replies.next_if(|(at, _)| *at < position) {
+            write_answer(answer, out, resp3);
+        }
+        let mut reply = Writer { out, resp3 };
+        match local {
+            Local::Error(text) => reply.error(&text),
+            Local::Command { name, args } => {
+                let args = Vec::from_iter(args.iter().map(|arg| &**arg));
+                local::answer(name, &args, client, context, reply);
+            }
+        }
     }
+    replies.for_each(|(_, answer)| write_answer(answer, out, client.resp3));
 }
 
 const SESSION_USAGE: &str = "ERR usage: SESSION OPEN, SESSION CLOSE id, SESSION KEEP id acked, or SESSION id seq [acked] COMMAND";
@@ -343,16 +389,12 @@ fn session_prefix<'a, 'b>(args: &'b [&'a [u8]]) -> Result<(Request, &'b [&'a [u8
     Ok((request, rest))
 }
 
-/// Encodes `SESSION …` for the cluster. Returns the request, and the command in it including its
-/// name.
-fn session_request<'a, 'b>(
-    args: &'b [&'a [u8]],
-    encoded: &mut Vec<u8>,
-) -> Result<(Request, &'b [&'a [u8]]), String> {
+/// Encodes `SESSION …` for the cluster.
+fn session_request(args: &[&[u8]], encoded: &mut Vec<u8>) -> Result<(), String> {
     let (request, command) = session_prefix(args)?;
     request.encode(encoded);
     if !matches!(request, Request::Numbered { .. }) {
-        return Ok((request, command));
+        return Ok(());
     }
     let (name, rest) = command.split_first().ok_or(SESSION_USAGE)?;
     let lower = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -360,7 +402,7 @@ fn session_request<'a, 'b>(
     match syntax::parse(known, rest)? {
         Some(encodable) => {
             encodable.encode(encoded);
-            Ok((request, command))
+            Ok(())
         }
         None if known == "exec" => Err("ERR EXEC without MULTI".to_owned()),
         None => Err(format!("ERR {known} is not allowed in a session")),
@@ -392,52 +434,6 @@ pub fn write_reply(bytes: &[u8], out: &mut Vec<u8>, resp3: bool) {
         _ => "ERR the command in the log is malformed",
     };
     Writer { out, resp3 }.error(refusal);
-}
-
-fn write_answer(answer: Answer<'_>, out: &mut Vec<u8>, resp3: bool) {
-    let mut reply = Writer { out, resp3 };
-    match answer {
-        Answer::Done => reply.simple("OK"),
-        Answer::Integer(value) => reply.integer(value),
-        Answer::Value(value) => reply.value(value),
-        Answer::Values(bytes) => {
-            let values = values(bytes);
-            reply.array(values.len());
-            values.for_each(|value| reply.value(value));
-        }
-        Answer::Overflow => reply.error("ERR increment or decrement would overflow"),
-        Answer::Replies(replies) => {
-            reply.array(replies.clone().count());
-            replies.for_each(|answer| write_answer(Answer::decode(answer), reply.out, resp3));
-        }
-        Answer::Aborted => reply.null_array(),
-        Answer::Type { exists } => reply.simple(if exists { "string" } else { "none" }),
-        Answer::Names(keys) => write_keys(keys, &mut reply),
-        Answer::Page { cursor, keys } => {
-            reply.array(2);
-            reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
-            write_keys(keys, &mut reply);
-        }
-        Answer::TooManyKeys => reply.error(
-            "ERR the listing exceeds the limits of one command, 32 MiB of keys or a search of a few million: use SCAN, outside of a transaction",
-        ),
-        Answer::OutOfMemory(exceeded) => reply.error(&format!(
-            "OOM command not allowed when used memory > 'maxmemory': {exceeded} or --maxmemory"
-        )),
-        // This server has encoded the command, so only its version can be the cause.
-        Answer::Malformed => reply.error(
-            "ERR not applied: lifetimes, options of SET and listings work once all servers run 0.1.5 or later, without --max-command-version 0. \
-             INFO raft on the leader names the server that is missing",
-        ),
-        Answer::Servers(_) | Answer::Counters(_) => {
-            reply.error("ERR the command in the log is malformed");
-        }
-    }
-}
-
-fn write_keys(keys: Keys<'_>, reply: &mut Writer<'_>) {
-    reply.array(keys.iter().count());
-    keys.iter().for_each(|key| reply.bulk(key));
 }
 
 #[cfg(test)]

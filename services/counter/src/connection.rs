@@ -9,6 +9,8 @@
 //! the log, behind them. A read that has met a key with a lifetime needs a log time, so it is
 //! repeated through the log, and so are the outstanding reads behind it.
 //!
+//! Scripts reach the log by another way, so they are never outstanding together with commands.
+//!
 //! A request that the cluster refused, usually because it lost its leader, was not applied and is
 //! submitted again, so clients do not notice most elections. This must not reorder requests either:
 //! no new request starts meanwhile, and if a later request of the connection has already been
@@ -25,7 +27,10 @@ use ringraft::session::{self, Request};
 
 use crate::answer::{Answer, BY_ESTIMATED_TIME, MALFORMED};
 use crate::client::Client;
+use crate::errors::HEAD_BYTES;
 use crate::resp::Parser;
+use crate::script::claims::Ticket;
+use crate::transaction::Locals;
 
 /// Limit of outstanding requests per connection; at the limit it is not read further.
 pub const MAX_PENDING: usize = 1024;
@@ -91,6 +96,16 @@ pub struct Connection {
     pub refused_since: Option<Instant>,
     /// A `RAFT` command is in progress; no further request starts.
     pub is_administering: bool,
+    /// The outstanding requests are jobs with scripts.
+    has_jobs: bool,
+    /// The local commands of the outstanding `EXEC`; no further request starts.
+    pub locals: Locals,
+    /// Of the next request, if it has waited for a claim.
+    pub ticket: Ticket,
+    /// The beginnings of the error replies that the server has not counted yet.
+    pub errors: Vec<Box<[u8]>>,
+    /// The connection closes without the outstanding replies.
+    pub is_cut_off: bool,
     /// No more input is processed; the connection closes when all replies are sent.
     pub closing: bool,
     /// The part of [`memory`](Self::memory) that the server has accounted for.
@@ -133,6 +148,11 @@ impl Connection {
             refused: 0,
             refused_since: None,
             is_administering: false,
+            has_jobs: false,
+            locals: Locals::new(),
+            ticket: Ticket::default(),
+            errors: Vec::new(),
+            is_cut_off: false,
             closing: false,
             accounted_bytes: 0,
         }
@@ -144,6 +164,7 @@ impl Connection {
             && self.refused == 0
             && !self.closing
             && !self.is_administering
+            && self.locals.is_empty()
             && self.socket.unsent() + self.pending_reply_bytes < MAX_REPLY_BYTES
             && self.commands.len() < MAX_COMMAND_BYTES
     }
@@ -198,6 +219,7 @@ impl Connection {
     /// Adds an entry for a request that the node has accepted.
     pub fn submitted(&mut self, is_read: bool, is_watch: bool, command: &[u8]) {
         self.client.watches.pending |= is_watch;
+        self.has_jobs = false;
         let submitted = Submitted {
             is_read,
             is_watch,
@@ -209,6 +231,20 @@ impl Connection {
         self.pending.push_back(Pending::InFlight(submitted));
         self.in_flight += 1;
         *self.pending_of_kind(is_read) += 1;
+    }
+
+    /// Adds an entry for a job. Its bytes count here, like those of a command.
+    pub fn submitted_job(&mut self, request: &[u8]) {
+        self.submitted(false, false, request);
+        self.has_jobs = true;
+    }
+
+    pub fn has_jobs(&self) -> bool {
+        self.has_jobs && !self.is_idle()
+    }
+
+    pub fn has_local_commands(&self) -> bool {
+        !self.locals.is_empty()
     }
 
     fn pending_of_kind(&mut self, is_read: bool) -> &mut usize {
@@ -227,10 +263,10 @@ impl Connection {
     /// Queues a reply that is known immediately, behind those of earlier requests.
     pub fn reply(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.pending.is_empty() {
-            return write(&mut self.socket.out);
+            return write_noting_error(write, &mut self.socket.out, &mut self.errors);
         }
         let (mut reply, done) = (Vec::new(), false);
-        write(&mut reply);
+        write_noting_error(write, &mut reply, &mut self.errors);
         self.pending_reply_bytes += reply.len();
         self.pending.push_back(Pending::Replied { reply, done });
     }
@@ -307,7 +343,7 @@ impl Connection {
         }
         let at = (submitted.offset - self.commands_start) as usize;
         let sent = &self.commands[at..at + submitted.len as usize];
-        let Some((Request::Plain, query)) = Request::decode(sent) else {
+        let Some((_, query)) = Request::decode(sent) else {
             return false;
         };
         let answer = answer.and_then(|answer| match session::Answer::decode(answer) {
@@ -401,14 +437,16 @@ impl Connection {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         *self.pending_of_kind(submitted.is_read) -= 1;
+        // An `EXEC` that ends with an error does not execute them.
+        self.locals.clear();
         if at > 0 {
             let mut reply = Vec::new();
-            write(&mut reply);
+            write_noting_error(write, &mut reply, &mut self.errors);
             self.pending_reply_bytes += reply.len();
             self.pending[at] = Pending::Replied { reply, done };
             return;
         }
-        write(&mut self.socket.out);
+        write_noting_error(write, &mut self.socket.out, &mut self.errors);
         self.pop_front(submitted.offset + u64::from(submitted.len));
         while let Some(Pending::Replied { reply, .. }) = self.pending.front() {
             self.pending_reply_bytes -= reply.len();
@@ -430,6 +468,19 @@ impl Connection {
                 .drain(..(offset - self.commands_start) as usize);
             self.commands_start = offset;
         }
+    }
+}
+
+#[inline]
+fn write_noting_error(
+    write: impl FnOnce(&mut Vec<u8>),
+    out: &mut Vec<u8>,
+    errors: &mut Vec<Box<[u8]>>,
+) {
+    let start = out.len();
+    write(out);
+    if out.get(start) == Some(&b'-') {
+        errors.push(out[start..out.len().min(start + HEAD_BYTES)].into());
     }
 }
 

@@ -1,12 +1,13 @@
 //! The commands of the state machine, and their encoding in log entries and queries.
 //!
 //! Each command begins with a byte that names it. Those from `SET_WITH` on belong to version
-//! [`LIFETIMES`] of the commands, and those from [`CLOCK`] on to [`SELF_CHECKS`]. Numbers are
-//! little-endian, and a key is `length: u16 │ bytes`.
+//! [`LIFETIMES`] of the commands, and those from [`CLOCK`] on to [`SELF_CHECKS`], which is also
+//! [`SCRIPTS`]. Numbers are little-endian, and a key is `length: u16 │ bytes`.
 
 use common::quota::Change;
 
 use crate::keyspace::Counter;
+use crate::resp::number;
 use crate::skew::Report;
 use crate::store::MAX_KEY_BYTES;
 
@@ -14,6 +15,8 @@ use crate::store::MAX_KEY_BYTES;
 pub const LIFETIMES: u16 = 1;
 /// The version in which each server reports on its own machine: its clock, and its memory.
 pub const SELF_CHECKS: u16 = 2;
+/// The version that adds scripts, and the commands from `GET_DELETE` on.
+pub const SCRIPTS: u16 = 2;
 
 const SET: u8 = 1;
 const ADD: u8 = 2;
@@ -38,6 +41,16 @@ const SCAN: u8 = 19;
 const KEYS: u8 = 20;
 pub const CLOCK: u8 = 21;
 pub const LIMIT: u8 = 22;
+const GET_DELETE: u8 = 23;
+const GET_EXPIRE: u8 = 24;
+const SET_MANY: u8 = 25;
+const SET_MANY_NEW: u8 = 26;
+const RENAME: u8 = 27;
+/// The entry and the query of `script::step`.
+pub const ROUND: u8 = 28;
+pub const FETCH: u8 = 29;
+/// A `script::call`, which only its own server sees.
+pub const CALL: u8 = 255;
 
 /// An operation on the counters. `K` is a list of keys: a slice to encode, or the decoded [`Keys`].
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +75,24 @@ pub enum Command<'a, K = &'a [&'a [u8]]> {
     },
     Delete {
         keys: K,
+    },
+    GetDelete {
+        key: &'a [u8],
+    },
+    /// Without a deadline, it ends the key's lifetime.
+    GetExpire {
+        key: &'a [u8],
+        deadline: Option<Deadline>,
+    },
+    /// Keys alternate with their values, which are in decimal digits. With `only_new`, nothing is
+    /// set if any of the keys exists.
+    SetMany {
+        pairs: K,
+        only_new: bool,
+    },
+    Rename {
+        from: &'a [u8],
+        to: &'a [u8],
     },
     /// `expected` is `None` for a missing key.
     CompareAndSet {
@@ -181,6 +212,20 @@ impl Deadline {
             Self::At(ms) => ms.saturating_add(skew_ms),
         }
     }
+
+    /// The same deadline for a skew of 0.
+    pub fn in_log_time(self, skew_ms: i64) -> Self {
+        match self {
+            Self::After(_) => self,
+            Self::At(_) => Self::At(self.resolve(0, skew_ms)),
+        }
+    }
+}
+
+impl From<Option<Deadline>> for Lifetime {
+    fn from(deadline: Option<Deadline>) -> Self {
+        deadline.map_or(Self::Unlimited, Self::Until)
+    }
 }
 
 impl Command<'_> {
@@ -200,6 +245,15 @@ impl Command<'_> {
             Self::Add { key, delta } => encode_one(out, ADD, delta, key),
             Self::GetSet { key, value } => encode_one(out, GET_SET, value, key),
             Self::Delete { keys } => encode_keys(out, DELETE, keys),
+            Self::GetDelete { key } => encode_keys(out, GET_DELETE, &[key]),
+            Self::GetExpire { key, deadline } => {
+                encode_keys(out, GET_EXPIRE, &[key]);
+                encode_lifetime(out, deadline.into());
+            }
+            Self::SetMany { pairs, only_new } => {
+                encode_keys(out, if only_new { SET_MANY_NEW } else { SET_MANY }, pairs);
+            }
+            Self::Rename { from, to } => encode_keys(out, RENAME, &[from, to]),
             Self::CompareAndSet { key, expected, new } => {
                 encode_one(out, COMPARE_AND_SET, new, key);
                 out.push(u8::from(expected.is_some()));
@@ -265,19 +319,51 @@ impl Read<'_> {
 }
 
 impl<'a> Command<'a, Keys<'a>> {
-    /// The key that the command creates if that key is missing.
-    pub fn creatable_key(&self) -> Option<&'a [u8]> {
+    /// The keys that the command names.
+    pub fn keys(self) -> impl Iterator<Item = &'a [u8]> {
+        let (mut single, mut list, mut step) = ([None; 2], Keys(&[]), 1);
+        match self {
+            Self::Set { key, .. }
+            | Self::SetWith { key, .. }
+            | Self::Add { key, .. }
+            | Self::GetSet { key, .. }
+            | Self::GetDelete { key }
+            | Self::GetExpire { key, .. }
+            | Self::CompareAndSet { key, .. }
+            | Self::Expire { key, .. }
+            | Self::Persist { key }
+            | Self::Read(Read::Get { key } | Read::Ttl { key, .. } | Read::Type { key }) => {
+                single[0] = Some(key);
+            }
+            Self::Rename { from, to } => single = [Some(from), Some(to)],
+            Self::SetMany { pairs, .. } => (list, step) = (pairs, 2),
+            Self::Delete { keys }
+            | Self::Read(Read::GetMany { keys } | Read::Exists { keys } | Read::Watch { keys }) => {
+                list = keys;
+            }
+            Self::Register { .. } | Self::Clock(_) | Self::Limit(_) | Self::Read(_) => {}
+        }
+        (single.into_iter().flatten()).chain(list.iter().step_by(step))
+    }
+
+    /// Whether the keys take more room after the command, if one that it names is missing.
+    pub fn may_grow(&self) -> bool {
         match *self {
-            Self::Set { key, .. } | Self::Add { key, .. } | Self::GetSet { key, .. } => Some(key),
-            Self::SetWith { key, options, .. } => (options.if_exists != Some(true)).then_some(key),
-            Self::CompareAndSet { key, expected, .. } => expected.is_none().then_some(key),
+            Self::Set { .. } | Self::Add { .. } | Self::GetSet { .. } | Self::SetMany { .. } => {
+                true
+            }
+            Self::SetWith { options, .. } => options.if_exists != Some(true),
+            Self::CompareAndSet { expected, .. } => expected.is_none(),
+            Self::Rename { from, to } => from.len() < to.len(),
             Self::Delete { .. }
+            | Self::GetDelete { .. }
+            | Self::GetExpire { .. }
             | Self::Expire { .. }
             | Self::Persist { .. }
             | Self::Register { .. }
             | Self::Clock(_)
             | Self::Limit(_)
-            | Self::Read(_) => None,
+            | Self::Read(_) => false,
         }
     }
 
@@ -341,6 +427,24 @@ impl<'a> Command<'a, Keys<'a>> {
             },
             CLOCK if version >= SELF_CHECKS => return Report::decode(from.0).map(Self::Clock),
             LIMIT if version >= SELF_CHECKS => return Change::decode(from.0).map(Self::Limit),
+            GET_DELETE.. if version < SCRIPTS => return None,
+            GET_DELETE => Self::GetDelete { key: from.key()? },
+            GET_EXPIRE => Self::GetExpire {
+                key: from.key()?,
+                deadline: match from.lifetime()? {
+                    Lifetime::Until(deadline) => Some(deadline),
+                    Lifetime::Unlimited => None,
+                    Lifetime::Kept => return None,
+                },
+            },
+            SET_MANY | SET_MANY_NEW => Self::SetMany {
+                pairs: (from.keys()).filter(|it| 2 * it.pairs().count() == it.iter().count())?,
+                only_new: op == SET_MANY_NEW,
+            },
+            RENAME => Self::Rename {
+                from: from.key()?,
+                to: from.key()?,
+            },
             _ => return Read::decode(bytes, version).map(Self::Read),
         };
         from.0.is_empty().then_some(command)
@@ -460,6 +564,16 @@ pub fn encode_key(out: &mut Vec<u8>, key: &[u8]) {
     out.extend_from_slice(key);
 }
 
+/// Appends what `write` appends, as an element of [`Parts`].
+#[inline]
+pub fn encode_part(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let at = out.len();
+    out.extend_from_slice(&[0; 4]);
+    write(out);
+    let len = (out.len() - at - 4) as u32;
+    out[at..at + 4].copy_from_slice(&len.to_le_bytes());
+}
+
 fn encode_one(out: &mut Vec<u8>, op: u8, value: i64, key: &[u8]) {
     out.push(op);
     out.extend_from_slice(&value.to_le_bytes());
@@ -477,7 +591,7 @@ fn encode_condition(condition: Option<bool>) -> u8 {
     condition.map_or(0, |wanted| 1 + u8::from(wanted))
 }
 
-fn encode_lifetime(out: &mut Vec<u8>, lifetime: Lifetime) {
+pub fn encode_lifetime(out: &mut Vec<u8>, lifetime: Lifetime) {
     let (kind, ms) = match lifetime {
         Lifetime::Unlimited => return out.push(0),
         Lifetime::Kept => return out.push(1),
@@ -504,6 +618,12 @@ impl<'a> Keys<'a> {
     pub fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         let mut from = Input(self.0);
         std::iter::from_fn(move || from.key())
+    }
+
+    /// Takes each second element for a value, and ends before one that is no number.
+    pub fn pairs(self) -> impl Iterator<Item = (&'a [u8], i64)> {
+        let mut from = Input(self.0);
+        std::iter::from_fn(move || Some((from.key()?, number(from.key()?)?)))
     }
 }
 
@@ -533,32 +653,32 @@ impl<'a> Iterator for Parts<'a> {
 }
 
 /// The bytes that are not decoded yet. A method returns `None` if they do not begin with its item.
-struct Input<'a>(&'a [u8]);
+pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
     #[inline]
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (array, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*array)
     }
 
     #[inline]
-    fn byte(&mut self) -> Option<u8> {
+    pub fn byte(&mut self) -> Option<u8> {
         self.array().map(u8::from_le_bytes)
     }
 
-    fn flag(&mut self) -> Option<bool> {
+    pub fn flag(&mut self) -> Option<bool> {
         self.byte().map(|byte| byte != 0)
     }
 
     #[inline]
-    fn integer(&mut self) -> Option<i64> {
+    pub fn integer(&mut self) -> Option<i64> {
         self.array().map(i64::from_le_bytes)
     }
 
     #[inline]
-    fn key(&mut self) -> Option<&'a [u8]> {
+    pub fn key(&mut self) -> Option<&'a [u8]> {
         let len = u16::from_le_bytes(self.array()?);
         self.0.split_off(..usize::from(len))
     }
@@ -568,7 +688,7 @@ impl<'a> Input<'a> {
         self.0.split_off(..len as usize)
     }
 
-    fn keys(&mut self) -> Option<Keys<'a>> {
+    pub fn keys(&mut self) -> Option<Keys<'a>> {
         Keys::new(std::mem::take(&mut self.0))
     }
 
@@ -578,7 +698,7 @@ impl<'a> Input<'a> {
             .copied()
     }
 
-    fn lifetime(&mut self) -> Option<Lifetime> {
+    pub fn lifetime(&mut self) -> Option<Lifetime> {
         Some(match self.byte()? {
             0 => Lifetime::Unlimited,
             1 => Lifetime::Kept,

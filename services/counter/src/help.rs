@@ -48,6 +48,16 @@ const READMODE: &[&str] = &[
     "    This server's state, of any age or at most this old.",
 ];
 
+const SCRIPT: &[&str] = &[
+    "SCRIPT <subcommand> [<arg> ...]. All servers have the same scripts. Subcommands are:",
+    "EXISTS <sha1> ...",
+    "    Returns 1 for each script that is stored, and otherwise 0.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Removes all scripts.",
+    "LOAD <script>",
+    "    Stores a script for EVALSHA, and returns its SHA-1.",
+];
+
 const SESSION: &[&str] = &[
     "SESSION <subcommand> [<arg> ...]. Applies commands exactly once. Subcommands are:",
     "OPEN",
@@ -72,6 +82,7 @@ pub fn lines(name: &str, args: &[&[u8]]) -> Option<&'static [&'static str]> {
         "config" => Some(CONFIG),
         "raft" => Some(members::HELP),
         "readmode" => Some(READMODE),
+        "script" => Some(SCRIPT),
         "session" => Some(SESSION),
         _ => None,
     }

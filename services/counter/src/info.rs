@@ -26,7 +26,7 @@ type Section<'a> = &'a dyn Fn(&mut String) -> std::fmt::Result;
 /// Renders the requested sections; all if none is named.
 pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
     let status = context.node.status();
-    let sections: [(&str, Section<'_>); 10] = [
+    let sections: [(&str, Section<'_>); 11] = [
         ("Server", &|out| {
             writeln!(out, "redis_version:{REDIS_VERSION}\r")?;
             writeln!(out, "redis_mode:standalone\r")?;
@@ -44,6 +44,13 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
         ("Memory", &|out| {
             let usage = context.usage;
             writeln!(out, "used_memory:{}\r", usage.used_bytes())?;
+            writeln!(out, "used_memory_human:{}\r", human(usage.used_bytes()))?;
+            if let Some(bytes) = resident_bytes() {
+                writeln!(out, "used_memory_rss:{bytes}\r")?;
+                writeln!(out, "used_memory_rss_human:{}\r", human(bytes))?;
+            }
+            let scripts = context.key_counts.scripts.load(Relaxed);
+            writeln!(out, "number_of_cached_scripts:{scripts}\r")?;
             writeln!(out, "maxmemory:{}\r", usage.quota_bytes().unwrap_or(0))?;
             for (node, bytes) in usage.limits() {
                 writeln!(out, "maxmemory_of_{node}:{bytes}\r")?;
@@ -57,8 +64,18 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
             writeln!(out, "rejected_connections:{}\r", clients.rejected)?;
             let expired = context.key_counts.expired.load(Relaxed);
             writeln!(out, "expired_keys:{expired}\r")?;
+            let errors = context.errors;
+            writeln!(out, "total_error_replies:{}\r", errors.total)?;
+            writeln!(out, "refused_commands:{}\r", errors.refused_total)?;
+            for (name, count) in &errors.refused {
+                writeln!(out, "refused_command_{name}:{count}\r")?;
+            }
             writeln!(out, "evicted_keys:0\r")?;
             writeln!(out, "evicted_clients:{}\r", clients.evicted)
+        }),
+        ("Errorstats", &|out| {
+            let mut codes = context.errors.by_code.iter();
+            codes.try_for_each(|(code, count)| writeln!(out, "errorstat_{code}:count={count}\r"))
         }),
         ("Replication", &|out| {
             let role = if status.role == Role::Leader {
@@ -112,6 +129,25 @@ pub fn render(wanted: &[Vec<u8>], context: &Context<'_>) -> String {
         }
     }
     out
+}
+
+/// The memory of this process in RAM, without the mapped log.
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let size = status.lines().find_map(|it| it.strip_prefix("RssAnon:"))?;
+    let kib: u64 = size.strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kib << 10)
+}
+
+/// A size as Redis prints it.
+fn human(bytes: u64) -> String {
+    match (bytes.max(1).ilog2() / 10).min(4) as usize {
+        0 => format!("{bytes}B"),
+        power => {
+            let amount = bytes as f64 / (1u64 << (10 * power)) as f64;
+            format!("{amount:.2}{}", ["K", "M", "G", "T"][power - 1])
+        }
+    }
 }
 
 /// The keys that this node stores. As in Redis, an expired key counts until it is removed, and an

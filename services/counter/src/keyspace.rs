@@ -16,7 +16,8 @@ use crate::store::{self, Store, Ties};
 const REMOVAL_BYTES: usize = 64;
 /// The memory of a key with a lifetime, beside its name: the head of its record, its share of the
 /// table and the heap, and room to grow. A key without a lifetime counts the same, so that `EXPIRE`
-/// never needs room. Replies depend on this number: another one needs a new version of the commands.
+/// never needs room. Replies depend on this number: another one needs a new version of the
+/// commands.
 const KEY_BYTES: u64 = 64;
 const READ_BYTES: usize = 64 << 10;
 

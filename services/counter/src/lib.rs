@@ -6,7 +6,7 @@
 //!
 //! Read `machine` first (the replicated state, with `keyspace` for its lifetimes), then `server`
 //! (the path of a request), `connection` and `commands`. `members` and `administration` change the
-//! members of the cluster.
+//! members of the cluster, and `script` runs Lua.
 
 mod access;
 mod administration;
@@ -17,6 +17,7 @@ mod commands;
 mod connection;
 mod demo;
 mod encoding;
+mod errors;
 mod guard;
 mod help;
 mod info;
@@ -30,12 +31,14 @@ mod machine;
 #[cfg(any(test, feature = "fuzzing"))]
 mod machine_check;
 mod members;
+mod operations;
 mod own_node;
 mod pattern;
 mod reply;
 mod reservations;
 mod resp;
 mod saves;
+mod script;
 mod server;
 mod servers;
 mod shard;
@@ -47,13 +50,19 @@ mod transaction;
 mod trim;
 mod unsupported;
 
-/// The parser of requests and a check of the state machine, for the fuzz target. Not part of the
-/// interface.
+/// The parser of requests, and checks of the state machine and of scripts, for the fuzz targets.
+/// Not part of the interface.
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing {
     pub use crate::machine_check::check_entries;
     pub use crate::resp::{MAX_ARGS, Parser, ProtocolError, number};
+
+    /// Runs scripts, each with its arguments, and checks their replies and entries.
+    pub fn check_scripts(scripts: &[Vec<&[u8]>], resp3: bool) {
+        let mut machine = crate::machine::Counters::default();
+        crate::script::check::check_scripts(&mut machine, scripts, resp3);
+    }
 }
 
 use std::io::{self, Write};
@@ -220,8 +229,9 @@ struct ServeArgs {
     #[arg(long, help_heading = RAFT)]
     no_batch_pause: bool,
     /// Keep the cluster from switching to a later version of the commands, so that a downgrade
-    /// stays possible. Version 1 adds lifetimes and the listing of keys. Version 2 adds the quota,
-    /// and keeps absolute times right after a wrong clock.
+    /// stays possible. Version 1 adds lifetimes and the listing of keys. Version 2 adds scripts,
+    /// MSET, GETDEL, GETEX, RENAME and the quota, and keeps absolute times right after a wrong
+    /// clock.
     #[arg(long, help_heading = RAFT, value_name = "VERSION")]
     max_command_version: Option<u16>,
 
@@ -675,7 +685,7 @@ fn start(
     let start = |builder: Builder| {
         let counters = machine::Counters::default();
         let (key_counts, clock) = (counters.counts(), counters.clock());
-        let usage = counters.usage();
+        let (usage, claims) = (counters.usage(), counters.claims());
         let machine = Sessions::new(counters, SessionLimits::default());
         let sessions = machine.metrics();
         let (node, driver) = if args.threads.is_driven() {
@@ -691,6 +701,7 @@ fn start(
             key_counts,
             clock,
             usage,
+            claims,
         })
     };
     match start(builder()) {

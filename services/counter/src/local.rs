@@ -5,9 +5,10 @@ use std::time::Duration;
 use ringraft::{Consistency, Node};
 
 use crate::client::{Client, Context};
+use crate::help;
 use crate::info;
 use crate::resp::{Writer, number};
-use crate::table::{NOT_A_NUMBER, command, unknown_subcommand, wrong_arity};
+use crate::table::{NO_SUCH_DATABASE, NOT_A_NUMBER, command, unknown_subcommand, wrong_arity};
 
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
@@ -19,6 +20,10 @@ pub fn answer(
     context: &Context<'_>,
     mut reply: Writer<'_>,
 ) {
+    if let Some(lines) = help::lines(name, args) {
+        reply.array(lines.len());
+        return lines.iter().for_each(|line| reply.simple(line));
+    }
     // Load balancers and probes ask with it.
     if name == "ping"
         && let Some(error) = not_member(context.node)
@@ -32,6 +37,14 @@ pub fn answer(
             _ => reply.error(&wrong_arity(name)),
         },
         "echo" => reply.bulk(args[0]),
+        "time" => {
+            let us = context.clock.unix_us();
+            reply.array(2);
+            reply.value(Some(us / 1_000_000));
+            reply.value(Some(us % 1_000_000));
+        }
+        // Only in a transaction, whose end has released the keys.
+        "unwatch" => reply.simple("OK"),
         "reset" => {
             client.reset();
             reply.resp3 = false;
@@ -39,7 +52,7 @@ pub fn answer(
         }
         "select" => match number(args[0]) {
             Some(0) => reply.simple("OK"),
-            Some(_) => reply.error("ERR DB index is out of range"),
+            Some(_) => reply.error(NO_SUCH_DATABASE),
             None => reply.error(NOT_A_NUMBER),
         },
         "auth" => match context.access.check(args) {

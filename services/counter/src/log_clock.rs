@@ -52,7 +52,16 @@ impl Default for LogClock {
 impl LogClock {
     /// The present log time.
     pub fn now_ms(&self) -> i64 {
-        (self.0.start_us.load(Relaxed) + self.elapsed_us()) / 1000
+        self.now_us() / 1000
+    }
+
+    pub fn now_us(&self) -> i64 {
+        self.0.start_us.load(Relaxed) + self.elapsed_us()
+    }
+
+    /// The time since the Unix epoch by which absolute times are converted.
+    pub fn unix_us(&self) -> i64 {
+        self.now_us() - self.0.skew.lock().ms() * 1000
     }
 
     pub fn publish(&self, skew: &Skew) {

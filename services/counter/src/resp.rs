@@ -264,15 +264,32 @@ impl Writer<'_> {
 
     /// An error line. Line breaks in the text become spaces.
     pub fn error(&mut self, text: &str) {
-        self.out.push(b'-');
-        self.out.extend(text.bytes().map(|byte| {
-            if byte == b'\r' || byte == b'\n' {
-                b' '
-            } else {
-                byte
-            }
-        }));
+        self.line(b'-', text.as_bytes());
+    }
+
+    /// A reply of one line, whose type is `prefix`. Line breaks in the text become spaces.
+    pub fn line(&mut self, prefix: u8, text: &[u8]) {
+        self.out.push(prefix);
+        self.out.extend(text.iter().map(without_break));
         self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// A double or a big number, whose type is `prefix`; in RESP2 a plain string.
+    pub fn number(&mut self, prefix: u8, text: &[u8]) {
+        if self.resp3 {
+            self.line(prefix, text);
+        } else {
+            self.bulk(&Vec::from_iter(text.iter().map(without_break)));
+        }
+    }
+
+    /// In RESP2 an integer.
+    pub fn boolean(&mut self, value: bool) {
+        if self.resp3 {
+            self.line(b'#', if value { b"t" } else { b"f" });
+        } else {
+            self.integer(value.into());
+        }
     }
 
     pub fn integer(&mut self, value: i64) {
@@ -325,14 +342,28 @@ impl Writer<'_> {
 
     /// Text for humans; in RESP2 a plain string.
     pub fn verbatim(&mut self, text: &str) {
+        self.verbatim_as(b"txt", text.as_bytes());
+    }
+
+    /// Text whose format has a name of three bytes.
+    pub fn verbatim_as(&mut self, format: &[u8], text: &[u8]) {
         if self.resp3 {
             self.prefixed(b'=', text.len() as i64 + 4);
-            self.out.extend_from_slice(b"txt:");
-            self.out.extend_from_slice(text.as_bytes());
+            self.out.extend(format.iter().chain(b"   ").take(3));
+            self.out.push(b':');
+            self.out.extend_from_slice(text);
             self.out.extend_from_slice(b"\r\n");
         } else {
-            self.bulk(text.as_bytes());
+            self.bulk(text);
         }
+    }
+}
+
+fn without_break(byte: &u8) -> u8 {
+    if matches!(byte, b'\r' | b'\n') {
+        b' '
+    } else {
+        *byte
     }
 }
 

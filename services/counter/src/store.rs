@@ -161,7 +161,8 @@ impl Store {
         self.key_bytes
     }
 
-    /// Differs if the keys, values or deadlines do. Without deadlines it is the digest of version 0.
+    /// Differs if the keys, values or deadlines do. Without deadlines it is the digest of version
+    /// 0.
     pub fn digest(&self) -> u64 {
         (self.value_digest).wrapping_add(self.deadline_digest.rotate_left(32))
     }
@@ -499,7 +500,7 @@ mod tests {
             // Few shards, so that their heaps are deep.
             let names = (0..)
                 .map(key)
-                .filter(|it| shard_of(position(it)) % 512 == 0);
+                .filter(|it| shard_of(position(it)).is_multiple_of(512));
             let names = Vec::from_iter(names.take(400));
             let mut rng = test_support::rng::Rng::new(1, "deadlines", 0);
             for _ in 0..5_000 {

@@ -4,9 +4,11 @@ use crate::encoding::{Command, Deadline, ExpireIf, Lifetime, Read, SetOptions, S
 use crate::keyspace::wall_clock_ms;
 use crate::pattern::MAX_PATTERN_BYTES;
 use crate::resp::number;
-use crate::table::NOT_A_NUMBER;
+use crate::table::{NOT_A_NUMBER, wrong_arity};
 
 const SYNTAX_ERROR: &str = "ERR syntax error";
+const OTHER_VALUES: &str = "this server does not support other values";
+const LONG_PATTERN: &str = "ERR the pattern of";
 /// The keys that a step of `SCAN` examines without `COUNT`.
 const DEFAULT_SCAN_COUNT: u64 = 10;
 
@@ -18,6 +20,13 @@ enum Unit {
     UnixSeconds,
     UnixMillis,
 }
+
+const UNITS: [(&str, Unit); 4] = [
+    ("ex", Unit::Seconds),
+    ("px", Unit::Millis),
+    ("exat", Unit::UnixSeconds),
+    ("pxat", Unit::UnixMillis),
+];
 
 /// Parses a command for counters; `None` for any other command. `args` follow the name, and fit its
 /// arity. The error is the reply.
@@ -59,7 +68,7 @@ pub fn parse<'a>(name: &str, args: &'a [&'a [u8]]) -> Result<Option<Command<'a>>
             } else {
                 Unit::Millis
             };
-            let lifetime = lifetime(name, args[1], unit)?;
+            let lifetime = Lifetime::Until(positive_deadline(name, args[1], unit)?);
             set(
                 key,
                 args[2],
@@ -73,7 +82,23 @@ pub fn parse<'a>(name: &str, args: &'a [&'a [u8]]) -> Result<Option<Command<'a>>
             key,
             value: value(args[1])?,
         },
-        "del" => Command::Delete { keys: args },
+        "del" | "unlink" => Command::Delete { keys: args },
+        "getdel" => Command::GetDelete { key },
+        "getex" => get_expire(key, &args[1..])?,
+        "mset" | "msetnx" => {
+            let (pairs, []) = args.as_chunks::<2>() else {
+                return Err(wrong_arity(name));
+            };
+            (pairs.iter()).try_for_each(|[_, arg]| value(arg).map(drop))?;
+            Command::SetMany {
+                pairs: args,
+                only_new: name == "msetnx",
+            }
+        }
+        "rename" => Command::Rename {
+            from: key,
+            to: args[1],
+        },
         "cas" => Command::CompareAndSet {
             key,
             expected: if is(args[1], "nil") {
@@ -105,6 +130,11 @@ pub fn parse<'a>(name: &str, args: &'a [&'a [u8]]) -> Result<Option<Command<'a>>
     }))
 }
 
+/// Whether an error of [`parse`] refuses a command that Redis would execute.
+pub fn is_refusal(error: &str) -> bool {
+    error.ends_with(OTHER_VALUES) || error.starts_with(LONG_PATTERN)
+}
+
 fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
@@ -115,7 +145,7 @@ fn integer(arg: &[u8]) -> Result<i64, &'static str> {
 
 /// Redis would store any text.
 fn value(arg: &[u8]) -> Result<i64, String> {
-    number(arg).ok_or_else(|| format!("{NOT_A_NUMBER}: this server does not support other values"))
+    number(arg).ok_or_else(|| format!("{NOT_A_NUMBER}: {OTHER_VALUES}"))
 }
 
 /// Without options, the command is that of version 0.
@@ -134,12 +164,6 @@ fn set<'a>(key: &'a [u8], arg: &[u8], options: SetOptions) -> Result<Command<'a>
 
 /// An option may be repeated, and its last amount counts.
 fn set_options(mut args: &[&[u8]]) -> Result<SetOptions, String> {
-    const UNITS: [(&str, Unit); 4] = [
-        ("ex", Unit::Seconds),
-        ("px", Unit::Millis),
-        ("exat", Unit::UnixSeconds),
-        ("pxat", Unit::UnixMillis),
-    ];
     let (mut options, mut expiry) = (SetOptions::default(), None);
     while let Some(option) = args.split_off_first() {
         if is(option, "nx") && options.if_exists != Some(true) {
@@ -161,18 +185,39 @@ fn set_options(mut args: &[&[u8]]) -> Result<SetOptions, String> {
         }
     }
     if let Some((amount, unit)) = expiry {
-        options.lifetime = lifetime("set", amount, unit)?;
+        options.lifetime = Lifetime::Until(positive_deadline("set", amount, unit)?);
     }
     Ok(options)
 }
 
-/// The lifetime of a `SET`, whose amount has to be positive.
-fn lifetime(name: &str, amount: &[u8], unit: Unit) -> Result<Lifetime, String> {
+/// As for `SET`, an option may be repeated.
+fn get_expire<'a>(key: &'a [u8], mut args: &[&[u8]]) -> Result<Command<'a>, String> {
+    let (mut persists, mut expiry) = (false, None);
+    while let Some(option) = args.split_off_first() {
+        if is(option, "persist") && expiry.is_none() {
+            persists = true;
+        } else if let Some(&(_, unit)) = UNITS.iter().find(|(word, _)| is(option, word))
+            && !persists
+            && expiry.is_none_or(|(_, earlier)| earlier == unit)
+            && let Some(amount) = args.split_off_first()
+        {
+            expiry = Some((*amount, unit));
+        } else {
+            return Err(SYNTAX_ERROR.into());
+        }
+    }
+    let deadline = match expiry {
+        Some((amount, unit)) => Some(positive_deadline("getex", amount, unit)?),
+        None if persists => None,
+        None => return Ok(Command::Read(Read::Get { key })),
+    };
+    Ok(Command::GetExpire { key, deadline })
+}
+
+fn positive_deadline(name: &str, amount: &[u8], unit: Unit) -> Result<Deadline, String> {
     let amount = integer(amount)?;
     let deadline = deadline(amount, unit).filter(|_| amount > 0);
-    deadline
-        .map(Lifetime::Until)
-        .ok_or_else(|| invalid_time(name))
+    deadline.ok_or_else(|| invalid_time(name))
 }
 
 fn expire<'a>(name: &str, args: &[&'a [u8]], unit: Unit) -> Result<Command<'a>, String> {
@@ -257,7 +302,7 @@ fn pattern(arg: &[u8]) -> Result<&[u8], String> {
     if arg.len() > MAX_PATTERN_BYTES {
         let len = arg.len();
         return Err(format!(
-            "ERR the pattern of {len} bytes exceeds the limit of {MAX_PATTERN_BYTES}"
+            "{LONG_PATTERN} {len} bytes exceeds the limit of {MAX_PATTERN_BYTES}"
         ));
     }
     Ok(arg)

@@ -6,17 +6,22 @@ use crate::store::MAX_KEY_BYTES;
 use crate::unsupported;
 
 pub const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
+pub const NO_SUCH_DATABASE: &str = "ERR DB index is out of range";
 
 /// `(name, arity)` as in Redis: the name counts, and a negative arity is a minimum. The search is
 /// linear, so the commonest commands come first.
 const TABLE: &[(&str, i64)] = &[
     ("incr", 2),
     ("get", 2),
+    ("evalsha", -3),
     ("multi", 1),
     ("exec", 1),
     ("expire", -3),
     ("incrby", 3),
     ("set", -3),
+    ("pexpire", -3),
+    ("pttl", 2),
+    ("eval", -3),
     ("session", -2),
     ("ping", -1),
     ("echo", 2),
@@ -48,12 +53,10 @@ const TABLE: &[(&str, i64)] = &[
     ("readonly", 1),
     ("readwrite", 1),
     ("asking", 1),
-    ("pexpire", -3),
     ("expireat", -3),
     ("pexpireat", -3),
     ("persist", 2),
     ("ttl", 2),
-    ("pttl", 2),
     ("expiretime", 2),
     ("pexpiretime", 2),
     ("setnx", 3),
@@ -62,6 +65,16 @@ const TABLE: &[(&str, i64)] = &[
     ("type", 2),
     ("scan", -2),
     ("keys", 2),
+    ("unlink", -2),
+    ("getdel", 2),
+    ("getex", -2),
+    ("mset", -3),
+    ("msetnx", -3),
+    ("rename", 3),
+    ("time", 1),
+    ("eval_ro", -3),
+    ("evalsha_ro", -3),
+    ("script", -2),
 ];
 
 /// Looks up a command, and checks the number and length of its arguments.
@@ -73,17 +86,37 @@ pub fn look_up(lower: &str, args: &[&[u8]]) -> Result<&'static str, String> {
     if !arity_fits(args.len(), arity) {
         return Err(wrong_arity(name));
     }
-    let long = |arg: &&&[u8]| arg.len() > MAX_KEY_BYTES && name != "ping" && name != "echo";
-    match args[1..].iter().find(long) {
-        Some(long) => Err(format!(
-            "ERR the key of {} bytes exceeds the limit of {MAX_KEY_BYTES}",
-            long.len()
-        )),
-        None => Ok(name),
-    }
+    check_lengths(name, args).map(|()| name)
 }
 
-fn arity_fits(count: usize, arity: i64) -> bool {
+/// The name and the arity of a command, in any case.
+pub fn find(name: &[u8]) -> Option<(&'static str, i64)> {
+    let mut entries = TABLE.iter().copied();
+    entries.find(|entry| entry.0.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Checks that each argument can be encoded like a key.
+#[inline]
+pub fn check_lengths(name: &str, args: &[&[u8]]) -> Result<(), String> {
+    let long = |arg: &&&[u8]| arg.len() > MAX_KEY_BYTES && name != "ping" && name != "echo";
+    let Some(len) = args[1..].iter().find(long).map(|it| it.len()) else {
+        return Ok(());
+    };
+    let what = if name.starts_with("eval") || name == "script" {
+        "script or argument"
+    } else {
+        "key"
+    };
+    Err(format!(
+        "ERR the {what} of {len} bytes exceeds the limit of {MAX_KEY_BYTES}"
+    ))
+}
+
+pub fn is_write(name: &str) -> bool {
+    flag_and_keys(name).0 == Some("write")
+}
+
+pub fn arity_fits(count: usize, arity: i64) -> bool {
     let count = count as i64;
     count == arity || (arity < 0 && count >= -arity)
 }
@@ -128,9 +161,8 @@ pub fn command(args: &[&[u8]], reply: &mut Writer<'_>) {
         Some(b"info") => {
             reply.array(args.len() - 1);
             for name in &args[1..] {
-                let mut entries = TABLE.iter();
-                match entries.find(|entry| entry.0.as_bytes().eq_ignore_ascii_case(name)) {
-                    Some(entry) => describe(entry, reply),
+                match find(name) {
+                    Some(entry) => describe(&entry, reply),
                     None => reply.null(),
                 }
             }
@@ -142,28 +174,35 @@ pub fn command(args: &[&[u8]], reply: &mut Writer<'_>) {
 /// Writes the ten fields that Redis 7 has for a command. The last four are empty: categories, tips,
 /// key specifications and subcommands.
 fn describe(&(name, arity): &(&str, i64), reply: &mut Writer<'_>) {
-    let (flag, first, last) = match name {
-        "get" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "type" => (Some("readonly"), 1, 1),
-        "exists" | "mget" => (Some("readonly"), 1, -1),
-        "dbsize" | "scan" | "keys" => (Some("readonly"), 0, 0),
-        "set" | "incr" | "incrby" | "decr" | "decrby" | "getset" | "cas" | "setnx" | "setex"
-        | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => {
-            (Some("write"), 1, 1)
-        }
-        "del" => (Some("write"), 1, -1),
-        "watch" => (None, 1, -1),
-        _ => (None, 0, 0),
-    };
+    let (flag, positions) = flag_and_keys(name);
     reply.array(10);
     reply.bulk(name.as_bytes());
     reply.integer(arity);
     reply.set(flag.iter().len());
     flag.iter().for_each(|flag| reply.simple(flag));
-    for position in [first, last, first] {
+    for position in positions {
         reply.integer(position);
     }
     for _ in 0..4 {
         reply.set(0);
+    }
+}
+
+/// The flag of a command, and the first key, the last key and the step among its arguments.
+fn flag_and_keys(name: &str) -> (Option<&'static str>, [i64; 3]) {
+    let (read, write) = (Some("readonly"), Some("write"));
+    match name {
+        "get" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "type" => (read, [1, 1, 1]),
+        "exists" | "mget" => (read, [1, -1, 1]),
+        "dbsize" | "scan" | "keys" | "eval_ro" | "evalsha_ro" => (read, [0; 3]),
+        "set" | "incr" | "incrby" | "decr" | "decrby" | "getset" | "cas" | "setnx" | "setex"
+        | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "getdel"
+        | "getex" => (write, [1, 1, 1]),
+        "del" | "unlink" => (write, [1, -1, 1]),
+        "mset" | "msetnx" => (write, [1, -1, 2]),
+        "rename" => (write, [1, 2, 1]),
+        "watch" => (None, [1, -1, 1]),
+        _ => (None, [0; 3]),
     }
 }
 

@@ -8,18 +8,40 @@
 //! the state machine compares them before it applies anything. This comparison misses a value that
 //! changed and changed back, so the client must not have seen the value in between: if a read of
 //! this connection contradicts what `WATCH` read ([`Watches::observe`]), the transaction is void.
-//! The same holds if a command of this connection names a watched key.
+//! The same holds if a command or a script of this connection changes a watched key.
+//!
+//! A transaction with scripts is a job of `script` instead. A command that does not concern the
+//! cluster is [`Local`]: the server executes it when the entry has been applied.
 //!
 //! Limits: the queued commands together with the watched keys must fit into one log entry.
 
 use std::collections::BTreeMap;
 
 use crate::answer::{Answer, values};
-use crate::encoding::{LIFETIMES, Read, decode_counters};
+use crate::encoding::{CALL, Command, Keys, LIFETIMES, Read, SCRIPTS, SetReply, decode_counters};
 use crate::keyspace::Counter;
+use crate::script::step::{Operation, Operations};
 
 /// Memory and encoding overhead of a watched key, in bytes.
 pub const WATCHED_BYTES: usize = 64;
+
+/// The size that a local command counts beside its arguments. It bounds the number of replies such
+/// as those of `INFO`.
+const LOCAL_BYTES: usize = 256;
+
+/// A queued command that is no part of the log entry.
+#[derive(Debug)]
+pub enum Local {
+    /// The reply to a command with an invalid argument.
+    Error(String),
+    Command {
+        name: &'static str,
+        args: Vec<Box<[u8]>>,
+    },
+}
+
+/// The local commands of a transaction, each with the number of the other commands before it.
+pub type Locals = Vec<(usize, Local)>;
 
 /// Commands queued after `MULTI`.
 #[derive(Debug, Default)]
@@ -27,6 +49,9 @@ pub struct Transaction {
     /// In the format of the log entry: `length: u32 │ command` for each.
     commands: Vec<u8>,
     count: usize,
+    pub locals: Locals,
+    local_bytes: usize,
+    pub has_scripts: bool,
     /// A command could not be queued, so `EXEC` applies nothing.
     pub failed: bool,
 }
@@ -35,9 +60,8 @@ impl Transaction {
     /// Queues an encoded command. Returns false, and fails the transaction, if it would exceed
     /// `max_bytes`.
     pub fn push(&mut self, command: &[u8], max_bytes: usize) -> bool {
-        if self.commands.len() + 4 + command.len() > max_bytes {
-            self.failed = true;
-            self.commands = Vec::new();
+        if self.commands.len() + self.local_bytes + 4 + command.len() > max_bytes {
+            self.fail();
             return false;
         }
         // A failed transaction is never applied, so its commands are not kept.
@@ -46,18 +70,38 @@ impl Transaction {
                 .extend_from_slice(&(command.len() as u32).to_le_bytes());
             self.commands.extend_from_slice(command);
             self.count += 1;
+            self.has_scripts |= command.first() == Some(&CALL);
+        }
+        true
+    }
+
+    /// Like [`push`](Self::push).
+    pub fn push_local(&mut self, local: Local, max_bytes: usize) -> bool {
+        let bytes = match &local {
+            Local::Error(text) => text.len(),
+            Local::Command { args, .. } => args.iter().map(|it| it.len() + size_of_val(it)).sum(),
+        };
+        if self.commands.len() + self.local_bytes + LOCAL_BYTES + bytes > max_bytes {
+            self.fail();
+            return false;
+        }
+        if !self.failed {
+            self.local_bytes += LOCAL_BYTES + bytes;
+            self.locals.push((self.count, local));
         }
         true
     }
 
     /// Marks the transaction as failed: a command could not be queued.
     pub fn fail(&mut self) {
-        self.failed = true;
-        self.commands = Vec::new();
+        *self = Self {
+            failed: true,
+            ..Self::default()
+        };
     }
 
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.count == 0 && self.locals.is_empty()
     }
 
     pub fn commands(&self) -> &[u8] {
@@ -66,7 +110,7 @@ impl Transaction {
 
     /// Approximate memory use in bytes.
     pub fn memory(&self) -> usize {
-        self.commands.capacity()
+        self.commands.capacity() + self.local_bytes
     }
 }
 
@@ -128,19 +172,72 @@ impl Watches {
         true
     }
 
-    /// Compares the reply to a read of this connection with the values that `WATCH` read.
-    pub fn observe(&mut self, query: &[u8], answer: Answer<'_>) {
-        if self.keys.is_empty() {
-            return;
-        }
-        let Some(read) = Read::decode(query, LIFETIMES) else {
-            return;
+    /// Compares the reply to a command of this connection with the values that `WATCH` read.
+    pub fn observe(&mut self, command: &[u8], answer: Answer<'_>) {
+        self.changed |= match Command::decode(command, SCRIPTS) {
+            Some(Command::Read(read)) => self.contradicts(read, answer),
+            Some(write) => self.is_changed_by(write, answer),
+            None => false,
         };
+    }
+
+    /// The same for a script.
+    pub fn observe_step(&mut self, mut step: Operations<'_>) {
+        self.changed |= !self.keys.is_empty()
+            && step.any(|operation| {
+                let Operation::Key { key, found, left } = operation else {
+                    return false;
+                };
+                let watched = self.keys.get(key).map(|it| it.map(|it| it.value));
+                watched.is_some_and(|value| left.is_some() || value != found.value)
+            });
+    }
+
+    /// Whether a write has changed a watched key, or its reply shows that another one has.
+    fn is_changed_by(&self, write: Command<'_, Keys<'_>>, answer: Answer<'_>) -> bool {
+        let watched = || write.keys().filter_map(|key| self.keys.get(key));
+        let Some(counter) = watched().next() else {
+            return false;
+        };
+        let (value, has_any) = (counter.map(|it| it.value), watched().any(Option::is_some));
+        let unwatched_count = write.keys().count() - watched().count();
+        match (write, answer) {
+            (_, Answer::OutOfMemory(_) | Answer::Malformed) => false,
+            (Command::Add { delta, .. }, Answer::Overflow) => {
+                value.unwrap_or(0).checked_add(delta).is_some()
+            }
+            (Command::SetWith { options, .. }, answer) => {
+                let finds_other = match answer {
+                    Answer::Value(None) if options.reply == SetReply::Status => false,
+                    Answer::Value(old) => old != value,
+                    answer => answer != Answer::Integer(0),
+                };
+                finds_other || options.if_exists.is_none_or(|wanted| wanted == has_any)
+            }
+            (Command::SetMany { .. }, Answer::Integer(0)) => !has_any && unwatched_count == 0,
+            (Command::Delete { .. }, Answer::Integer(count)) => {
+                has_any || count as usize > unwatched_count
+            }
+            (Command::GetExpire { deadline: None, .. }, Answer::Value(found)) => {
+                found != value || counter.is_some_and(|it| it.deadline_ms.is_some())
+            }
+            (Command::GetDelete { .. } | Command::GetExpire { .. }, Answer::Value(None)) => has_any,
+            (Command::CompareAndSet { expected, .. }, Answer::Integer(0)) => expected == value,
+            (Command::Expire { .. } | Command::Persist { .. }, Answer::Integer(0)) => false,
+            (Command::Rename { from, .. }, Answer::NoSuchKey) => {
+                self.keys.get(from).is_some_and(Option::is_some)
+            }
+            (Command::Rename { from, to }, _) => from != to || !has_any,
+            _ => true,
+        }
+    }
+
+    fn contradicts(&self, read: Read<'_, Keys<'_>>, answer: Answer<'_>) -> bool {
         let differs_from = |key: &[u8], value: Option<i64>| {
             let watched = self.keys.get(key);
             watched.is_some_and(|watched| watched.map(|it| it.value) != value)
         };
-        let differs = match (read, answer) {
+        match (read, answer) {
             (Read::Get { key }, Answer::Value(value)) => differs_from(key, value),
             (Read::GetMany { keys }, Answer::Values(bytes)) => {
                 let mut found = keys.iter().zip(values(bytes));
@@ -166,20 +263,12 @@ impl Watches {
                 !(least..=most).contains(&count)
             }
             _ => false,
-        };
-        self.changed |= differs;
+        }
     }
 
     /// Approximate memory use in bytes.
     pub fn memory(&self) -> usize {
         self.bytes
-    }
-
-    /// Records that this connection sends a command that names `keys`.
-    pub fn touch(&mut self, keys: &[&[u8]]) {
-        if !self.keys.is_empty() {
-            self.changed |= keys.iter().any(|&key| self.keys.contains_key(key));
-        }
     }
 }
 
@@ -286,12 +375,6 @@ mod tests {
 
     #[test]
     fn anything_uncertain_about_a_watch_voids_the_transaction() {
-        let mut watches = watching();
-        watches.touch(&[b"c"]);
-        assert!(!watches.changed);
-        watches.touch(&[b"c", b"b"]);
-        assert!(watches.changed, "the connection's own command");
-
         let mut watches = watching();
         let again = query(Read::Watch { keys: &[b"a"] });
         assert!(watches.watched(&again, Some(Answer::Counters(&value(Some(6))))));

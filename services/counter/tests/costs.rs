@@ -36,7 +36,14 @@ fn inputs(command: &str) -> &'static [&'static str] {
         "keys" => &["$ #", "$ K *"],
         "cas" => &["$ # nil 1", "$ x 1 2 *"],
         "mget" | "exists" | "watch" => &["$ K …", "$ K *"],
-        "del" => &["$ x …"],
+        "del" | "unlink" => &["$ x …"],
+        "getdel" | "getex" => &["$ #", "$ x *"],
+        "mset" | "msetnx" => &["$ 1 …", "$ 1 1 …", "$ x 1 *"],
+        "rename" => &["$ x #", "$ x y *"],
+        // What a script does has limits of its own.
+        "eval" | "eval_ro" => &["$ return 0 x …", "$ return 1 K *", "$ --# 0"],
+        "evalsha" | "evalsha_ro" => &["$ x 0 x …", "$ x 0 *"],
+        "script" => &["$ exists x …", "$ load --#", "$ flush *"],
         "auth" | "cluster" | "readmode" | "bgsave" | "quit" => &["$ x …", "$ #"],
         "hello" => &["$ 2 setname #", "$ 2 #", "$ *"],
         "info" => &["$ x …", "$ all …"],
@@ -44,10 +51,14 @@ fn inputs(command: &str) -> &'static [&'static str] {
         "config" => &["$ get save …"],
         "client" => &["$ setname #;$ info", "$ setinfo # x"],
         "raft" => &["$ add x …", "$ #", "$ events;$ members"],
-        "multi" | "exec" => &["multi;mget K …;exec", "multi;decr K *;exec"],
+        "multi" | "exec" => &[
+            "multi;mget K …;exec",
+            "multi;decr K *;exec",
+            "multi;ping *;exec",
+        ],
         "session" => &["$ S N mget K …", "$ open *"],
         "reset" | "dbsize" | "lastsave" | "discard" | "unwatch" | "readonly" | "readwrite"
-        | "asking" => &["$ *"],
+        | "asking" | "time" => &["$ *"],
         _ => panic!("{command} has no expensive input: add one"),
     }
 }

@@ -9,17 +9,21 @@
 //! - **Versions.** Until version [`LIFETIMES`] is in force, the replies, snapshots and digests are
 //!   those of the releases before it.
 //!
-//! While the keys fill the [`Quota`], an entry that would create a key is refused as a whole.
+//! While the keys fill the [`Quota`], an entry that would create a key is refused as a whole. No
+//! script runs here: `rounds` applies the effects that a server has found.
 //!
 //! A [`Command`] is validated before it is proposed. `apply` nevertheless accepts any bytes: it
 //! answers what it cannot decode with `Answer::Malformed`, and changes nothing.
 //!
+//! The snapshots:
+//!
 //! ```text
-//! snapshot of version 0:  servers │ values
-//! version 1:              "COUNTERV" │ version: u16 │ servers │ values │ deadlines
-//! later:                  "COUNTERV" │ version: u16 │ servers │ skew │ quota │ values │ deadlines
+//! version 0: servers │ values
+//! version 1: "COUNTERV" │ version: u16 │ servers │ values │ deadlines
+//! later:     "COUNTERV" │ version: u16 │ servers │ skew │ quota │ scripts │ values │ deadlines
 //! ```
 
+mod rounds;
 #[cfg(test)]
 mod tests;
 
@@ -31,17 +35,20 @@ use std::time::Duration;
 
 use common::quota::{Exceeded, Quota, Usage};
 use ringraft::machine::{Service, StateDigest};
-use ringraft::{Batch, CapturedState, Index, StateMachine};
+use ringraft::{Batch, CapturedState, Entry, Index, StateMachine};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::answer::{self, write_integer, write_out_of_memory, write_value};
+use crate::answer::{self, write_integer, write_out_of_memory};
 use crate::encoding::{
-    CLOCK, Command, ExpireIf, Keys, LIFETIMES, LIMIT, Lifetime, REGISTER, Read, SELF_CHECKS,
-    SetOptions, SetReply, TRANSACTION, decode_transaction, encode_counter,
+    CLOCK, Command, FETCH, Keys, LIFETIMES, LIMIT, REGISTER, ROUND, Read, SELF_CHECKS, TRANSACTION,
+    decode_transaction, encode_counter, encode_part,
 };
 use crate::keyspace::{Keyspace, View};
 use crate::listing::{self, Cost};
 use crate::log_clock::LogClock;
+use crate::operations;
+use crate::script::claims::Claims;
+use crate::script::library::Library;
 use crate::servers::Servers;
 use crate::skew::Skew;
 use crate::store::{MAGIC, Ties};
@@ -63,6 +70,9 @@ pub struct Counters {
     servers: Servers,
     skew: Skew,
     quota: Quota,
+    library: Library,
+    /// No reply depends on them.
+    claims: Claims,
     version: u16,
     counts: Arc<KeyCounts>,
     usage: Usage,
@@ -70,7 +80,7 @@ pub struct Counters {
     clock: LogClock,
 }
 
-/// The numbers of stored keys, for `INFO` on another thread.
+/// The numbers of stored keys and scripts, for `INFO` on another thread.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
     pub keys: AtomicUsize,
@@ -78,6 +88,7 @@ pub struct KeyCounts {
     /// The expired keys that were removed since the start or the last restore.
     pub expired: AtomicU64,
     pub mean_deadline_ms: AtomicI64,
+    pub scripts: AtomicUsize,
 }
 
 impl StateMachine for Counters {
@@ -92,10 +103,7 @@ impl StateMachine for Counters {
             self.keyspace.advance((time_us / 1000) as i64);
             if is_timer {
                 self.keyspace.sweep(SWEEP_BYTES);
-            } else if self
-                .apply_entry(entry.command, entry.local, reply)
-                .is_none()
-            {
+            } else if self.apply_entry(&entry, reply).is_none() {
                 reply.clear();
                 reply.push(answer::MALFORMED);
             }
@@ -113,6 +121,12 @@ impl StateMachine for Counters {
     }
 
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
+        if let [FETCH, parts @ ..] = query {
+            if self.fetch(parts, reply).is_none() {
+                *reply = vec![answer::MALFORMED];
+            }
+            return;
+        }
         let Some(read) = Read::decode(query, self.version) else {
             return reply.push(answer::MALFORMED);
         };
@@ -129,9 +143,9 @@ impl StateMachine for Counters {
     }
 
     fn digest(&self) -> io::Result<StateDigest> {
-        let mut reports = Vec::new();
-        self.encode_reports(&mut reports);
-        let value = xxh3_64_with_seed(&reports, self.keyspace.digest());
+        let mut head = Vec::new();
+        self.encode_head(&mut head);
+        let value = xxh3_64_with_seed(&head, self.keyspace.digest());
         Ok(StateDigest { version: 1, value })
     }
 
@@ -163,7 +177,7 @@ impl StateMachine for Counters {
             head.extend_from_slice(VERSIONED);
             head.extend_from_slice(&self.version.to_le_bytes());
         }
-        self.encode_reports(&mut head);
+        self.encode_head(&mut head);
         let write_keys = self.keyspace.capture(has_lifetimes);
         Ok(Box::new(move |to| {
             to.write_all(&head)?;
@@ -200,10 +214,13 @@ impl StateMachine for Counters {
         };
         self.skew = Skew::default();
         self.quota = Quota::default();
+        self.library = Library::default();
         if self.version >= SELF_CHECKS {
             self.skew = Skew::read(&mut from)?;
             self.quota = Quota::read(&mut from)?;
+            self.library = Library::read(&mut from)?;
         }
+        self.publish_script_count();
         self.usage.set_quota(&self.quota);
         self.clock.publish(&self.skew);
         self.keyspace = Keyspace::read(&mut from, self.version >= LIFETIMES)?;
@@ -243,6 +260,10 @@ impl Counters {
         self.clock.clone()
     }
 
+    pub fn claims(&self) -> Claims {
+        self.claims.clone()
+    }
+
     fn set_ties(&mut self) {
         self.keyspace.set_ties(if self.version >= SELF_CHECKS {
             Ties::ByShard
@@ -251,12 +272,13 @@ impl Counters {
         });
     }
 
-    /// Appends the part of the state that the servers report, as the version in force has it.
-    fn encode_reports(&self, out: &mut Vec<u8>) {
+    /// Appends the state beside the keys, as the version in force has it.
+    fn encode_head(&self, out: &mut Vec<u8>) {
         self.servers.encode(out);
         if self.version >= SELF_CHECKS {
             self.skew.encode(out);
             self.quota.encode(out);
+            self.library.encode(out);
         }
     }
 
@@ -265,14 +287,17 @@ impl Counters {
         &self.keyspace
     }
 
-    /// Applies a command or a transaction. `None` if it is malformed; then nothing has changed.
-    /// Reads are left out unless somebody `needs_reply`.
+    /// Applies a command, a transaction or a round. `None` if it is malformed; then nothing has
+    /// changed. Reads are left out unless somebody needs the reply.
     #[inline]
-    fn apply_entry(&mut self, entry: &[u8], needs_reply: bool, reply: &mut Vec<u8>) -> Option<()> {
-        if entry.first() == Some(&TRANSACTION) {
-            return self.apply_transaction(entry, needs_reply, reply);
+    fn apply_entry(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Option<()> {
+        let (bytes, needs_reply) = (entry.command, entry.local);
+        match *bytes.first()? {
+            TRANSACTION => return self.apply_transaction(bytes, needs_reply, reply),
+            ROUND => return self.apply_round(bytes, entry.origin.0, entry.index, reply),
+            _ => {}
         }
-        let command = Command::decode(entry, self.version)?;
+        let command = Command::decode(bytes, self.version)?;
         match self.check_quota([command].into_iter()) {
             Ok(()) => self.apply_command(command, needs_reply, &mut Cost::default(), reply),
             Err(exceeded) => write_out_of_memory(reply, exceeded),
@@ -289,12 +314,19 @@ impl Counters {
         if self.quota.check(self.keyspace.size_bytes()).is_ok() {
             return Ok(());
         }
-        let mut keys = commands.filter_map(|command| command.creatable_key());
+        let mut keys = commands.filter(Command::may_grow).flat_map(Command::keys);
         if keys.all(|key| self.keyspace.get(key).is_some()) {
             return Ok(());
         }
-        self.keyspace.sweep(SWEEP_BYTES);
-        self.quota.check(self.keyspace.size_bytes())
+        self.make_room()
+    }
+
+    /// Fails if the quota is full even after a sweep.
+    fn make_room(&mut self) -> Result<(), Exceeded> {
+        self.quota.check(self.keyspace.size_bytes()).or_else(|_| {
+            self.keyspace.sweep(SWEEP_BYTES);
+            self.quota.check(self.keyspace.size_bytes())
+        })
     }
 
     /// Applies a transaction, after decoding it completely. As in Redis, an overflow fails only its
@@ -333,12 +365,10 @@ impl Counters {
         reply.push(answer::REPLIES);
         let mut cost = Cost::default();
         for command in commands {
-            let at = reply.len();
-            reply.extend_from_slice(&[0; 4]);
             let command = Command::decode(command, version)?; // Validated above.
-            self.apply_command(command, needs_reply, &mut cost, reply);
-            let len = (reply.len() - at - 4) as u32;
-            reply[at..at + 4].copy_from_slice(&len.to_le_bytes());
+            encode_part(reply, |reply| {
+                self.apply_command(command, needs_reply, &mut cost, reply);
+            });
         }
         Some(())
     }
@@ -353,50 +383,6 @@ impl Counters {
     ) {
         let keyspace = &mut self.keyspace;
         match command {
-            Command::Add { key, delta } => match keyspace.add(key, delta) {
-                Some(sum) => write_integer(reply, sum),
-                None => reply.push(answer::OVERFLOW),
-            },
-            Command::Set { key, value } => {
-                keyspace.set(key, value);
-                keyspace.clear_deadline(key);
-                reply.push(answer::DONE);
-            }
-            Command::SetWith {
-                key,
-                value,
-                options,
-            } => set_with(keyspace, key, value, options, self.skew.ms(), reply),
-            Command::GetSet { key, value } => {
-                write_value(reply, keyspace.set(key, value));
-                keyspace.clear_deadline(key);
-            }
-            Command::CompareAndSet { key, expected, new } => {
-                let is_as_expected = keyspace.get(key).map(|it| it.value) == expected;
-                if is_as_expected {
-                    keyspace.set(key, new);
-                }
-                write_integer(reply, is_as_expected.into());
-            }
-            Command::Delete { keys } => {
-                let count = keys.iter().filter(|key| keyspace.remove(key)).count();
-                write_integer(reply, count as i64);
-            }
-            Command::Expire {
-                key,
-                deadline,
-                only_if,
-            } => {
-                let deadline_ms = deadline.resolve(keyspace.now_ms(), self.skew.ms());
-                write_integer(reply, expire(keyspace, key, deadline_ms, only_if).into());
-            }
-            Command::Persist { key } => {
-                let had_lifetime = keyspace.get(key).is_some_and(|it| it.deadline_ms.is_some());
-                if had_lifetime {
-                    keyspace.clear_deadline(key);
-                }
-                write_integer(reply, had_lifetime.into());
-            }
             Command::Register { node, addr } => {
                 self.servers.set(node, addr.into());
                 reply.push(answer::DONE);
@@ -416,6 +402,7 @@ impl Counters {
                 self.read(read, &mut view, cost, reply);
             }
             Command::Read(_) => {}
+            _ => operations::write(command, keyspace, self.skew.ms(), reply),
         }
     }
 
@@ -427,39 +414,6 @@ impl Counters {
         reply: &mut Vec<u8>,
     ) {
         match read {
-            Read::Get { key } => write_value(reply, view.get(key).map(|it| it.value)),
-            Read::GetMany { keys } => {
-                reply.push(answer::VALUES);
-                for key in keys.iter() {
-                    let counter = view.get(key);
-                    reply.push(u8::from(counter.is_some()));
-                    reply.extend_from_slice(&counter.map_or(0, |it| it.value).to_le_bytes());
-                }
-            }
-            Read::Exists { keys } => {
-                let count = keys.iter().filter(|key| view.get(key).is_some()).count();
-                write_integer(reply, count as i64);
-            }
-            Read::Ttl {
-                key,
-                in_seconds,
-                is_absolute,
-            } => {
-                let base_ms = if is_absolute {
-                    self.skew.ms()
-                } else {
-                    view.now_ms()
-                };
-                let since_base = |ms: i64| ms.saturating_sub(base_ms).max(0);
-                let ttl = match view.get(key).map(|it| it.deadline_ms.map(since_base)) {
-                    None => -2,
-                    Some(None) => -1,
-                    Some(Some(ms)) if in_seconds => ((ms as u64 + 500) / 1000) as i64,
-                    Some(Some(ms)) => ms,
-                };
-                write_integer(reply, ttl);
-            }
-            Read::Type { key } => reply.extend([answer::TYPE, u8::from(view.get(key).is_some())]),
             Read::Watch { keys } => {
                 reply.push(answer::COUNTERS);
                 keys.iter()
@@ -476,6 +430,7 @@ impl Counters {
                 reply.push(answer::SERVER_LIST);
                 self.servers.encode(reply);
             }
+            _ => operations::read(read, view, self.skew.ms(), reply),
         }
     }
 
@@ -490,60 +445,12 @@ impl Counters {
         counts.expired.store(keyspace.removed_count(), Relaxed);
     }
 
+    fn publish_script_count(&self) {
+        self.counts.scripts.store(self.library.len(), Relaxed);
+    }
+
     fn publish_mean_deadline(&self) {
         let mean_ms = self.keyspace.mean_deadline_ms().unwrap_or(0);
         self.counts.mean_deadline_ms.store(mean_ms, Relaxed);
     }
-}
-
-fn set_with(
-    keyspace: &mut Keyspace,
-    key: &[u8],
-    value: i64,
-    options: SetOptions,
-    skew_ms: i64,
-    reply: &mut Vec<u8>,
-) {
-    let old = keyspace.get(key).map(|it| it.value);
-    let is_set = options
-        .if_exists
-        .is_none_or(|wanted| wanted == old.is_some());
-    if is_set {
-        keyspace.set(key, value);
-        match options.lifetime {
-            Lifetime::Unlimited => keyspace.clear_deadline(key),
-            Lifetime::Kept => {}
-            Lifetime::Until(deadline) => {
-                keyspace.set_deadline(key, deadline.resolve(keyspace.now_ms(), skew_ms))
-            }
-        }
-    }
-    match options.reply {
-        SetReply::Status if is_set => reply.push(answer::DONE),
-        SetReply::Status => write_value(reply, None),
-        SetReply::OldValue => write_value(reply, old),
-        SetReply::Count => write_integer(reply, is_set.into()),
-    }
-}
-
-/// Returns whether the key existed and met the conditions.
-fn expire(keyspace: &mut Keyspace, key: &[u8], deadline_ms: i64, only_if: ExpireIf) -> bool {
-    let Some(old_ms) = keyspace.get(key).map(|it| it.deadline_ms) else {
-        return false;
-    };
-    let is_in_order = match only_if.is_later {
-        None => true,
-        Some(true) => old_ms.is_some_and(|old_ms| old_ms < deadline_ms),
-        Some(false) => old_ms.is_none_or(|old_ms| deadline_ms < old_ms),
-    };
-    if !is_in_order || only_if.has_lifetime == Some(old_ms.is_none()) {
-        return false;
-    }
-    // As in Redis, `EXPIRE key 0` deletes the key, and does not leave it the current millisecond.
-    if deadline_ms <= keyspace.now_ms() {
-        keyspace.remove(key);
-    } else {
-        keyspace.set_deadline(key, deadline_ms);
-    }
-    true
 }

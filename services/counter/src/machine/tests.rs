@@ -8,9 +8,11 @@ use test_support::rng::Rng;
 use super::*;
 use crate::answer::{ABORTED, BY_ESTIMATED_TIME, MALFORMED};
 use crate::commands::write_reply;
-use crate::encoding::encode_transaction;
+use crate::encoding::{Lifetime, encode_transaction};
 use crate::keyspace::Counter;
 use crate::machine_check::check_entries;
+use crate::script::check::check_scripts;
+use crate::script::step::{KeyState, Operation, Round, Step};
 use crate::skew::Report;
 use crate::syntax;
 
@@ -186,6 +188,10 @@ fn no_command_finds_a_key_after_its_deadline_although_no_timer_has_fired() {
         ("setnx a 1", ":0", ":1"),
         ("cas a 5 6; pttl a", ":1; :0", ":0; :-2"),
         ("cas a nil 6; pttl a", ":0; :0", ":1; :-1"),
+        ("getdel a", "5", "_"),
+        ("getex a persist; pttl a", "5; :-1", "_; :-2"),
+        ("msetnx a 1", ":0", ":1"),
+        ("rename a b; pttl b", "+OK; :0", "-ERR no such key; :-2"),
         ("del a; dbsize", ":1; :0", ":0; :0"),
         ("persist a; exists a", ":1; :1", ":0; :0"),
         ("expire a 9; exists a", ":1; :1", ":0; :0"),
@@ -256,6 +262,15 @@ fn version_1_refuses_the_later_commands_and_writes_its_own_snapshots() {
     let mut node = Node::of_version(LIFETIMES);
     assert_eq!(node.apply(&clock_report(1, Some(5000), &[1])), [MALFORMED]);
     assert_eq!(node.apply(&limit_of(1, 1)), [MALFORMED]);
+    for command in [
+        "mset a 1",
+        "msetnx a 1",
+        "getdel a",
+        "getex a persist",
+        "rename a b",
+    ] {
+        assert_eq!(node.apply(&encoded(command)), [MALFORMED], "{command}");
+    }
     let parts: [&[u8]; 7] = [VERSIONED, &[1, 0], &[0; 4], MAGIC, &[0; 8], MAGIC, &[0; 8]];
     assert_eq!(node.snapshot(), parts.concat());
     let digest = node.counters.digest().ok();
@@ -271,6 +286,11 @@ fn a_full_quota_refuses_exactly_the_entries_that_create_a_key() {
         ("setnx c 1", true),
         ("getset c 1", true),
         ("cas c nil 1", true),
+        ("mset a 1 c 1", true),
+        ("rename a long", true),
+        ("rename a c", false),
+        ("mset a 1 b 1", false),
+        ("getex c ex 5", false),
         ("cas c 1 2", false),
         ("set c 1 xx", false),
         ("expire c 5", false),
@@ -587,7 +607,7 @@ fn a_truncated_transaction_is_rejected_without_a_change() {
 
 #[test]
 fn nodes_agree_on_random_and_damaged_entries() {
-    const FORMS: [&str; 10] = [
+    const FORMS: [&str; 13] = [
         "set K 1 px T",
         "set K 2 nx get px T",
         "set K 3 keepttl",
@@ -595,6 +615,9 @@ fn nodes_agree_on_random_and_damaged_entries() {
         "persist K",
         "incr K",
         "del K",
+        "mset K 1 other 2",
+        "rename K 3",
+        "getex K px T",
         "dbsize",
         "scan 0 count 2",
         "pttl K",
@@ -621,4 +644,236 @@ fn nodes_agree_on_random_and_damaged_entries() {
             [limit].into_iter().chain((0..200).map(entry)),
         ));
     }
+}
+
+/// Runs scripts in which `KEYS` is `a` and `b`, and returns their replies in one line each.
+fn scripts(sources: &[&str]) -> Vec<String> {
+    let scripts = Vec::from_iter(sources.iter().map(|it| vec![it.as_bytes(), b"a", b"b"]));
+    let replies = check_scripts(&mut Counters::default(), &scripts, false);
+    let line = |reply: &Vec<u8>| String::from_utf8_lossy(reply).trim().replace("\r\n", " ");
+    replies.iter().map(line).collect()
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_changes_nothing_whatever_it_catches() {
+    const FOREVER: &str = "function() while true do end end";
+    let cases = [
+        (format!("while true do pcall({FOREVER}) end"), "1000 ms"),
+        (format!("xpcall({FOREVER}, {FOREVER})"), "1000 ms"),
+        (
+            format!("coroutine.resume(coroutine.create({FOREVER}))"),
+            "1000 ms",
+        ),
+        (
+            "pcall(string.find, ('a'):rep(40), ('a*'):rep(40) .. 'b')".into(),
+            "1000 ms",
+        ),
+        (
+            "pcall(string.rep, ('x'):rep(60000), 1e5)".into(),
+            "32 MiB of memory",
+        ),
+        (
+            "pcall(coroutine.wrap(function() local s = 'x' while true do s = s .. s end end))"
+                .into(),
+            "32 MiB of memory",
+        ),
+        ("local t = {} t[1] = t return t".into(), "nested tables"),
+        (
+            "local t = ('x'):rep(60000) for i = 1, 40 do t = {t, t} end return t".into(),
+            "for its reply",
+        ),
+        (
+            "for i = 1, 1e9 do redis.pcall('incr', ('k'):rep(9999) .. i) end".into(),
+            "for the keys",
+        ),
+    ];
+    std::thread::scope(|scope| {
+        for (body, limit) in &cases {
+            scope.spawn(move || {
+                let script = format!("redis.call('incr', KEYS[1]) {body}");
+                let replies = scripts(&[&script, "return redis.call('dbsize')"]);
+                // Under load, the time may end first.
+                let is_named = replies[0].contains(limit) || replies[0].contains("1000 ms");
+                assert!(is_named && replies[1] == ":0", "{body}: {replies:?}");
+            });
+        }
+    });
+}
+
+#[test]
+fn no_function_of_the_library_runs_without_the_hook() {
+    // The search for the end of this table finds the last of these powers.
+    let powers = String::from_iter((0..30).map(|it| format!("[2 ^ {it}] = 1, ")));
+    for (script, expected) in [
+        (
+            &*format!("table.sort({{{powers}}}, getmetatable)"),
+            "32 MiB of memory",
+        ),
+        (
+            &format!("table.foreachi({{{powers}}}, getmetatable)"),
+            "32 MiB of memory",
+        ),
+        (
+            &format!("unpack({{{powers}}}, -2 ^ 21)"),
+            "32 MiB of memory",
+        ),
+        ("return (''):rep(2 ^ 31 - 1)", "$0"),
+        ("table.insert({}, -2 ^ 31, 1)", "32 MiB of memory"),
+        (
+            &format!("table.remove({{{powers}}}, 1)"),
+            "32 MiB of memory",
+        ),
+        (
+            "return {unpack({}, -2 ^ 31, 2 ^ 31 - 1)}",
+            "32 MiB of memory",
+        ),
+        (
+            "return ('a'):rep(9999):find(('a?'):rep(9999))",
+            "too complex",
+        ),
+    ] {
+        let reply = scripts(&[script]).remove(0);
+        assert!(reply.contains(expected), "{script}: {reply}");
+    }
+}
+
+#[test]
+fn any_number_of_arguments_gets_a_reply() {
+    for count in [7_000].into_iter().chain(7_940..8_002) {
+        let script = format!(
+            "local t = {{}} for i = 2, {count} do t[i - 1] = 'a' end \
+             return #redis.call('mget', unpack(t))"
+        );
+        let reply = scripts(&[&script]).remove(0);
+        // Under load, the time may end first.
+        let is_answered = reply == ":6999" || reply.contains("1000 ms");
+        assert!(
+            is_answered || count > 7_000 && reply.starts_with("-ERR"),
+            "{count}: {reply}"
+        );
+    }
+}
+
+#[test]
+fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
+    let missing = "io os debug package require load loadstring loadfile dofile print getfenv \
+                   setfenv newproxy collectgarbage module";
+    let reads = missing
+        .split(' ')
+        .map(|it| (format!("return {it}"), "nonexistent global"));
+    let writes = [
+        "x = 1",
+        "redis.call = nil",
+        "string.x = 1",
+        "rawset(_G, 'x', 1)",
+        "rawset(math, 'x', 1)",
+        "table.insert(table, 1)",
+        "getmetatable('').__index = {}",
+        "getmetatable('').__index.x = 1",
+    ];
+    let others = [
+        ("setmetatable(_G, {})", "protected metatable"),
+        ("return string.dump(function() end)", "a nil value"),
+        ("\x1bLuaQ", "Error compiling script"),
+    ];
+    let cases = Vec::from_iter(
+        reads
+            .chain(writes.map(|it| (it.into(), "readonly table")))
+            .chain(others.map(|(script, error)| (script.into(), error))),
+    );
+    let replies = scripts(&Vec::from_iter(cases.iter().map(|it| it.0.as_str())));
+    for ((script, error), reply) in cases.iter().zip(replies) {
+        assert!(reply.contains(error), "{script}: {reply}");
+    }
+}
+
+fn round(steps: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
+    let mut entry = Vec::new();
+    let (is_slow, claim_ms) = (false, 1000);
+    Round { is_slow, claim_ms }.encode(&mut entry);
+    for (job, &(client, operations)) in (1..).zip(steps) {
+        encode_part(&mut entry, |out| {
+            let is_retry = true;
+            Step {
+                job,
+                client,
+                is_retry,
+            }
+            .encode(out);
+            operations.iter().for_each(|it| it.encode(out));
+        });
+    }
+    entry
+}
+
+fn change(key: &[u8], found: Option<i64>, left: i64) -> Operation<'_> {
+    let lifetime = Lifetime::Kept;
+    let state = |value| KeyState { value, lifetime };
+    Operation::Key {
+        key,
+        found: state(found),
+        left: Some(state(Some(left))),
+    }
+}
+
+#[test]
+fn a_step_is_applied_only_if_its_reads_hold_and_its_client_has_no_conflict() {
+    let mut node = Node::new();
+    node.run("set a 1 px 50");
+    let entry = round(&[
+        (1, &[change(b"a", Some(1), 2)]),
+        (2, &[change(b"b", None, 1), change(b"a", Some(1), 9)]),
+        (2, &[change(b"c", None, 1)]),
+        (3, &[change(b"a", Some(2), 3)]),
+    ]);
+    for cut in 1..entry.len() {
+        let is_whole = Round::decode(&entry[..cut]).is_some();
+        assert!(is_whole || node.apply(&entry[..cut]) == [MALFORMED]);
+    }
+    assert_eq!(Node::of_version(LIFETIMES).apply(&entry), [MALFORMED]);
+    let verdicts = [answer::DONE, ABORTED, answer::SKIPPED, answer::DONE];
+    let verdicts = verdicts.map(|it| [1, 0, 0, 0, it]);
+    assert_eq!(node.apply(&entry)[1..], *verdicts.as_flattened());
+    assert_eq!(node.run("mget a b c; pttl a"), "*3 3 _ _; :50");
+    assert!(node.counters.claims.has_any());
+
+    let retry = round(&[(1, &[]), (2, &[change(b"a", Some(3), 4)])]);
+    assert_eq!(text(node.apply(&retry)), "*2 +OK +OK");
+    assert!(!node.counters.claims.has_any());
+    node.wait_ms(51);
+    let late = round(&[(1, &[change(b"a", Some(4), 5)])]);
+    assert_eq!(text(node.apply(&late)), "*1 _", "the key has expired");
+
+    let creation = round(&[(1, &[change(b"a", Some(1), 2), change(b"c", None, 1)])]);
+    let mut node = full_node();
+    assert!(text(node.apply(&creation)).starts_with("*1 -OOM"));
+    assert_eq!(node.run("mget a c"), "*2 1 _");
+}
+
+#[test]
+fn loaded_scripts_are_bounded_and_outlast_cached_ones_and_a_restore() {
+    let sha = |n: u32| std::array::from_fn(|at| n.to_le_bytes()[at % 4]);
+    let store = |n, is_loaded| {
+        let (sha, source) = (sha(n), &b"return 1"[..]);
+        let operation = Operation::StoreScript {
+            sha,
+            source,
+            is_loaded,
+        };
+        round(&[(1, &[operation])])
+    };
+    let mut node = Node::new();
+    for n in 0..2_000 {
+        assert_eq!(text(node.apply(&store(n, n < 1_000))), "*1 +OK");
+    }
+    assert!(text(node.apply(&store(5_000, true))).contains("limit of 1000 scripts"));
+    assert_eq!(text(node.apply(&store(7, true))), "*1 +OK");
+    let mut restored = Node::new();
+    (restored.counters.restore(&mut &node.snapshot()[..])).expect("valid");
+    for node in [&mut node, &mut restored] {
+        node.apply(&store(2_000, false));
+        let has = |n| node.counters.library.get(&sha(n)).is_some();
+        assert!(has(0) && has(999) && !has(1_500) && has(1_501) && !has(5_000));
+    }
+    assert_eq!(restored.counters.digest().ok(), node.counters.digest().ok());
 }

@@ -8,6 +8,7 @@
 //! If the node is driven, this thread also runs its stages: at the beginning of each turn, and in
 //! between if a turn is long.
 
+mod scripts;
 mod submit;
 
 use std::io;
@@ -33,6 +34,7 @@ use crate::administration::Administration;
 use crate::client::Context;
 use crate::commands::{Action, dispatch};
 use crate::connection::{Connection, NUMBER_BITS};
+use crate::errors::ErrorCounts;
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
 use crate::log_clock::LogClock;
@@ -41,6 +43,9 @@ use crate::members;
 use crate::reservations::Reservations;
 use crate::resp::Writer;
 use crate::saves::Saves;
+use crate::script::claims::Claims;
+use crate::script::run::NOT_APPLIED;
+use crate::script::scheduler::{self, Scheduler};
 use crate::trim::Trimmer;
 
 /// The parts of a completion tag: the slot of the connection, the slot's generation, the request.
@@ -49,7 +54,8 @@ const _: () = assert!(MAX_CLIENTS <= 1 << SLOT_BITS);
 /// 36 bits, which cannot wrap while a completion is outstanding. A completion arrives within
 /// `Builder::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing
 /// one slot 68,719,476,736 times takes 19 hours at a million connections per second, and eight days
-/// at the rate that one thread can accept.
+/// at the rate that one thread can accept. For the same reason, the scheduler's tags are free: they
+/// are those of the last generation of the last slot.
 const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 /// Commands of one client that this thread answers by itself, such as `INFO`, before the other
 /// clients have their turn.
@@ -80,6 +86,7 @@ pub struct Started {
     pub key_counts: Arc<KeyCounts>,
     pub clock: LogClock,
     pub usage: Usage,
+    pub claims: Claims,
 }
 
 pub struct Server {
@@ -95,6 +102,11 @@ pub struct Server {
     usage: Usage,
     saves: Saves,
     trimmer: Trimmer,
+    scripts: Scheduler,
+    claims: Claims,
+    /// The tags and answers of transactions whose local commands are still to be executed.
+    executed: Vec<(u64, Vec<u8>)>,
+    errors: ErrorCounts,
     administration: Administration,
     completions: CompletionQueue,
     port: u16,
@@ -127,7 +139,10 @@ impl Service for Server {
 
     fn deliver(&mut self) -> usize {
         self.poll_driver();
-        self.drain_completions() + self.drain_replies()
+        let count = self.drain_completions() + self.drain_replies();
+        let has_moved = self.advance_scripts();
+        self.finish_transactions();
+        count + usize::from(has_moved)
     }
 
     /// A driver decides for itself, when it prepares the sleep.
@@ -136,6 +151,11 @@ impl Service for Server {
     }
 
     fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
+        let timeout = if self.scripts.has_retries() {
+            timeout.min(scheduler::RETRY_INTERVAL)
+        } else {
+            timeout
+        };
         let timeout = match &mut self.driver {
             Some((driver, _)) => timeout.min(driver.prepare_sleep()),
             None => timeout,
@@ -171,6 +191,10 @@ impl Service for Server {
         index: usize,
         turn: &mut Turn,
     ) -> io::Result<bool> {
+        if connection.is_cut_off {
+            return connection.socket.write().map(|_| false);
+        }
+        self.count_errors(connection);
         self.resubmit_refused(connection, index);
         self.local_replies = 0;
         self.work = 0;
@@ -231,6 +255,7 @@ impl Service for Server {
     }
 
     fn check(&mut self) -> Result<(), String> {
+        self.scripts.check();
         let status = self.node.status();
         (self.trimmer).check(self.usage.used_bytes(), status.snapshot.taken);
         status.error.map_or(Ok(()), |fault| Err(fault.to_string()))
@@ -253,6 +278,7 @@ impl Server {
             key_counts,
             clock,
             usage,
+            claims,
         } = started;
         let listener = Listener::bind(addr, access.tls().cloned())?;
         let port = listener.addr().port();
@@ -262,9 +288,18 @@ impl Server {
         }
         let waker = event_loop.waker();
         let administration = Administration::new(node.clone(), waker.clone());
+        let script_waker = waker.clone();
         let completions = node
             .completion_queue(move || waker.wake())
             .ok_or_else(|| io::Error::other("the node has no completion queue left"))?;
+        let scripts = Scheduler::new(
+            node.clone(),
+            completions.id(),
+            claims.clone(),
+            clock.clone(),
+            script_waker,
+            retry_timeout,
+        )?;
         let server = Self {
             watch: node.watch(),
             node,
@@ -277,6 +312,10 @@ impl Server {
             usage,
             saves: Saves::default(),
             trimmer: Trimmer::default(),
+            scripts,
+            claims,
+            executed: Vec::new(),
+            errors: ErrorCounts::default(),
             administration,
             completions,
             port,
@@ -308,7 +347,9 @@ impl Server {
                 }
             }
             let is_late = deadline <= Instant::now() || !process::expects_outcomes(&self.node);
-            self.close_where(|connection| is_late || !connection.awaits_outcome());
+            self.close_where(|connection| {
+                is_late || connection.is_cut_off || !connection.awaits_outcome()
+            });
         }
         let driven = self.driver.take().map_or(Ok(()), |it| it.0.shutdown());
         driven.and_then(|()| self.node.shutdown())
@@ -335,7 +376,7 @@ impl Server {
         let (slots, queue) = (&mut self.slots, self.completions.id());
         let mut refuse = |tag, error: ProposeError| {
             self.reservations.release(tag);
-            submit::answer(slots, tag, Err(error.into()), &[]);
+            submit::answer(slots, &mut self.executed, tag, Err(error.into()), &[]);
         };
         self.gathered.submit(&self.node, queue, &mut refuse);
         // Their connections propose them again, until the time for retries is up.
@@ -360,9 +401,17 @@ impl Server {
 
     fn drain_completions(&mut self) -> usize {
         self.completions.drain(8192, |completion| {
+            if completion.tag >= scheduler::FIRST_TAG {
+                return (self.scripts).complete(
+                    completion.tag,
+                    completion.result,
+                    completion.reply,
+                );
+            }
             self.reservations.release(completion.tag);
             submit::answer(
                 &mut self.slots,
+                &mut self.executed,
                 completion.tag,
                 completion.result,
                 completion.reply,
@@ -434,6 +483,7 @@ impl Server {
             if !self.handle_request(connection, index) {
                 return false;
             }
+            self.count_errors(connection);
             let work = used
                 + self.encoded.len() * COMMAND_BYTE_WORK
                 + connection.parser.args().len() * ARGUMENT_WORK;
@@ -478,35 +528,19 @@ impl Server {
                 &many
             }
         };
-        let context = Context {
-            node: &self.node,
-            sessions: &self.sessions,
-            key_counts: &self.key_counts,
-            clock: &self.clock,
-            usage: &self.usage,
-            saves: &self.saves,
-            clients: ClientStats {
-                connected: self.slots.len(),
-                ..self.stats
-            },
-            commands: self.commands,
-            port: self.port,
-            limits: &self.limits,
-            access: &self.access,
-        };
+        let mut encoded = std::mem::take(&mut self.encoded);
         let mut local = Vec::new();
-        let action = dispatch(
-            args,
-            &mut connection.client,
-            &context,
-            &mut self.encoded,
-            &mut local,
-        );
+        let client = &mut connection.client;
+        let action = dispatch(args, client, &self.context(), &mut encoded, &mut local);
+        self.encoded = encoded;
         let is_about_server = matches!(
             action,
             Action::Replied | Action::Close | Action::Http | Action::Members(_)
         );
-        if !is_about_server && let Some(error) = not_member(&self.node) {
+        if !is_about_server && let Some(mut error) = not_member(&self.node) {
+            if matches!(action, Action::Script) {
+                error = error.replacen("TRYAGAIN", NOT_APPLIED, 1);
+            }
             let resp3 = connection.client.resp3;
             connection.reply(|out| Writer { out, resp3 }.error(&error));
             clients::cut_off(connection.socket.peer, "this server is no member");
@@ -531,15 +565,10 @@ impl Server {
                 }
                 true
             }
-            Action::Write | Action::Exec if connection.pending_reads > 0 => false,
-            Action::Write => self.submit(connection, index, false, false),
-            Action::Exec => {
-                let taken = self.submit(connection, index, false, false);
-                if taken {
-                    connection.client.end_transaction();
-                }
-                taken
-            }
+            Action::Write => self.submit_write(connection, index),
+            Action::Exec => self.submit_transaction(connection, index),
+            Action::Script => self.submit_job(connection, index),
+            Action::Read if connection.has_jobs() => false,
             // A read after a write of the same connection goes through the log, to see that write.
             Action::Read if connection.pending_writes > 0 => {
                 self.submit(connection, index, false, false)
@@ -552,6 +581,35 @@ impl Server {
                 self.administer(connection, index, command);
                 true
             }
+        }
+    }
+
+    #[inline]
+    fn context(&self) -> Context<'_> {
+        Context {
+            node: &self.node,
+            sessions: &self.sessions,
+            key_counts: &self.key_counts,
+            clock: &self.clock,
+            usage: &self.usage,
+            saves: &self.saves,
+            errors: &self.errors,
+            clients: ClientStats {
+                connected: self.slots.len(),
+                ..self.stats
+            },
+            commands: self.commands,
+            port: self.port,
+            limits: &self.limits,
+            access: &self.access,
+        }
+    }
+
+    #[inline]
+    fn count_errors(&mut self, connection: &mut Connection) {
+        if !connection.errors.is_empty() {
+            let errors = std::mem::take(&mut connection.errors);
+            errors.iter().for_each(|head| self.errors.note(head));
         }
     }
 

@@ -6,9 +6,11 @@ use std::time::Instant;
 use common::event_loop::Slots;
 use common::outbox::may_resubmit;
 use ringraft::error::{ProposeError, ReadError, RequestError};
+use ringraft::session;
 use ringraft::{Consistency, Index};
 
-use crate::commands::write_reply;
+use crate::answer::Answer;
+use crate::commands::{finish_exec, write_reply};
 use crate::connection::{Connection, may_be_stale};
 use crate::resp::Writer;
 use crate::server::{Server, connection_of, tag, untag};
@@ -64,6 +66,61 @@ impl Server {
                 connection.reply(|out| write_outcome(Err(error), &[], out, resp3));
                 true
             }
+        }
+    }
+
+    /// Submits the encoded transaction. Returns false if it has to wait.
+    pub(super) fn submit_transaction(&mut self, connection: &mut Connection, index: usize) -> bool {
+        let transaction = connection.client.transaction.as_ref();
+        let transaction = transaction.expect("EXEC has found it");
+        // Local commands may change the connection, so they have it to themselves.
+        if !transaction.locals.is_empty() && !connection.is_idle() {
+            return false;
+        }
+        let is_taken = if transaction.has_scripts {
+            self.submit_job(connection, index)
+        } else {
+            self.submit_write(connection, index)
+        };
+        if is_taken {
+            let transaction = connection.client.transaction.take();
+            if let Some(transaction) = transaction.filter(|_| connection.awaits_outcome()) {
+                connection.locals = transaction.locals;
+            }
+            connection.client.end_transaction();
+        }
+        is_taken
+    }
+
+    /// Gathers the encoded write. Returns false if it has to wait.
+    #[inline]
+    pub(super) fn submit_write(&mut self, connection: &mut Connection, index: usize) -> bool {
+        if connection.pending_reads > 0 || connection.has_jobs() {
+            return false;
+        }
+        if !self.claims.has_any() {
+            connection.ticket.0 = None;
+        } else if self.waits_for_claim(connection, index) {
+            return false;
+        }
+        self.submit(connection, index, false, false)
+    }
+
+    /// Executes the local commands of the transactions that have their answer.
+    pub(super) fn finish_transactions(&mut self) {
+        while let Some((tag, answer)) = self.executed.pop() {
+            let Some(connection) = connection_of(&mut self.slots, tag) else {
+                continue;
+            };
+            let mut client = std::mem::take(&mut connection.client);
+            let (locals, mut reply) = (std::mem::take(&mut connection.locals), Vec::new());
+            let answer = Answer::decode(&answer);
+            finish_exec(answer, locals, &mut client, &self.context(), &mut reply);
+            let (index, _, number) = untag(tag);
+            let connection = self.slots.get_mut(index).expect("it was just found");
+            connection.client = client;
+            connection.complete(number, |out| out.extend_from_slice(&reply));
+            self.slots.mark_ready(index);
         }
     }
 
@@ -129,9 +186,10 @@ impl Server {
     }
 }
 
-/// Passes the outcome of a request to its connection.
+/// Passes the outcome of a request to its connection, or to `executed` if local commands are left.
 pub(super) fn answer(
     slots: &mut Slots<Connection>,
+    executed: &mut Vec<(u64, Vec<u8>)>,
     tag: u64,
     outcome: Result<Index, RequestError>,
     reply: &[u8],
@@ -144,6 +202,12 @@ pub(super) fn answer(
     match outcome {
         Err(error) if may_resubmit(&error) => connection.refuse(number, error),
         Ok(_) if connection.repeats_in_log(number, reply) => {}
+        Ok(_)
+            if connection.has_local_commands()
+                && let session::Answer::Applied(answer) = session::Answer::decode(reply) =>
+        {
+            executed.push((tag, answer.into()));
+        }
         _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
             connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
         }

@@ -492,10 +492,9 @@ fn a_transaction_is_applied_atomically() {
         for bad in [
             "NONSENSE",
             "INCR",
-            "INCRBY a text",
-            "PING",
+            "SET a text",
+            "RAFT MEMBERS",
             "SESSION OPEN",
-            "WATCH a",
         ] {
             let answers = ask_all(&mut client, &["MULTI", &incr, bad, &incr, "EXEC", &get]);
             assert_eq!(answers[0], Ok(Value::Okay));

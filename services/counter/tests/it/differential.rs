@@ -15,9 +15,10 @@ use test_support::rng::Rng;
 use test_support::skip::skip;
 use test_support::tools::run;
 
-use crate::{DEADLINE, until_some};
+use crate::{DEADLINE, random_scripts, until_some};
 
 const STEPS: usize = 3_000;
+const SCRIPT_STEPS: usize = 1_500;
 const KEYS: [&str; 8] = ["a", "b", "ab", "ba", "abc", "a-c", "*", "a]\\"];
 /// Absolute deadlines begin here, in Unix seconds. All relative ones end earlier.
 const FAR_SECONDS: i64 = 8_000_000_000;
@@ -76,8 +77,9 @@ impl Connection {
     }
 
     fn ask(&mut self, command: &str) -> Reply {
+        // Words that contain spaces are separated by tabs.
         let words = command
-            .split(' ')
+            .split(if command.contains('\t') { '\t' } else { ' ' })
             .map(|word| format!("${}\r\n{word}\r\n", word.len()));
         let words: Vec<String> = words.collect();
         let request = format!("*{}\r\n{}", words.len(), words.concat());
@@ -99,10 +101,19 @@ impl Connection {
         match (&line[..1], line[1..].parse::<usize>()) {
             ("*", Ok(count)) => Reply::Array((0..count).map(|_| self.reply()).collect()),
             ("%", Ok(count)) => Reply::Array((0..2 * count).map(|_| self.reply()).collect()),
-            ("$", Ok(len)) => {
+            ("~", Ok(count)) => {
+                let members = (0..count).map(|_| self.reply());
+                Reply::Array(
+                    [Reply::Line(line.clone())]
+                        .into_iter()
+                        .chain(members)
+                        .collect(),
+                )
+            }
+            (kind @ ("$" | "="), Ok(len)) => {
                 let mut bytes = vec![0; len + 2];
                 self.0.read_exact(&mut bytes).expect("a whole string");
-                Reply::Line(format!("${}", String::from_utf8_lossy(&bytes[..len])))
+                Reply::Line(format!("{kind}{}", String::from_utf8_lossy(&bytes[..len])))
             }
             _ => Reply::Line(line),
         }
@@ -204,6 +215,12 @@ const CHANGES: &[&str] = &[
     "EXPIRE key past when",
     "PEXPIREAT key past when",
     "PERSIST key",
+    "UNLINK key key",
+    "GETDEL key",
+    "GETEX key PERSIST",
+    "GETEX key EX seconds",
+    "MSET key value key value",
+    "MSETNX key value key value",
 ];
 const OTHER_VALID: &[&str] = &[
     "GET key",
@@ -225,8 +242,21 @@ const OTHER_VALID: &[&str] = &[
     "SET key value EXAT 1 if GET",
     "SET key 9223372036854775807 KEEPTTL",
     "SET key value EX 5 EX seconds",
+    "RENAME key key",
+    "GETEX key",
+    "GETEX key PXAT atms",
+    "GETEX key EXAT 1",
 ];
-/// Commands that are often invalid. In a transaction, this server refuses those sooner than Redis.
+/// Commands that concern only the connection.
+const LOCAL: &[&str] = &[
+    "PING",
+    "ECHO key",
+    "SELECT 0",
+    "UNWATCH",
+    "CLIENT GETNAME",
+    "CLIENT SETNAME value",
+];
+/// Commands that are often invalid.
 const DOUBTFUL: &[&str] = &[
     "SET key value option option",
     "SET key value option seconds option",
@@ -251,6 +281,9 @@ const DOUBTFUL: &[&str] = &[
     "SCAN 0 option 1",
     "KEYS",
     "NONSENSE key",
+    "GETEX key option",
+    "GETEX key PERSIST EX seconds",
+    "MSET key value key",
 ];
 const BAD_NUMBERS: &[&str] = &[
     "0",
@@ -420,9 +453,14 @@ fn random_commands_get_the_replies_of_redis() {
             }
             7..=10 => {
                 pair.compare(&random.command(&["WATCH key key key"]), false);
-                other.compare(&random.command(CHANGES), false);
+                let writer = if random.rng.flip() { other } else { &mut *pair };
+                writer.compare(&random.command(CHANGES), in_session);
                 let is_applied = pair.compare_transaction(&[random.valid_command()], in_session);
                 watched_outcomes[usize::from(is_applied)] += 1;
+            }
+            19..=20 => {
+                let forms = [CHANGES, DOUBTFUL, LOCAL, CHANGES, LOCAL];
+                pair.compare_transaction(&forms.map(|it| random.command(it)), in_session);
             }
             11..=18 => pair.compare(&random.command(DOUBTFUL), in_session),
             _ => pair.compare(&random.valid_command(), in_session),
@@ -432,6 +470,57 @@ fn random_commands_get_the_replies_of_redis() {
         watched_outcomes.iter().all(|count| *count > 10),
         "{watched_outcomes:?}"
     );
+}
+
+#[test]
+fn random_scripts_get_the_replies_of_redis() {
+    let Some(redis) = Redis::start() else {
+        return;
+    };
+    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let cluster = Cluster::start_with_args(1, &["--no-sync"]);
+    cluster.until_info(1, "command_version", "2");
+    let mut pairs = [2, 3].map(|protocol| Pair::open(&cluster, &redis, seed, protocol));
+    let mut random = Generator {
+        rng: Rng::new(seed, "scripts", 0),
+        count: 0,
+    };
+    for _ in 0..SCRIPT_STEPS {
+        random.rng.shuffle(&mut pairs);
+        let (pair, script) = (&mut pairs[0], random_scripts::script(&mut random.rng));
+        let args = random.command(&["2 key key 5 x"]).replace(' ', "\t");
+        let eval = format!("EVAL\t{script}\t{args}");
+        match random.rng.below(20) {
+            0 => pair.compare(&format!("EVAL_RO\t{script}\t{args}"), false),
+            1 => {
+                let [own, real] = pair.ask(&format!("SCRIPT\tLOAD\t{script}"), false);
+                pair.require_same(&script, &own, &real);
+                let sha = own.text().strip_prefix('$').unwrap_or("none");
+                if random.rng.below(4) == 0 {
+                    pair.compare("SCRIPT FLUSH", false);
+                }
+                pair.compare(&format!("SCRIPT EXISTS {sha} x"), false);
+                pair.compare(&format!("EVALSHA\t{}\t{args}", sha.to_uppercase()), false);
+            }
+            2 | 3 => {
+                pair.compare(&random.command(&["WATCH key"]), false);
+                let commands = [random.command(CHANGES), eval.clone(), "PING".into(), eval];
+                pair.compare_transaction(&commands, false);
+            }
+            4 => {
+                let wrong = [
+                    "EVAL return bad",
+                    "EVAL return 2 key",
+                    "EVAL ( 0",
+                    "SCRIPT FLUSH x",
+                ];
+                pair.compare(&random.command(&wrong), false);
+            }
+            _ => pair.compare(&eval, false),
+        }
+        pair.compare(&format!("MGET {}", KEYS.join(" ")), false);
+        pair.compare(&random.command(&["TTL key"]), false);
+    }
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn info_has_all_sections_that_are_named() {
 fn a_missing_command_is_refused_as_such_and_help_answers() {
     let cluster = Cluster::start(1);
     for (commands, name) in [
-        ("evalsha_ro 0 0", "EVALSHA_RO"),
+        ("fcall_ro f 0", "FCALL_RO"),
         ("CLIENT tracking on", "CLIENT TRACKING"),
         ("SESSION 1 1 HSET a b 1", "HSET"),
     ] {
@@ -101,7 +101,9 @@ fn a_missing_command_is_refused_as_such_and_help_answers() {
             "{reply}"
         );
     }
-    for name in ["CLIENT", "COMMAND", "CONFIG", "RAFT", "READMODE", "SESSION"] {
+    for name in [
+        "CLIENT", "COMMAND", "CONFIG", "RAFT", "READMODE", "SCRIPT", "SESSION",
+    ] {
         let reply = replies(&cluster, &format!("{name} help"));
         assert!(
             reply

@@ -6,8 +6,8 @@
 //! their logs (`snapshots`), join and leave (`members`), and are administered (`admin`, `patience`,
 //! `monitoring`, `alarms`, `runbook`). `load` and `test_support::counters` are the tools for that.
 //! `local_cluster` tests the command `cluster`, `neighbours` the clients on other machines,
-//! `clocks` wrong clocks, and `quota` a full memory. This file runs the suite that every server
-//! passes.
+//! `clocks` wrong clocks, `quota` a full memory, and `scripts` Lua. This file runs the suite that
+//! every server passes.
 
 mod admin;
 mod alarms;
@@ -27,9 +27,11 @@ mod neighbours;
 mod ordinary;
 mod patience;
 mod quota;
+mod random_scripts;
 mod reads;
 mod rejoin;
 mod runbook;
+mod scripts;
 mod slow_disk;
 mod snapshots;
 mod stalls;

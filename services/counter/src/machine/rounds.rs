@@ -1,0 +1,195 @@
+//! The state machine's part of scripts: it answers the query of a round, and applies its steps.
+
+use std::collections::BTreeMap;
+
+use foldhash::HashSet;
+use ringraft::Index;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::answer::{self, write_out_of_memory};
+use crate::encoding::{Lifetime, Parts, Read, SCRIPTS, encode_part};
+use crate::listing::Cost;
+use crate::machine::Counters;
+use crate::operations::WriteKeys;
+use crate::script::claims::{self, ALL_KEYS, Claim, Owner};
+use crate::script::library::Library;
+use crate::script::step::{KeyState, Operation, Operations, Round, SOURCE, Step};
+
+/// Why a step is not applied.
+enum Conflict {
+    /// With a key, or with a stored script.
+    Named,
+    Listing,
+}
+
+impl Counters {
+    /// Answers the query of a round. `None` if it is malformed.
+    pub(super) fn fetch(&self, query: &[u8], reply: &mut Vec<u8>) -> Option<()> {
+        let (lead_ms, parts) = query.split_first_chunk()?;
+        let now_us = (self.clock.now_us()).max(self.keyspace.now_ms().saturating_mul(1000));
+        reply.extend_from_slice(&now_us.to_le_bytes());
+        reply.extend_from_slice(&self.skew.ms().to_le_bytes());
+        let (now_ms, mut cost) = (now_us / 1000, Cost::default());
+        for part in Parts::new(parts)? {
+            if let [SOURCE, sha @ ..] = part {
+                let source = self.library.get(sha.try_into().ok()?);
+                encode_part(reply, |out| {
+                    if let Some(source) = source {
+                        out.push(SOURCE);
+                        out.extend_from_slice(source);
+                    }
+                });
+            } else {
+                let read = Read::decode(part, SCRIPTS)?;
+                let mut view = self.keyspace.view(match read {
+                    Read::Watch { .. } => now_ms,
+                    _ => now_ms + i64::from(u16::from_le_bytes(*lead_ms)),
+                });
+                encode_part(reply, |out| self.read(read, &mut view, &mut cost, out));
+            }
+        }
+        Some(())
+    }
+
+    /// Applies a round of `node`, after decoding it completely. The reply has a verdict for each
+    /// step. `None` if the entry is malformed; then nothing has changed.
+    #[inline(never)]
+    pub(super) fn apply_round(
+        &mut self,
+        entry: &[u8],
+        node: u32,
+        index: Index,
+        reply: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (round, steps) = Round::decode(entry).filter(|_| self.version >= SCRIPTS)?;
+        let is_valid = |step| Step::decode(step).is_some_and(|it| it.1.is_well_formed());
+        steps.clone().all(is_valid).then_some(())?;
+        let now_ms = self.keyspace.now_ms();
+        let (mut stopped_clients, mut retries) = (HashSet::default(), HashSet::default());
+        let (mut conflicts, mut cost) = (Vec::new(), Cost::default());
+        reply.push(answer::REPLIES);
+        for (step, operations) in steps.filter_map(Step::decode) {
+            encode_part(reply, |verdict| {
+                if stopped_clients.contains(&step.client) {
+                    verdict.push(answer::SKIPPED);
+                } else if let Err(conflict) = self.check_step(operations.clone(), &mut cost) {
+                    stopped_clients.insert(step.client);
+                    conflicts.push((step.job, conflict, operations));
+                    verdict.push(answer::ABORTED);
+                } else {
+                    retries.extend(step.is_retry.then_some(step.job));
+                    self.apply_step(operations, verdict);
+                }
+            });
+        }
+        if !retries.is_empty() || !conflicts.is_empty() {
+            self.claims.end(node, &retries, now_ms);
+        }
+        for (job, conflict, operations) in conflicts {
+            let claim = Claim {
+                owner: Owner {
+                    node,
+                    is_slow: round.is_slow,
+                },
+                job,
+                index,
+                end_ms: now_ms + i64::from(round.claim_ms),
+            };
+            let keys = operations.filter_map(|operation| match operation {
+                Operation::Key { key, .. } => Some(claims::hash(key)),
+                _ => None,
+            });
+            let all = matches!(conflict, Conflict::Listing).then_some(ALL_KEYS);
+            self.claims.add(claim, keys.chain(all));
+        }
+        Some(())
+    }
+
+    fn check_step(&self, operations: Operations<'_>, cost: &mut Cost) -> Result<(), Conflict> {
+        let now_ms = self.keyspace.now_ms();
+        for operation in operations {
+            match operation {
+                Operation::Key { key, found, .. } => {
+                    let counter = self.keyspace.get(key);
+                    let deadline_ms = counter.and_then(|it| it.deadline_ms);
+                    let has_lifetime = match found.lifetime {
+                        Lifetime::Kept => true,
+                        Lifetime::Unlimited => deadline_ms.is_none(),
+                        Lifetime::Until(it) => deadline_ms == Some(it.resolve(now_ms, 0)),
+                    };
+                    if counter.map(|it| it.value) != found.value || !has_lifetime {
+                        return Err(Conflict::Named);
+                    }
+                }
+                Operation::HasScript { sha, exists } => {
+                    if self.library.get(&sha).is_some() != exists {
+                        return Err(Conflict::Named);
+                    }
+                }
+                Operation::Listing { read, at_ms, hash } => {
+                    let read = Read::decode(read, SCRIPTS).ok_or(Conflict::Named)?;
+                    let mut listed = Vec::new();
+                    self.read(read, &mut self.keyspace.view(at_ms), cost, &mut listed);
+                    if xxh3_64(&listed) != hash {
+                        return Err(Conflict::Listing);
+                    }
+                }
+                Operation::StoreScript { .. } | Operation::FlushScripts => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies all effects of a step whose conditions hold, or none if a limit forbids one.
+    fn apply_step(&mut self, operations: Operations<'_>, verdict: &mut Vec<u8>) {
+        let (mut loads, mut is_flushed, mut creates_key) = (BTreeMap::new(), false, false);
+        for operation in operations.clone() {
+            match operation {
+                Operation::Key { found, left, .. } => {
+                    creates_key |= found.value.is_none() && left.and_then(|it| it.value).is_some();
+                }
+                Operation::StoreScript {
+                    sha,
+                    source,
+                    is_loaded: true,
+                } => _ = loads.insert(sha, source.len()),
+                Operation::FlushScripts => {
+                    loads.clear();
+                    is_flushed = true;
+                }
+                _ => {}
+            }
+        }
+        if !loads.is_empty() && !self.library.has_room(&loads, is_flushed) {
+            return verdict.push(answer::TOO_MANY_SCRIPTS);
+        }
+        if creates_key && let Err(exceeded) = self.make_room() {
+            return write_out_of_memory(verdict, exceeded);
+        }
+        for operation in operations {
+            match operation {
+                Operation::Key { key, left, .. } => match left {
+                    Some(KeyState {
+                        value: Some(value),
+                        lifetime,
+                    }) => {
+                        self.keyspace.set(key, value);
+                        self.keyspace.set_lifetime(key, lifetime);
+                    }
+                    Some(_) => _ = self.keyspace.remove(key),
+                    None => {}
+                },
+                Operation::StoreScript {
+                    sha,
+                    source,
+                    is_loaded: true,
+                } => self.library.load(sha, source),
+                Operation::StoreScript { sha, source, .. } => self.library.cache(sha, source),
+                Operation::FlushScripts => self.library = Library::default(),
+                Operation::Listing { .. } | Operation::HasScript { .. } => {}
+            }
+        }
+        self.publish_script_count();
+        verdict.push(answer::DONE);
+    }
+}

@@ -1,0 +1,161 @@
+//! Turns for contended keys. A job whose step was a conflict gets a *claim* on its keys. Each
+//! server sees that as it applies the entry, and holds back its other writes to these keys until
+//! the job is done. So servers take turns on a hot key, each with all its waiting scripts.
+//!
+//! Claims are advice: no result depends on them, and no snapshot has them. A claim of a server that
+//! has died ends after the time that its entry states.
+//!
+//! A request waits only for the claims before its [`Ticket`]. So nothing waits for ever, and the
+//! oldest claim meets only a finite number of further writes.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use common::lock::Mutex;
+use foldhash::{HashMap, HashSet};
+use ringraft::Index;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The hash that stands for all keys, in the claim of a listing.
+pub const ALL_KEYS: u64 = 0;
+
+/// A sequence of rounds. Its jobs share entries, so they do not wait for each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    pub node: u32,
+    pub is_slow: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    pub owner: Owner,
+    pub job: u64,
+    /// The entry of the job's first conflict.
+    pub index: Index,
+    /// In log time.
+    pub end_ms: i64,
+}
+
+/// A request's place in the order of claims, from the moment at which it first has to wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ticket(pub Option<Index>);
+
+/// The state machine writes the claims, and the thread of the clients reads them. Both lock only
+/// while there are any.
+#[derive(Clone, Debug, Default)]
+pub struct Claims(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    has_any: AtomicBool,
+    table: Mutex<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// By the hash of the key, oldest first, and one for each owner.
+    queues: HashMap<u64, Vec<Claim>>,
+    last_index: Index,
+}
+
+pub fn hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
+}
+
+impl Claims {
+    #[inline]
+    pub fn has_any(&self) -> bool {
+        self.0.has_any.load(Relaxed)
+    }
+
+    pub fn add(&self, claim: Claim, hashes: impl Iterator<Item = u64>) {
+        let mut table = self.0.table.lock();
+        table.last_index = claim.index;
+        for hash in hashes {
+            let queue = table.queues.entry(hash).or_default();
+            match queue.iter_mut().find(|it| it.owner == claim.owner) {
+                Some(own) if own.job == claim.job => own.end_ms = claim.end_ms,
+                Some(_) => {}
+                None => queue.push(claim),
+            }
+        }
+        self.0.has_any.store(!table.queues.is_empty(), Relaxed);
+    }
+
+    /// Removes the claims of these jobs of a node, and those whose time is up.
+    pub fn end(&self, node: u32, jobs: &HashSet<u64>, now_ms: i64) {
+        if !self.has_any() {
+            return;
+        }
+        let is_done = |it: &Claim| it.owner.node == node && jobs.contains(&it.job);
+        let mut table = self.0.table.lock();
+        table.queues.retain(|_, queue| {
+            queue.retain(|it| now_ms <= it.end_ms && !is_done(it));
+            !queue.is_empty()
+        });
+        table.queues.shrink_to(64);
+        self.0.has_any.store(!table.queues.is_empty(), Relaxed);
+    }
+
+    /// Whether a write to these keys has to wait. `owner` is that of a job.
+    pub fn delay<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+        owner: Option<Owner>,
+        ticket: &mut Ticket,
+        now_ms: i64,
+    ) -> bool {
+        let table = self.0.table.lock();
+        let before = ticket.0.unwrap_or(table.last_index + 1);
+        let is_delayed = keys.map(hash).chain([ALL_KEYS]).any(|hash| {
+            let mut queue = table.queues.get(&hash).into_iter().flatten();
+            let first = queue.find(|it| now_ms <= it.end_ms);
+            first.is_some_and(|it| Some(it.owner) != owner && it.index < before)
+        });
+        if is_delayed {
+            ticket.0 = Some(before);
+        }
+        is_delayed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_only_for_the_live_claims_before_its_ticket() {
+        let claims = Claims::default();
+        let owner = |node| Owner {
+            node,
+            is_slow: false,
+        };
+        let add = |node, index| {
+            let claim = Claim {
+                owner: owner(node),
+                job: 7,
+                index,
+                end_ms: 100,
+            };
+            claims.add(claim, [hash(b"hot")].into_iter());
+        };
+        let waits = |key: &[u8], owner, ticket: &mut Ticket, now_ms| {
+            claims.delay([key].into_iter(), owner, ticket, now_ms)
+        };
+        let mut ticket = Ticket::default();
+        add(1, 10);
+        assert!(!waits(b"cold", None, &mut ticket, 0));
+        assert!(!waits(b"hot", Some(owner(1)), &mut ticket, 0));
+        assert!(!waits(b"hot", None, &mut ticket, 101));
+        assert!(waits(b"hot", None, &mut ticket, 0));
+        add(2, 11);
+        assert!(waits(b"hot", Some(owner(2)), &mut Ticket(Some(11)), 0));
+
+        claims.end(1, &HashSet::from_iter([7]), 0);
+        assert!(!waits(b"hot", None, &mut ticket, 0), "a later claim");
+        assert!(waits(b"hot", Some(owner(1)), &mut Ticket::default(), 0));
+        claims.end(1, &HashSet::default(), 101);
+        assert!(!claims.has_any());
+    }
+}

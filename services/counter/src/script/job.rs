@@ -1,0 +1,315 @@
+//! A job: one call, or a transaction with calls. This file runs the jobs of a round on its draft.
+
+use std::time::{Duration, Instant};
+
+use ringraft::session::Request;
+
+use crate::answer;
+use crate::encoding::{Command, Parts, Read, SCRIPTS, decode_transaction, encode_key, encode_part};
+use crate::limits::MAX_ENTRY_BYTES;
+use crate::operations::ReadKeys;
+use crate::resp::Writer;
+use crate::script::call::{Call, NO_SCRIPT, hex, parse_sha};
+use crate::script::claims::Ticket;
+use crate::script::draft::{Draft, MAX_STEP_BYTES, Wanted};
+use crate::script::lua::Interpreter;
+use crate::script::run::{Budget, Limit, MAX_CONFLICT_TIME, MAX_LISTINGS};
+use crate::script::step::{Round, Step};
+
+/// A longer request takes a good part of the quick budget before its first script.
+const MAX_QUICK_REQUEST_BYTES: usize = 16 << 10;
+/// After this time, a quick round leaves its other jobs to the next one.
+const QUICK_ROUND_TIME: Duration = Duration::from_millis(2);
+/// The time that a claim allows for the round trips of its job. If its server dies, the keys are
+/// delayed about as long as by an election.
+const CLAIM_TIME: Duration = Duration::from_secs(1);
+/// After so many fetches in a row, a job's step states that its other keys are missing. A script
+/// that derives a key from the time would never find it fetched.
+const MAX_REFETCHES: u32 = 2;
+
+#[derive(Debug)]
+pub struct Job {
+    pub id: u64,
+    /// Identifies the request for the server.
+    pub tag: u64,
+    /// The same for the jobs of one connection, which take effect in their order.
+    pub client: u16,
+    pub is_slow: bool,
+    /// The time of the attempts that ended in conflicts, from each fetch to its verdict.
+    pub conflict_time: Option<Duration>,
+    pub ticket: Ticket,
+    /// The reply of the last run, as the state machine would encode it.
+    pub answer: Vec<u8>,
+    /// An encoded call or transaction.
+    request: Vec<u8>,
+    resp3: bool,
+    seed: u64,
+    /// What earlier runs have used beyond the keys in the request.
+    learned: Wanted,
+    refetches: u32,
+}
+
+/// The outcome of running the jobs of a round.
+#[derive(Debug, Default)]
+pub struct Ran {
+    /// Has a step for each of `stepped`.
+    pub entry: Vec<u8>,
+    pub stepped: Vec<Job>,
+    /// They have to run in a later round.
+    pub deferred: Vec<Job>,
+}
+
+impl Job {
+    pub fn new(id: u64, tag: u64, client: u16, request: &[u8], resp3: bool, seed: u64) -> Self {
+        Self {
+            id,
+            tag,
+            client,
+            is_slow: request.len() > MAX_QUICK_REQUEST_BYTES,
+            conflict_time: None,
+            ticket: Ticket::default(),
+            answer: Vec::new(),
+            request: request.into(),
+            resp3,
+            seed,
+            learned: Wanted::default(),
+            refetches: 0,
+        }
+    }
+
+    /// Adds what the job is known to use.
+    pub fn add_wanted(&self, wanted: &mut Wanted) {
+        wanted.extend(&self.learned);
+        // While keys expire one after the other, no exact listing holds until its entry.
+        if let Some(time) = self.conflict_time {
+            wanted.lead_ms = (2 * time.min(MAX_CONFLICT_TIME)).as_millis() as u16;
+        }
+        let watched = |key: &[u8], _| encode_key(&mut wanted.keys, key);
+        match decode_transaction(&self.request, SCRIPTS, watched) {
+            Some(parts) => parts.for_each(|part| add_wanted(part, wanted)),
+            None => add_wanted(&self.request, wanted),
+        }
+    }
+
+    /// Runs the job, and appends the operations of its step. Returns false if it is deferred.
+    fn attempt(&mut self, interpreter: &mut Interpreter, entry: &mut Vec<u8>) -> bool {
+        interpreter.begin(self.seed);
+        self.answer.clear();
+        if self.conflict_time < Some(MAX_CONFLICT_TIME) {
+            self.run(interpreter);
+        } else {
+            interpreter.run.exceed(Limit::Conflicts);
+        }
+        let run = &interpreter.run;
+        if run.draft.borrow().step_bytes() > MAX_STEP_BYTES {
+            run.exceed(Limit::Keys);
+        }
+        if run.draft.borrow().lacks_listing() {
+            run.exceed(Limit::Listings);
+        }
+        let (exceeded, mut draft) = (run.exceeded(), run.draft.borrow_mut());
+        let missed = draft.missed();
+        // That includes a listing, which would not show the keys of the round's other jobs.
+        let is_too_slow = !self.is_slow && exceeded.is_some();
+        let can_learn = self.learned.keys.len() + missed.keys.len() <= MAX_STEP_BYTES
+            && self.learned.listings.len() + missed.listings.len() <= MAX_LISTINGS;
+        let must_fetch = can_learn
+            && exceeded != Some(Limit::Keys)
+            && (!missed.listings.is_empty()
+                || !missed.is_empty() && self.refetches < MAX_REFETCHES);
+        let has_room = entry.len() + draft.step_bytes() <= MAX_ENTRY_BYTES;
+        if !can_learn {
+            self.learned = Wanted::default();
+        }
+        self.learned.extend(missed);
+        self.refetches = if must_fetch { self.refetches + 1 } else { 0 };
+        self.is_slow |= is_too_slow;
+        if is_too_slow || must_fetch || exceeded.is_none() && !has_room {
+            draft.roll_back();
+            return false;
+        }
+        // The empty step ends the job's claim, and keeps its place among its client's requests.
+        if let Some(limit) = exceeded {
+            draft.roll_back();
+            self.refuse(&limit.error());
+        }
+        draft.commit(entry);
+        true
+    }
+
+    fn refuse(&mut self, error: &str) {
+        self.answer = vec![answer::VERBATIM];
+        let (out, resp3) = (&mut self.answer, self.resp3);
+        Writer { out, resp3 }.error(error);
+    }
+
+    fn run(&mut self, interpreter: &mut Interpreter) {
+        let (run, mut is_unchanged) = (interpreter.run.clone(), true);
+        let parts = decode_transaction(&self.request, SCRIPTS, |key, watched| {
+            let mut draft = run.draft.borrow_mut();
+            let found = draft.value(key).map(|it| (it, draft.deadline_ms(key)));
+            is_unchanged &= found == watched.map(|it| (it.value, it.deadline_ms));
+        });
+        let Some(parts) = parts else {
+            return run_part(&self.request, interpreter, self.resp3, &mut self.answer);
+        };
+        if !is_unchanged {
+            return self.answer.push(answer::ABORTED);
+        }
+        self.answer.push(answer::REPLIES);
+        for part in parts {
+            encode_part(&mut self.answer, |out| {
+                run_part(part, interpreter, self.resp3, out);
+            });
+            if self.answer.len() > run.budget.reply_bytes {
+                run.exceed(Limit::Reply);
+            }
+            if run.check().is_err() {
+                return;
+            }
+        }
+    }
+}
+
+fn add_wanted(part: &[u8], wanted: &mut Wanted) {
+    let mut add_key = |key| encode_key(&mut wanted.keys, key);
+    match Call::decode(part) {
+        Some(Call::Eval(eval)) => {
+            eval.args.iter().take(eval.key_count).for_each(add_key);
+            wanted.scripts.insert(eval.sha);
+        }
+        Some(Call::Exists { names }) => wanted.scripts.extend(names.iter().filter_map(parse_sha)),
+        Some(Call::Load { .. } | Call::Flush) => {}
+        None => match Command::decode(part, SCRIPTS) {
+            Some(Command::Read(Read::Size | Read::Keys { .. } | Read::Scan { .. })) | None => {}
+            Some(command) => command.keys().for_each(&mut add_key),
+        },
+    }
+}
+
+/// Runs a call or a command for counters, and appends its answer.
+fn run_part(part: &[u8], interpreter: &mut Interpreter, resp3: bool, out: &mut Vec<u8>) {
+    let run = interpreter.run.clone();
+    let draft = || run.draft.borrow_mut();
+    let Some(call) = Call::decode(part) else {
+        return draft().execute(part, out);
+    };
+    out.push(answer::VERBATIM);
+    let reply = &mut Writer { out, resp3 };
+    match call {
+        Call::Eval(eval) => {
+            let stored = draft().script(eval.sha);
+            let Some(source) = eval.source.or(stored.as_deref()) else {
+                return reply.error(NO_SCRIPT);
+            };
+            match interpreter.compile(eval.sha, source) {
+                Ok(script) => {
+                    if stored.is_none() {
+                        draft().store_script(eval.sha, source, false);
+                    }
+                    interpreter.eval(&script, eval, reply);
+                }
+                Err(text) => reply.error(&text),
+            }
+        }
+        Call::Load { sha, source } => match interpreter.compile(sha, source) {
+            Ok(_) => {
+                draft().store_script(sha, source, true);
+                reply.bulk(hex(&sha).as_bytes());
+            }
+            Err(text) => reply.error(&text),
+        },
+        Call::Exists { names } => {
+            reply.array(names.iter().count());
+            for sha in names.iter().map(parse_sha) {
+                reply.integer(sha.and_then(|sha| draft().script(sha)).is_some().into());
+            }
+        }
+        Call::Flush => {
+            draft().flush_scripts();
+            reply.simple("OK");
+        }
+    }
+}
+
+/// Runs rounds on one thread.
+pub struct Runner {
+    is_slow: bool,
+    /// Made for the first round, and again after it has grown.
+    interpreter: Option<Interpreter>,
+}
+
+impl Runner {
+    pub fn new(is_slow: bool) -> Self {
+        Self {
+            is_slow,
+            interpreter: None,
+        }
+    }
+
+    /// Runs the jobs on the state that `query` has fetched.
+    pub fn run(&mut self, jobs: Vec<Job>, query: &[u8], fetched: &[u8]) -> Ran {
+        let budget = if self.is_slow {
+            Budget::FULL
+        } else {
+            Budget::QUICK
+        };
+        let made = self.interpreter.take().map(Ok);
+        let made = made.unwrap_or_else(|| Interpreter::new(budget));
+        let mut interpreter = made.expect("the sandbox is valid Lua");
+        let draft = Draft::new(query, fetched).expect("this server's machine has answered");
+        interpreter.run.draft.replace(draft);
+
+        let (start, mut ran) = (Instant::now(), Ran::default());
+        ran.entry = self.head(CLAIM_TIME);
+        let mut is_late = false;
+        for mut job in jobs {
+            let step_at = ran.entry.len();
+            let mut is_stepped = !is_late && ran.deferred.iter().all(|it| it.client != job.client);
+            if is_stepped {
+                encode_part(&mut ran.entry, |out| {
+                    let step = Step {
+                        job: job.id,
+                        client: job.client,
+                        is_retry: job.conflict_time.is_some(),
+                    };
+                    step.encode(out);
+                    is_stepped = job.attempt(&mut interpreter, out);
+                });
+                is_late = start.elapsed() > QUICK_ROUND_TIME;
+            }
+            if is_stepped {
+                ran.stepped.push(job);
+            } else {
+                ran.entry.truncate(step_at);
+                ran.deferred.push(job);
+            }
+        }
+        let head = self.head(CLAIM_TIME + 2 * start.elapsed());
+        ran.entry[..head.len()].copy_from_slice(&head);
+        interpreter.run.draft.take();
+        if !self.is_slow && !interpreter.is_worn() {
+            self.interpreter = Some(interpreter);
+        }
+        ran
+    }
+
+    fn head(&self, claim_time: Duration) -> Vec<u8> {
+        let mut head = Vec::new();
+        Request::Plain.encode(&mut head);
+        let round = Round {
+            is_slow: self.is_slow,
+            claim_ms: claim_time.as_millis() as u32,
+        };
+        round.encode(&mut head);
+        head
+    }
+}
+
+impl Ran {
+    /// The encoded steps.
+    pub fn steps(&self) -> Parts<'_> {
+        let round = Request::decode(&self.entry).and_then(|(_, entry)| Round::decode(entry));
+        round.expect("the runner has encoded it").1
+    }
+}
