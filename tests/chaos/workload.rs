@@ -2,9 +2,10 @@
 //! failure.
 //!
 //! Written values are unique, so a value identifies its writer. A request without a reply is never
-//! retried.
+//! retried. On the counter server, a third of the requests do the same work in a script.
 
 use std::collections::{BTreeSet, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -151,8 +152,8 @@ struct Client {
     group: usize,
     keys: Vec<String>,
     round: u64,
-    /// Only the counter server has lifetimes, and it has one group.
-    has_leases: bool,
+    /// Only the counter server has lifetimes and scripts, and it has one group.
+    is_counter_server: bool,
     rng: Rng,
     connection: Option<Connection>,
     writes: i64,
@@ -171,7 +172,7 @@ impl Client {
             group,
             keys: keys(round, group),
             round,
-            has_leases: groups == 1,
+            is_counter_server: groups == 1,
             rng,
             connection: None,
             writes: 0,
@@ -194,7 +195,7 @@ impl Client {
                         .ok();
             }
             match self.connection.take() {
-                Some(connection) if self.has_leases && self.rng.below(4) == 0 => {
+                Some(connection) if self.is_counter_server && self.rng.below(4) == 0 => {
                     self.ask_for_lease(connection)
                 }
                 Some(connection) => self.ask(connection),
@@ -215,6 +216,25 @@ impl Client {
         (self.number as i64 + 1) << 32 | self.writes
     }
 
+    /// Sends a command whose key is its first argument, or a script with the same effect and reply.
+    fn send(&mut self, connection: &mut Connection, args: &[&str]) -> io::Result<Reply> {
+        if !self.is_counter_server || self.rng.below(3) > 0 {
+            return connection.ask(args);
+        }
+        let script = match args[0] {
+            "INCR" => {
+                "local sum = (redis.call('get', KEYS[1]) or 0) + 1 \
+                 redis.call('set', KEYS[1], sum) return sum"
+            }
+            "CAS" => {
+                "if (redis.call('get', KEYS[1]) or 'nil') ~= ARGV[2] then return 0 end \
+                 redis.call('set', KEYS[1], ARGV[3]) return 1"
+            }
+            _ => "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))",
+        };
+        connection.ask(&[&["EVAL", script, "1", args[1], args[0]], &args[2..]].concat())
+    }
+
     /// Reads a key that expires, or tries to acquire it.
     fn ask_for_lease(&mut self, mut connection: Connection) {
         let at = self.rng.below(LIFETIMES_MS.len());
@@ -232,13 +252,13 @@ impl Client {
             &["GET", &key]
         };
         let call = Instant::now();
-        let reply = connection.ask(args);
+        let reply = self.send(&mut connection, args);
         let ret = Instant::now();
         let unknown = is_write.then_some(Outcome::Unknown(wanted));
         let outcome = match &reply {
             Err(_) => unknown,
             Ok(Reply::Error(text)) if text.starts_with("UNKNOWN") => unknown,
-            Ok(Reply::Error(text)) if text.starts_with("TRYAGAIN") => {
+            Ok(Reply::Error(text)) if is_refusal(text) => {
                 self.observed.refused += 1;
                 None
             }
@@ -297,7 +317,7 @@ impl Client {
             }
         };
         let call = event();
-        let reply = connection.ask(&args);
+        let reply = self.send(&mut connection, &args);
         let at = Instant::now();
         let mut ret = event();
         if let Ok(Reply::Error(text)) = &reply {
@@ -306,7 +326,7 @@ impl Client {
         let completed = match &reply {
             Err(_) => None,
             Ok(Reply::Error(text)) if text.starts_with("UNKNOWN") => None,
-            Ok(Reply::Error(text)) if text.starts_with("TRYAGAIN") => {
+            Ok(Reply::Error(text)) if is_refusal(text) => {
                 self.observed.refused += 1;
                 self.connection = Some(connection);
                 if self.rng.flip() {
@@ -354,6 +374,12 @@ impl Client {
             self.observed.records.push(record); // A read without a reply constrains nothing.
         }
     }
+}
+
+/// Whether an error says that a command or a script was not applied.
+fn is_refusal(error: &str) -> bool {
+    let beginnings = ["TRYAGAIN", "LOADING", "ERR not applied"];
+    beginnings.iter().any(|it| error.starts_with(it))
 }
 
 /// Adds the result of a reply to its operation. `None` if the reply is not valid for it.

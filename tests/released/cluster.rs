@@ -40,6 +40,12 @@ pub(crate) trait Server: Sized + Send {
     /// round 2 follows it.
     fn write_everything(&mut self, round: u32) -> Outcome<()>;
 
+    /// Checks the changes that the last release lacks: they are refused until all nodes are
+    /// upgraded, and work from then on.
+    fn check_new_changes(&mut self, _are_all_upgraded: bool) -> Outcome<()> {
+        Ok(())
+    }
+
     /// Ends the client that has made the changes, and removes what the server would remove later
     /// by itself.
     fn leave(self) {}

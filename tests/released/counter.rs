@@ -114,6 +114,23 @@ impl Server for Counter {
         self.ask("INCR sum").map(drop)
     }
 
+    fn check_new_changes(&mut self, are_all_upgraded: bool) -> Outcome<()> {
+        let script = "return(redis.call('set',KEYS[1],7))";
+        let eval = format!("EVAL {script} 1 by-script");
+        for command in [&eval, "MSET by-mset 7", "SCRIPT LOAD return(7)"] {
+            match self.ask(command) {
+                Ok(_) => assert!(are_all_upgraded, "{command} was applied beside an old node"),
+                Err(error) if !are_all_upgraded && error.to_string().contains("not applied") => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for key in ["by-script", "by-mset"] {
+            let value = self.number(&format!("GET {key}"))?;
+            assert_eq!(value, are_all_upgraded.then_some(7), "{key}");
+        }
+        Ok(())
+    }
+
     fn end_sessions(state: &mut Value) {
         for (name, reply) in state.as_object_mut().expect("an object") {
             if name.starts_with("retry ") {
@@ -143,6 +160,10 @@ impl Server for Counter {
                 state.insert(format!("deadline of {key}"), json!(deadline));
             }
             state.insert(key, json!(value));
+        }
+        // The script of `check_new_changes`.
+        if let Ok(value) = self.number("EVALSHA bc70ae583496ef68242126e5f723b4224435af02 0") {
+            state.insert("loaded script".into(), json!(value));
         }
         state.insert("size".into(), json!(self.number("DBSIZE")?));
         Ok(state.into())

@@ -203,6 +203,7 @@ fn upgrade<S: Server>() {
                 admin(&old, "transfer 1");
                 write_everything(1, 2);
             }
+            cluster.until(1, |mut client: S| client.check_new_changes(id == count));
             say("ringraft admin snapshot");
             take_snapshots(&cluster, &old, &peers);
             say("load");

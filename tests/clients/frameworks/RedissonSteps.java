@@ -9,13 +9,13 @@ import org.redisson.api.RateType;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** Redisson's scripts fail with the server's refusal, and are not repeated: `RedissonSteps HOST:PORT …`. */
+/** Redisson's limiter needs hashes. It gets the server's refusal, and does not retry: `RedissonSteps HOST:PORT …`. */
 final class RedissonSteps {
     static void requireRefusal(Future<?> script) throws Exception {
         try {
             throw new AssertionError("a script has returned " + script.get(10, TimeUnit.SECONDS));
         } catch (ExecutionException error) {
-            if (!error.getMessage().contains("this server does not support EVAL")) {
+            if (!error.getMessage().contains("this server does not support HSETNX")) {
                 throw error;
             }
         }
@@ -32,9 +32,12 @@ final class RedissonSteps {
             long begin = System.nanoTime();
             requireRefusal(client.getRateLimiter("redisson:limit")
                     .trySetRateAsync(RateType.OVERALL, 5, Duration.ofSeconds(1)));
-            requireRefusal(client.getScript()
-                    .evalAsync(RScript.Mode.READ_ONLY, "return 1", RScript.ReturnType.LONG, List.of()));
-            System.out.println("two scripts refused in " + (System.nanoTime() - begin) / 1_000_000 + " ms");
+            long refusalMs = (System.nanoTime() - begin) / 1_000_000;
+            Long one = client.getScript().eval(RScript.Mode.READ_ONLY, "return 1", RScript.ReturnType.LONG, List.of());
+            if (one != 1) {
+                throw new AssertionError("the script has returned " + one);
+            }
+            System.out.println("a script ran; the limiter was refused in " + refusalMs + " ms");
         } finally {
             client.shutdown();
         }

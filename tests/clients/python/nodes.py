@@ -5,14 +5,18 @@ import time
 
 import redis
 
-NODES = [(host, int(port)) for host, port in (node.split(":") for node in sys.argv[1:])]
+NODES = [(host, int(port)) for host, port in (node.split(":") for node in sys.argv[1:] if ":" in node)]
 
 
 class AnyNode(redis.Connection):
-    """Connects to the first server that answers."""
+    """Connects to the first server that answers, from number `first` on."""
+
+    def __init__(self, first=0, **options):
+        super().__init__(**options)
+        self.nodes = NODES[first:] + NODES[:first]
 
     def connect_check_health(self, **options):
-        for host, port in NODES:
+        for host, port in self.nodes:
             self.host, self.port = host, port
             try:
                 return super().connect_check_health(**options)
