@@ -32,6 +32,8 @@ class Case:
     groups: int = 1
     # The counter servers. One alone promises the same as one Redis.
     servers: int = 3
+    # If not 0, the clients of a server run the fixed-window script on so many keys.
+    script_keys: int = 0
     # A flag of ringraft's `load`, without its dashes. Other systems run the plain case.
     variant: str = ""
     # The load is a client that reaches the leader over loopback.
@@ -129,8 +131,13 @@ GROUPS = [
     for each in (64, 256)
 ] + [groups_at_rate(100_000), groups_at_rate(250_000)]
 SERVER = [_server(*shape) for shape in [(1, 1), (64, 1), (64, 16), (5000, 1)]]
+SCRIPTS = [
+    Case(f"script-64-{name}", f"A server for Redis clients: the fixed-window script, 64 clients, {title}", inflight=64, script_keys=keys)
+    for name, keys, title in [("hot", 1, "one key"), ("spread", 100_000, "100,000 keys")]
+]
+SERVER += SCRIPTS
 SINGLE_SERVER = [
-    replace(case, key=f"{case.key}-one-server", title=f"{case.title}, one server", servers=1) for case in SERVER[:2]
+    replace(case, key=f"{case.key}-one-server", title=f"{case.title}, one server", servers=1) for case in SERVER[:2] + SCRIPTS
 ]
 LOGS = [
     Case(f"log-{batch}", f"Log, one thread, a flush for each batch: batches of {batch} × 16 B", "entries/s", 16, batch=batch)

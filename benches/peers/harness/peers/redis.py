@@ -56,7 +56,9 @@ def start(processes: Processes, program: str, port: int, *flags: str) -> str:
 
 
 def benchmark(processes, port, case, seconds, *flags):
-    """Sends INCR for this long, after a warm-up of 1 s. CPU time includes the servers and the driver."""
+    """Sends INCR or the script for this long, after a warm-up of 1 s. CPU time includes the servers and the driver."""
     argv = [tools.rust_driver(Server.package), "--port", port, "--clients", case.inflight, "--pipeline", case.batch]
     argv += ["--seconds", seconds, "--cpu-of", processes.pids(), *flags]
+    if case.script_keys:
+        argv += ["--script-keys", case.script_keys]
     return base.last_json(processes.run(argv, seconds + 60))

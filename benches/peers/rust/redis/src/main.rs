@@ -1,5 +1,5 @@
-//! A light client for servers of Redis's protocol: all connections increment one key, as a closed
-//! loop on one thread.
+//! A light client for servers of Redis's protocol: all connections increment one key, or run a rate
+//! limiter's script, as a closed loop on one thread.
 //!
 //! A pipeline costs one write and usually one read. `redis-benchmark` takes more CPU time for a
 //! request than the servers do, so on few cores it measures mostly itself.
@@ -26,7 +26,9 @@ const MAX_PIPELINE: i64 = 256;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 #[derive(Parser)]
-#[command(about = "Sends INCR to a server on loopback and prints the results as one JSON object")]
+#[command(
+    about = "Sends INCR or a script to a server on loopback and prints the results as one JSON object"
+)]
 struct Args {
     #[arg(long)]
     port: u16,
@@ -36,6 +38,9 @@ struct Args {
     /// Increments that a connection sends at once.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=MAX_PIPELINE))]
     pipeline: u16,
+    /// In place of each increment, run the fixed-window script on a random one of so many keys.
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..))]
+    script_keys: Option<u32>,
     /// End each pipeline with `WAITAOF 1 1 0`, which waits for the disks of the primary and of one
     /// replica.
     #[arg(long)]
@@ -111,9 +116,15 @@ impl Load {
                 sent_at: Instant::now(),
             });
         }
-        let pipeline = Pipeline::new(args.pipeline.into(), args.wait_aof);
+        let mut pipeline = match args.script_keys {
+            Some(keys) => Pipeline::of_scripts(args.port, args.pipeline.into(), keys)?,
+            None => Pipeline::of_increments(args.pipeline.into()),
+        };
+        if args.wait_aof {
+            pipeline.wait_for_aof();
+        }
         for client in &mut clients {
-            client.send(&pipeline)?;
+            client.send(&mut pipeline)?;
         }
         Ok(Self {
             poll,
@@ -141,7 +152,7 @@ impl Load {
                 if self.pipeline.is_answered(&client.replies)? {
                     let took_us = client.sent_at.elapsed().as_micros() as u64;
                     latency.record(took_us).map_err(io::Error::other)?;
-                    client.send(&self.pipeline)?;
+                    client.send(&mut self.pipeline)?;
                 }
             }
         }
@@ -150,10 +161,10 @@ impl Load {
 }
 
 impl Client {
-    fn send(&mut self, pipeline: &Pipeline) -> io::Result<()> {
+    fn send(&mut self, pipeline: &mut Pipeline) -> io::Result<()> {
         self.replies.clear();
         self.sent_at = Instant::now();
-        self.stream.write_all(pipeline.requests())
+        self.stream.write_all(pipeline.next_requests())
     }
 
     /// Reads once, which empties the socket: `buffer` is longer than the replies to any pipeline.
