@@ -111,7 +111,7 @@ impl SimConnections {
         Self {
             me,
             network,
-            multiplexer: Multiplexer::new(me as u32, usize::MAX),
+            multiplexer: Multiplexer::new(me as u32 + 1, usize::MAX),
         }
     }
 

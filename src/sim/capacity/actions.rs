@@ -94,7 +94,15 @@ impl Testbed<'_> {
     ) -> CheckResult {
         let leaders = self.plan.nodes_of(&[LEADER]);
         let nodes = leaders[..self.plan.filled_groups() as usize].repeat(count as usize);
-        let mut calls: Vec<_> = nodes.into_iter().map(|at| call(self.node(at))).collect();
+        let calls = nodes.into_iter().map(|at| call(self.node(at))).collect();
+        self.await_calls(calls)
+    }
+
+    /// Runs until these calls have ended. All must succeed.
+    pub(super) fn await_calls<E: Display>(
+        &mut self,
+        mut calls: Vec<Result<Pending<E>, E>>,
+    ) -> CheckResult {
         let until_us = self.now_us + PREPARE_US;
         while let Some(call) = calls.pop() {
             match call.map(|pending| pending.wait_timeout(Duration::ZERO)) {

@@ -29,11 +29,15 @@ pub(super) struct CheckedGroup {
 }
 
 impl CheckedGroup {
-    pub(super) fn new(hosts: usize) -> Self {
+    pub(super) fn new(hosts: usize, founders: usize) -> Self {
         Self {
-            checks: RaftChecks::new(hosts),
+            checks: RaftChecks::new(founders),
             nodes: vec![SeenNode::default(); hosts],
         }
+    }
+
+    pub(super) fn leader_count(&self) -> usize {
+        self.checks.leadership.leader_count()
     }
 
     pub(super) fn on_start(&mut self, host: usize, process: &Process) -> CheckResult {

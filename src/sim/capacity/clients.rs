@@ -80,8 +80,11 @@ impl Clients {
         }
     }
 
-    /// Ends the loads that do not wait for their answers.
+    /// Ends all loads.
     pub(super) fn stop(&mut self) {
+        for client in &mut self.all {
+            client.pace = Pace::Burst { requests: 0 };
+        }
         self.due.clear();
         self.loaded.clear();
     }

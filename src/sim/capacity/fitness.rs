@@ -44,7 +44,7 @@ impl Testbed<'_> {
                         node.missed = missed;
                     }
                     let fit_us = *node.fit_since_us.get_or_insert(self.now_us);
-                    let served_us = last.map_or(loaded_us, |it| it.ended_us);
+                    let served_us = last.map_or(0, |it| it.ended_us).max(loaded_us);
                     // A node that has caught up needs the usual time to notice the next fault.
                     let has_caught_up = node.process.shared.watermarks.applied.get() >= node.missed;
                     let is_interrupted = has_caught_up && fit_us < self.fault_us + first_request_us;

@@ -1,5 +1,6 @@
 //! The scenarios that measure a rate or a time, and compare it with what the hardware allows.
 
+use crate::flow::side::transfer::CHUNK_BYTES;
 use crate::node::Node;
 use crate::sim::capacity::actions::Fault;
 use crate::sim::capacity::checks::{COMMITS, RECOVERS, SENDS_ONCE};
@@ -14,6 +15,7 @@ use crate::sim::world::trace;
 const FILLS_LINK: &str = "the link is used";
 const SHARES_LINK: &str = "groups share a link";
 const SHEDS_LOAD: &str = "excess load is refused";
+const WORK_ENDS: &str = "work for a member ends with its membership";
 const READS_QUICKLY: &str = "a read takes one round trip to a quorum";
 
 /// The server that falls behind.
@@ -24,13 +26,43 @@ const MAX_COPY_BYTES: u64 = 24_000_000;
 impl Testbed<'_> {
     /// A follower behind a slow link needs a snapshot of each group.
     pub(super) fn snapshot(&mut self) -> CheckResult {
+        self.outrun_laggard()?;
+        self.check_copy()
+    }
+
+    /// A member is removed while it gets a snapshot. Only the bytes in flight may follow.
+    pub(super) fn farewell(&mut self) -> CheckResult {
+        self.outrun_laggard()?;
+        self.slow_links(&[LAGGARD]);
+        self.start(LAGGARD)?;
+        self.run_for(3 * SECOND_US)?;
+        self.call_leaders(1, |node| {
+            let members = node.members();
+            node.change_members(&members.list[..LAGGARD], members.index)
+        })?;
+        let before = self.traffic_to_laggard().arrived_body_bytes;
+        self.run_for(ELECTION_US)?;
+        let leader = self.plan.nodes_of(&[LEADER])[0];
+        let status = self.node(leader).status();
+        let (peers, snapshots) = (status.peers.len(), status.snapshot.sending.len());
+        let facts = format!("the leader has {peers} peers, and sends {snapshots} snapshots");
+        self.require(WORK_ENDS, before > 0 && (peers, snapshots) == (1, 0), facts)?;
+        self.run_for(self.plan.link.time_us(self.copy_bytes()))?;
+        let bytes = self.traffic_to_laggard().arrived_body_bytes - before;
+        let window = self.plan.config(leader).group.snapshot_window_bytes + CHUNK_BYTES;
+        let facts = format!("the former member has got {bytes} bytes");
+        self.require(WORK_ENDS, bytes <= window as u64, facts)
+    }
+
+    /// Ends the follower, and compacts the logs beyond it.
+    fn outrun_laggard(&mut self) -> CheckResult {
         self.kill(LAGGARD, false);
         // The log is compacted up to the older of two snapshots.
         for bytes in [0, 0, self.copy_bytes()] {
             self.grow_states(bytes)?;
             self.call_leaders(1, Node::snapshot)?;
         }
-        self.check_copy()
+        Ok(())
     }
 
     /// A follower behind a slow link needs much of the log of each group.

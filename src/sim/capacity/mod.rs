@@ -13,6 +13,7 @@
 //! | `actions.rs` | the steps that scenarios consist of |
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
 //! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
+//! | `leaders.rs` | the scenario about who leads |
 //! | `space.rs`, `bulk_time.rs` | scenarios whose disks have a size, and the time of their bulk I/O |
 //! | `many_groups/` | hosts whose groups share a volume, a disk's queue and a CPU budget |
 //!
@@ -24,6 +25,7 @@ mod checks;
 mod clients;
 mod fitness;
 mod goals;
+mod leaders;
 mod machine;
 mod many_groups;
 mod parts;
@@ -43,7 +45,9 @@ use crate::request::own_thread::HostNumber;
 use crate::runtime::build::net_settings;
 use crate::sim::capacity::checks::CheckedGroup;
 use crate::sim::capacity::clients::Clients;
-use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, SPACE_SCENARIOS, Scenario, scenario_of};
+use crate::sim::capacity::plan::{
+    LEADER_SCENARIOS, NEAR, Plan, SCENARIOS, SPACE_SCENARIOS, Scenario, scenario_of,
+};
 use crate::sim::capacity::server::{Running, Server};
 use crate::sim::counts::Counts;
 use crate::sim::event_loop::EventLoop;
@@ -95,6 +99,7 @@ pub(super) fn expected() -> impl Iterator<Item = &'static str> {
     let scenarios = SCENARIOS
         .iter()
         .chain(&SPACE_SCENARIOS)
+        .chain(&LEADER_SCENARIOS)
         .map(|(_, name)| *name);
     let faults = actions::FAULTS.iter().map(|fault| fault.name());
     scenarios
@@ -167,7 +172,7 @@ impl<'a> Testbed<'a> {
             steps: 0,
             standstill: Standstill::default(),
             raft: (0..plan.groups)
-                .map(|_| CheckedGroup::new(plan.hosts))
+                .map(|_| CheckedGroup::new(plan.hosts, plan.founders))
                 .collect(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
@@ -203,6 +208,8 @@ impl<'a> Testbed<'a> {
             Scenario::WaitingQuorum => self.waiting_quorum(),
             Scenario::ThinLink => self.thin_link(),
             Scenario::Outpaced => self.outpaced(),
+            Scenario::Leaders => self.leaders(),
+            Scenario::Farewell => self.farewell(),
             Scenario::ManyGroups(shared) => self.play_many_groups(shared),
         }?;
         self.check_repeats()

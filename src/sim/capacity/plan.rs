@@ -1,14 +1,15 @@
 //! The parameters that a seed draws before its cluster starts.
 
 use crate::config::Config;
+use crate::config::group::Lease;
 use crate::sim::capacity::many_groups::plan::SharedPlan;
 use crate::sim::network::LinkSpeed;
 use crate::sim::nodes::Replica;
 use crate::sim::rng::Rng;
 use crate::types::{Member, NodeId};
 
-/// The story of a run. Each has a function of its name, in `goals.rs`, `promises.rs` or
-/// `space.rs`.
+/// The story of a run. Each has a function of its name, in `goals.rs`, `promises.rs`,
+/// `leaders.rs` or `space.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scenario {
     Snapshot,
@@ -28,6 +29,8 @@ pub(super) enum Scenario {
     WaitingQuorum,
     ThinLink,
     Outpaced,
+    Leaders,
+    Farewell,
     ManyGroups(SharedPlan),
 }
 
@@ -56,11 +59,18 @@ pub(super) const SPACE_SCENARIOS: [(Scenario, &str); 7] = [
     (Scenario::Outpaced, "scenario: outpaced follower"),
 ];
 
+/// The scenarios about who leads, and about a member that leaves.
+pub(super) const LEADER_SCENARIOS: [(Scenario, &str); 2] = [
+    (Scenario::Leaders, "scenario: leaders"),
+    (Scenario::Farewell, "scenario: farewell"),
+];
+
 /// The scenario of a seed, and its counter.
 pub(super) fn scenario_of(seed: u64) -> (Scenario, &'static str) {
     match (seed % 400) as usize {
         rest @ 100..150 => SPACE_SCENARIOS[(rest - 100) % 6],
         150..160 => SPACE_SCENARIOS[6],
+        rest @ 200..240 => LEADER_SCENARIOS[usize::from(rest == 239)],
         rest => SCENARIOS[rest % SCENARIOS.len()],
     }
 }
@@ -79,7 +89,10 @@ const FEW_GROUPS: usize = 4;
 pub(super) struct Plan {
     pub(super) scenario: Scenario,
     pub(super) hosts: usize,
+    /// The later hosts wait to join.
+    pub(super) founders: usize,
     pub(super) groups: usize,
+    pub(super) has_leases: bool,
     /// The slow link of the scenario.
     pub(super) link: LinkSpeed,
     /// The length of the commands that fill a link.
@@ -151,7 +164,8 @@ impl Plan {
             Snapshot | CatchUp => (&[1, 1, 1, 4, 20, 100], &[8, 20, 50, 100]),
             Recovery | Overload => (&[1, 1, 1, 4, 20], &[8, 8, 12, 20]),
             Failover | Reads | Successor => (&[1], &[8, 100]),
-            Removal => (&[1], &[8]),
+            Removal | Farewell => (&[1], &[8]),
+            Leaders => (&[1, 2, 4], &[8]),
             Hang | Turmoil => (&[1, 1, 1, 4], &[8]),
             _ => return Self::draw_with_volume(scenario, rng),
         };
@@ -161,6 +175,7 @@ impl Plan {
         };
         let hosts: &[usize] = match scenario {
             Failover | Reads | Hang | Turmoil => &[3, 3, 5],
+            Leaders => &[3, 4, 5, 5],
             _ => &[3],
         };
         let (groups, bytes_per_second) = (rng.pick(groups), rng.pick(megabits) * 125_000);
@@ -169,10 +184,13 @@ impl Plan {
         } else {
             [8_000, 60_000]
         };
+        let hosts = rng.pick(hosts);
         Self {
             scenario,
-            hosts: rng.pick(hosts),
+            hosts,
+            founders: hosts - usize::from(scenario == Leaders && rng.chance(600_000)),
             groups,
+            has_leases: scenario == Leaders && rng.chance(400_000),
             link: LinkSpeed {
                 bytes_per_second,
                 round_trip_us: rng.pick(round_trips_ms) * 1_000,
@@ -195,6 +213,8 @@ impl Plan {
         Self {
             scenario,
             hosts: 3,
+            founders: 3,
+            has_leases: false,
             groups: 1,
             link: LinkSpeed {
                 bytes_per_second,
@@ -214,6 +234,8 @@ impl Plan {
         let plan = Self {
             scenario: Scenario::ManyGroups(shared),
             hosts: 3,
+            founders: 3,
+            has_leases: false,
             groups: shared.groups,
             link: NEAR,
             command_bytes: shared.command_bytes(),
@@ -260,6 +282,15 @@ impl Plan {
         let members = (1..=self.hosts as u32).map(member).collect();
         let mut config = Config::new(NodeId(at.host as u32 + 1), "simulated", members);
         config.group.id = at.group as u32 + 1;
+        let founders = if at.host < self.founders {
+            self.founders
+        } else {
+            0
+        };
+        config.group.members.truncate(founders);
+        config.group.lease = self
+            .has_leases
+            .then(|| Lease::with_max_clock_drift_ppm(500));
         if let Scenario::ManyGroups(shared) = self.scenario {
             return shared.configure(config);
         }
@@ -269,7 +300,7 @@ impl Plan {
             config.group.segment_bytes = 128 << 10;
             config.group.max_entry_bytes = 16 << 10;
         }
-        if let Scenario::Snapshot | Scenario::Turmoil = self.scenario {
+        if let Scenario::Snapshot | Scenario::Turmoil | Scenario::Farewell = self.scenario {
             config.group.trailing_entries = 0;
             config.group.snapshot_every_bytes = Some((2 << 20) / self.groups as u64);
         }

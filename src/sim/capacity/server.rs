@@ -65,6 +65,7 @@ pub(super) struct Server {
     pub(super) disk: Disk,
     /// The time that a command takes in a state machine.
     pub(super) command_us: Arc<AtomicU64>,
+    pub(super) leader_start_us: Arc<AtomicU64>,
     pub(super) machine_hangs: bool,
     /// By group, or one for all groups.
     pub(super) directories: Vec<Memory>,
@@ -86,6 +87,7 @@ impl Server {
                 written_us: 0,
             },
             command_us: Arc::default(),
+            leader_start_us: Arc::default(),
             machine_hangs: false,
             directories,
             running: None,
@@ -354,6 +356,7 @@ impl Testbed<'_> {
             let state = Ballast {
                 bytes: 0,
                 command_us: self.servers[host].command_us.clone(),
+                leader_start_us: self.servers[host].leader_start_us.clone(),
                 clock: running.clock.clone(),
             };
             let parts = match &running.threads {

@@ -75,6 +75,11 @@ impl Leadership {
         }
     }
 
+    /// The number of terms that have had a leader.
+    pub(crate) fn leader_count(&self) -> usize {
+        self.leaders.len()
+    }
+
     /// The node that leads `term`, if there is one.
     pub(crate) fn leader_of(&self, term: u64) -> Option<usize> {
         self.leaders.get(&term).copied()

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::sim::capacity::checks::{CHOOSES_WELL, COMMITS, RECOVERS};
 use crate::sim::capacity::clients::Pace;
+use crate::sim::capacity::leaders::{RELIEF_US, SURELY_SLOW_US};
 use crate::sim::capacity::many_groups::plan::Cause;
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::shortage::SHORT;
@@ -20,9 +21,7 @@ const LOSES_LEADERS: &str = "a host that is slow alone loses its leaders";
 /// The slow host, which leads all groups or a third of them, and the others.
 const SLOW: usize = LEADER;
 const SOUND: [usize; 2] = [1, 2];
-/// The manual's time after which the groups of a slow host serve again.
-const RELIEF_US: u64 = 15 * ELECTION_US;
-/// The time to catch up and for the decay of the longest lag, once the slow work has ended.
+/// The time to work off the backlog, once the slow work has ended.
 const RECOVERY_US: u64 = 60 * ELECTION_US;
 /// Every sixth group gets no command, so that its members know nothing of the shortage themselves.
 const IDLE_EVERY: usize = 6;
@@ -32,7 +31,7 @@ impl Testbed<'_> {
         self.spread_leaders_by_chance()?;
         let (idle, busy): (Vec<_>, Vec<_>) =
             (0..self.plan.groups).partition(|group| group % IDLE_EVERY == 1);
-        for &group in &idle {
+        for &group in idle.iter().step_by(2) {
             let at = Replica { host: SLOW, group };
             drop(self.node(at).transfer_leadership(Some(NodeId(2))));
         }
@@ -58,9 +57,7 @@ impl Testbed<'_> {
         self.run_for(RELIEF_US)?;
         let terms = self.terms_on_sound_host();
         self.check_next_commands_succeed()?;
-        let kept = self.led_by_slow_host(&busy);
-        let facts = format!("the slow host leads {kept} of {} busy groups", busy.len());
-        self.require(LOSES_LEADERS, kept == 0, facts)?;
+        self.check_leads_nothing()?;
         let late = self.terms_on_sound_host() - terms;
         self.require(LOSES_LEADERS, late == 0, format!("{late} late elections"))?;
 
@@ -70,8 +67,8 @@ impl Testbed<'_> {
         self.check_recovers()
     }
 
-    /// The case between a sound and a sick host. Its leaders may stay or go, but none returns,
-    /// and all groups serve.
+    /// The case between a sound and a sick host. Below the manual's lag its leaders may stay or go,
+    /// but none returns, and all groups serve.
     pub(super) fn barely_slow_host(&mut self) -> CheckResult {
         self.spread_leaders_by_chance()?;
         let cause = self
@@ -88,6 +85,9 @@ impl Testbed<'_> {
         let (interval_us, before) = (SECOND_US, self.leaderships_of_slow_host());
         self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
         self.run_for(RELIEF_US)?;
+        if lag_us >= SURELY_SLOW_US && sound_lag_us <= ELECTION_US / 10 {
+            self.check_leads_nothing()?;
+        }
         // The host may cross the limit at any time, so a leader may move only now.
         self.check_serves_within(COMMITS, &SOUND[..1], RELIEF_US)?;
         let won = self.leaderships_of_slow_host() - before;
@@ -137,13 +137,16 @@ impl Testbed<'_> {
     }
 
     /// The slow host learns late that it was replaced, so the sound ones are asked.
-    fn led_by_slow_host(&self, groups: &[usize]) -> usize {
+    fn check_leads_nothing(&mut self) -> CheckResult {
         let has_sound_leader = |group| {
             SOUND
                 .iter()
                 .any(|&host| self.leads(Replica { host, group }))
         };
-        groups.iter().filter(|it| !has_sound_leader(**it)).count()
+        let groups = self.plan.groups;
+        let kept = (0..groups).filter(|it| !has_sound_leader(*it)).count();
+        let facts = format!("the slow host leads {kept} of {groups} groups");
+        self.require(LOSES_LEADERS, kept == 0, facts)
     }
 
     /// All commands that begin within the next seconds must succeed, and soon.

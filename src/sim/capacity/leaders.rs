@@ -1,0 +1,332 @@
+//! The scenario `Leaders`: checks the times of "Who leads" in `docs/health.md`, and how often a
+//! leader moves. The checks know only the priorities and the faults that the run has chosen.
+//!
+//! A run is a few disturbances, each after new priorities. Its groups are busy or quiescent, may
+//! have leases, and may have a voter that was added after the others had started.
+
+use std::sync::atomic::Ordering;
+
+use crate::sim::capacity::actions::Fault;
+use crate::sim::capacity::clients::{Pace, Request};
+use crate::sim::capacity::{ELECTION_US, Testbed};
+use crate::sim::event_loop::EventLoop;
+use crate::sim::invariants::{CheckResult, Violation};
+use crate::sim::nodes::Replica;
+use crate::sim::world::trace;
+use crate::types::{Member, NodeId};
+
+const FAILS_OVER: &str = "a preference delays a failover by two election timeouts at most";
+const BEST_LEADS: &str = "the best voter leads";
+const SETTLES: &str = "a disturbance moves a leader a bounded number of times";
+const SLOW_HOST_YIELDS: &str = "a slow host hands its leaders over";
+const VERDICT_ENDS: &str = "a verdict ends with its cause";
+
+/// The manual's times.
+const FAILOVER_US: u64 = 3 * ELECTION_US;
+const PREFERENCE_US: u64 = 2 * ELECTION_US;
+const CARETAKER_US: u64 = 5 * ELECTION_US;
+const NEW_PRIORITY_US: u64 = 2 * ELECTION_US;
+const RETURN_US: u64 = 12 * ELECTION_US;
+const FAIL_BACK_US: u64 = 60 * ELECTION_US;
+const TRIAL_US: u64 = 10 * ELECTION_US;
+pub(super) const SURELY_SLOW_US: u64 = 2 * ELECTION_US;
+pub(super) const RELIEF_US: u64 = 15 * ELECTION_US;
+pub(super) const VERDICT_END_US: u64 = 5 * ELECTION_US;
+
+/// A quarter of an election timeout, and a split vote.
+const NOTICED_US: u64 = 5 * ELECTION_US / 4;
+
+const WRITE: Request = Request::Write { bytes: 100 };
+const LIGHT: Pace = Pace::Open {
+    interval_us: ELECTION_US / 4,
+};
+
+/// By host. The manual's order is 0, none, 1, 2 and so on.
+struct Priorities(Vec<Option<u16>>);
+
+impl Priorities {
+    fn order(&self, host: usize) -> u32 {
+        self.0[host].map_or(1, |priority| 2 * u32::from(priority))
+    }
+
+    fn highest(&self, hosts: &[usize]) -> u32 {
+        hosts.iter().map(|host| self.order(*host)).fold(0, u32::max)
+    }
+
+    fn best(&self, hosts: &[usize]) -> Vec<usize> {
+        let is_best = |host: &usize| self.order(*host) == self.highest(hosts);
+        hosts.iter().copied().filter(is_best).collect()
+    }
+}
+
+impl Testbed<'_> {
+    pub(super) fn leaders(&mut self) -> CheckResult {
+        for host in self.plan.founders..self.plan.hosts {
+            let new = Member::learner(NodeId(host as u32 + 1), format!("n{}:1", host + 1));
+            self.change_all(|members| members.push(new.clone()))?;
+            self.run_for(ELECTION_US)?;
+            self.change_all(|members| members[host].votes = true)?;
+        }
+        for _ in 0..2 {
+            let priorities = self.change_priorities()?;
+            match self.rng.below(3) {
+                0 => self.lose_leader(&priorities, false)?,
+                1 => self.lose_leader(&priorities, true)?,
+                _ => self.slow_spell(&priorities)?,
+            }
+        }
+        let priorities = self.change_priorities()?;
+        self.slow_leader_start(&priorities)
+    }
+
+    fn change_priorities(&mut self) -> Result<Priorities, Violation> {
+        let (hosts, any) = (self.plan.hosts, [None, Some(0), Some(10), Some(100)]);
+        let mut all = match self.rng.below(4) {
+            0 => vec![Some(0); hosts],
+            1 => vec![Some(10); hosts],
+            _ => (0..hosts).map(|_| self.rng.pick(&any)).collect(),
+        };
+        all[hosts - 1] = self.rng.pick(&[None, Some(10), Some(100), Some(100)]);
+        all[0] = self.rng.pick(&[all[0], Some(10)]);
+        trace!(self, "priorities {all:?}");
+        let pause_us = self.rng.pick(&[1, 8]) * ELECTION_US;
+        self.run_for(pause_us)?;
+        let before = self.leader_counts();
+        self.change_all(|members| {
+            (members.iter_mut().zip(&all)).for_each(|(member, new)| member.priority = *new);
+        })?;
+        let priorities = Priorities(all);
+        self.check_led_by(
+            BEST_LEADS,
+            &priorities.best(&self.plan.all_hosts()),
+            NEW_PRIORITY_US,
+        )?;
+        self.run_for(FAIL_BACK_US)?;
+        self.check_moves(&before, 1).map(|()| priorities)
+    }
+
+    /// The host that leads the first group ends, and returns. The facts about the best of the
+    /// others may be stale: it is cut off at that moment, or its host `was_slow` just now.
+    fn lose_leader(&mut self, priorities: &Priorities, was_slow: bool) -> CheckResult {
+        let lost = self.leader_of(0).expect("it was checked");
+        let mut others = self.plan.hosts_except(&[lost]);
+        let heir = priorities.best(&others)[0];
+        let (is_busy, before) = (self.rng.chance(400_000), self.leader_counts());
+        if was_slow {
+            self.slow_state_machines(heir, 3 * ELECTION_US, 1);
+            self.run_for(3 * ELECTION_US + SURELY_SLOW_US + VERDICT_END_US)?;
+            self.slow_state_machines(heir, 0, 1);
+            self.run_for(3 * ELECTION_US)?;
+        }
+        if is_busy {
+            self.add_load(&others[..1], WRITE, LIGHT);
+            self.run_for(ELECTION_US)?;
+        }
+        let is_cut = others.len() > 3 && !was_slow && self.rng.chance(500_000);
+        let cut = &[heir][..usize::from(is_cut)];
+        others.retain(|host| !cut.contains(host));
+        self.set_fault(Fault::CutOff, cut, true)?;
+        let is_silent = self.rng.chance(500_000);
+        self.kill(lost, is_silent);
+        let is_noticed = !is_silent && !self.plan.has_leases;
+        let usual_us = if is_noticed { NOTICED_US } else { FAILOVER_US };
+
+        // In a busy group, the best voter may lack the last entry.
+        let is_plain = !is_busy && !is_cut && !was_slow;
+        let highest = priorities.highest(&others);
+        let (delay_us, winners) = match highest {
+            0 => (CARETAKER_US, others),
+            _ if is_plain => (0, priorities.best(&others)),
+            _ if is_busy => (PREFERENCE_US, others),
+            _ => {
+                others.retain(|host| priorities.order(*host) > 0);
+                (PREFERENCE_US, others)
+            }
+        };
+        let may_need_caretaker = is_busy && priorities.0.contains(&Some(0));
+        let delay_us = if may_need_caretaker && !self.has_longest_logs(priorities, &winners) {
+            CARETAKER_US
+        } else {
+            delay_us
+        };
+        self.check_led_by(FAILS_OVER, &winners, usual_us + delay_us)?;
+        if is_plain {
+            self.check_moves(&before, 1)?;
+        }
+
+        let down_us = self.rng.pick(&[1, 8, 20]) * ELECTION_US;
+        self.run_for(down_us)?;
+        self.clients.stop();
+        self.set_fault(Fault::CutOff, cut, false)?;
+        self.set_fault(Fault::Down, &[lost], false)?;
+        // In the other cases, the second best voter may have got a transfer.
+        let limit_us = RETURN_US + FAIL_BACK_US * u64::from(!is_plain);
+        self.check_best_stays(priorities, limit_us, &before, 4)
+    }
+
+    /// Whether a voter above priority 0 among these has the longest log, in each group.
+    fn has_longest_logs(&self, priorities: &Priorities, hosts: &[usize]) -> bool {
+        (0..self.plan.groups).all(|group| {
+            let last = |host| {
+                self.process(Replica { host, group })
+                    .shared
+                    .watermarks
+                    .last
+                    .get()
+            };
+            let longest = hosts
+                .iter()
+                .map(|&host| (last(host), priorities.order(host)))
+                .max();
+            longest.is_some_and(|(_, order)| order > 0)
+        })
+    }
+
+    /// The host that leads the first group is slow for a while, by any amount. Every second group
+    /// stays idle.
+    fn slow_spell(&mut self, priorities: &Priorities) -> CheckResult {
+        let slow = self.leader_of(0).expect("it was checked");
+        let (others, before) = (self.plan.hosts_except(&[slow]), self.leader_counts());
+        let wait_us = self.rng.between(ELECTION_US / 4, 8 * ELECTION_US);
+        let (is_disk, flush_us) = (self.rng.chance(400_000), self.servers[slow].disk.flush_us);
+        if is_disk {
+            trace!(self, "a flush takes {wait_us} us on n{}", slow + 1);
+            self.servers[slow].disk.flush_us = wait_us;
+            for group in (0..self.plan.groups).step_by(2) {
+                let host = others[0];
+                self.add_clients(Replica { host, group }, WRITE, LIGHT);
+            }
+        } else {
+            self.slow_state_machines(slow, wait_us, 2);
+        }
+        let has_neighbours = self.plan.groups > 1;
+        if has_neighbours && wait_us >= SURELY_SLOW_US && priorities.highest(&others) > 0 {
+            self.check_led_by(SLOW_HOST_YIELDS, &others, RELIEF_US)?;
+        }
+        self.run_for(2 * RELIEF_US)?;
+        self.servers[slow].disk.flush_us = flush_us;
+        self.slow_state_machines(slow, 0, 1);
+        self.run_for(wait_us)?; // The last slow call or flush ends.
+
+        let (nodes, id) = (self.plan.nodes_of(&others), NodeId(slow as u32 + 1));
+        let has_ended = self.run_until(VERDICT_END_US, |testbed| {
+            let status = |at| testbed.process(at).node.status();
+            let shuns = |at: &Replica| status(*at).peers.iter().any(|it| it.id == id && !it.fit);
+            // A disk whose last write has stalled is not fit for that reason.
+            let is_shunned = !is_disk && nodes.iter().filter(|at| testbed.leads(**at)).any(shuns);
+            let host = slow;
+            !status(Replica { host, group: 0 }).is_host_slow && !is_shunned
+        })?;
+        let facts = format!("n{id} and the leaders know of its recovery: {has_ended}");
+        self.require(VERDICT_ENDS, has_ended, facts)?;
+        self.add_load(&others[..1], WRITE, Pace::Burst { requests: 1 });
+        self.check_best_stays(priorities, RETURN_US + FAIL_BACK_US, &before, 3)
+    }
+
+    /// Lets each command take so long on a host, with a waiting caller for one in `step` groups. A
+    /// time of 0 ends that, and all load.
+    fn slow_state_machines(&mut self, host: usize, command_us: u64, step: usize) {
+        trace!(self, "a command takes {command_us} us on n{}", host + 1);
+        let server = &self.servers[host];
+        server.command_us.store(command_us, Ordering::Relaxed);
+        if command_us == 0 {
+            return self.clients.stop();
+        }
+        for group in (0..self.plan.groups).step_by(step) {
+            self.add_clients(Replica { host, group }, WRITE, Pace::Closed { clients: 1 });
+        }
+    }
+
+    /// `leader_start` is slow on all hosts, and a host with leaders restarts. A hand-over cannot
+    /// help, and a lone group whose call fits into the trial makes none.
+    fn slow_leader_start(&mut self, priorities: &Priorities) -> CheckResult {
+        let start_us = self.rng.pick(&[2, 7, 7, 12]) * ELECTION_US;
+        trace!(self, "leader_start takes {start_us} us");
+        for server in &self.servers {
+            server.leader_start_us.store(start_us, Ordering::Relaxed);
+        }
+        let (lost, before) = (
+            self.leader_of(0).expect("it was checked"),
+            self.leader_counts(),
+        );
+        self.add_load(&self.plan.hosts_except(&[lost])[..1], WRITE, LIGHT);
+        self.disturb(Fault::Down, &[lost], ELECTION_US)?;
+        let fits = self.plan.groups == 1 && start_us < TRIAL_US;
+        let most = if fits { 3 } else { 4 * self.plan.hosts };
+        self.run_for(3 * FAIL_BACK_US)?;
+        if self.plan.groups > 1 {
+            // Each return to the preferred host makes it slow, and displaces its other leaders.
+            return self.check_moves(&before, most);
+        }
+        self.check_best_stays(priorities, 10 * FAIL_BACK_US, &before, most)?;
+        let before = self.leader_counts();
+        self.run_for(FAIL_BACK_US)?;
+        self.check_moves(&before, 0)
+    }
+
+    /// Changes the members of each group, on its leader.
+    fn change_all(&mut self, edit: impl Fn(&mut Vec<Member>)) -> CheckResult {
+        let mut calls = Vec::new();
+        for group in 0..self.plan.groups {
+            let host = self.leader_of(group).expect("nothing disturbs it");
+            let node = self.node(Replica { host, group });
+            let mut members = node.members();
+            edit(&mut members.list);
+            calls.push(node.change_members(&members.list, members.index));
+        }
+        self.await_calls(calls)
+    }
+
+    /// The host that leads the latest term of a group.
+    fn leader_of(&self, group: usize) -> Option<usize> {
+        let running = (0..self.plan.hosts).filter(|host| self.servers[*host].running.is_some());
+        let nodes = running.map(|host| Replica { host, group });
+        let leaders = nodes.filter(|at| self.leads(*at));
+        let latest = leaders.max_by_key(|at| self.process(*at).shared.consensus.term());
+        latest.map(|at| at.host)
+    }
+
+    /// By group, how many leaders there have been.
+    fn leader_counts(&self) -> Vec<usize> {
+        self.raft.iter().map(|it| it.leader_count()).collect()
+    }
+
+    /// Runs until these hosts lead all groups.
+    fn check_led_by(&mut self, check: &'static str, hosts: &[usize], limit_us: u64) -> CheckResult {
+        let (groups, since_us) = (0..self.plan.groups, self.now_us);
+        let leaders =
+            |testbed: &Self| Vec::from_iter(groups.clone().map(|it| testbed.leader_of(it)));
+        let is_wanted = |leader: &Option<usize>| leader.is_some_and(|it| hosts.contains(&it));
+        let is_done = self.run_until(limit_us, |it| leaders(it).iter().all(is_wanted))?;
+        let (took_ms, limit_ms) = ((self.now_us - since_us) / 1_000, limit_us / 1_000);
+        let facts = format!(
+            "after {took_ms} of {limit_ms} ms the leaders are on hosts {:?}, and should be on {hosts:?}",
+            leaders(self)
+        );
+        self.require(check, is_done, facts)
+    }
+
+    /// The best voters lead within this time, and stay.
+    fn check_best_stays(
+        &mut self,
+        priorities: &Priorities,
+        limit_us: u64,
+        before: &[usize],
+        most_moves: usize,
+    ) -> CheckResult {
+        self.check_led_by(
+            BEST_LEADS,
+            &priorities.best(&self.plan.all_hosts()),
+            limit_us,
+        )?;
+        self.run_for(RETURN_US)?;
+        self.check_moves(before, most_moves)
+    }
+
+    fn check_moves(&mut self, before: &[usize], most: usize) -> CheckResult {
+        let counts = self.leader_counts().into_iter().zip(before);
+        let moves = counts.map(|(now, before)| now - before).fold(0, usize::max);
+        let facts = format!("a leader has moved {moves} times, and may move {most} times");
+        self.require(SETTLES, moves <= most, facts)
+    }
+}
