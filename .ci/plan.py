@@ -59,7 +59,7 @@ STEPS = [
     Step("quick-test", "the README's short test command", after=BUILD),
     Step("tests", "the README's full test command", BUILD),
     # While this runs, `tests` takes the lock and releases it.
-    Step("seeds-capacities", "160 simulated clusters with capacities", BUILD, "debug", after=LOCKING),
+    Step("seeds-capacities", "200 simulated clusters with capacities", BUILD, "debug", after=LOCKING),
     Step("clippy", "Clippy, with each set of features", lane="debug", after=LOCKING),
     Step("rustdoc", "the documentation of the API", lane="debug", after=LOCKING),
     Step("flush-thread", "the library's tests with the flush thread", BUILD),

@@ -84,9 +84,9 @@ impl Member {
     ///
     /// The order is 0, none, 1, 2 and so on, so it is enough to give one voter a priority.
     ///
-    /// A voter with priority 0 leads only while no other can. One without a priority campaigns
-    /// whenever there is no leader, as all do if none has a priority. To change priorities later,
-    /// change the members ([`Node::change_members`](crate::Node::change_members)).
+    /// A voter with priority 0 leads only while no other can. Any other priority delays an election
+    /// by two election timeouts at most. To change priorities later, change the members
+    /// ([`Node::change_members`](crate::Node::change_members)): that acts at once.
     #[must_use = "it returns another member, and does not change this one"]
     #[doc(alias = "preferred_leader")]
     pub fn with_priority(self, priority: u16) -> Self {

@@ -320,7 +320,7 @@ impl<T: HasGroup> Builder<T> {
 
     /// The least time between two leadership transfers to a voter with a higher priority
     /// ([`Member::with_priority`](crate::Member::with_priority)), and between any other transfer
-    /// and such a one. Default: 60 s. Up to 365 days.
+    /// and such a one, unless the priorities change. Default: 60 s. Up to 365 days.
     pub fn fail_back(mut self, value: Duration) -> Self {
         self.config.group.fail_back = value;
         self

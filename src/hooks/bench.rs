@@ -56,7 +56,11 @@ impl Trio {
                 is_as_restored: false,
                 memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
             };
-            Core::new(config, initial, 0)
+            let mut core = Core::new(config, initial, 0);
+            for peer in [1, 2, 3].into_iter().filter(|peer| *peer != id) {
+                core.peer_up(0, Id(peer), &Fixed);
+            }
+            core
         };
         let mut trio = Self {
             cores: [1, 2, 3].map(core),

@@ -292,10 +292,9 @@ impl Lone {
             is_as_restored: false,
             memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
         };
-        Self {
-            core: Core::new(config, initial, 0),
-            now_us: 0,
-        }
+        let mut core = Core::new(config, initial, 0);
+        (2..=3).for_each(|peer| core.peer_up(0, Id(peer), &Fixed));
+        Self { core, now_us: 0 }
     }
 
     /// Advances the time.

@@ -154,6 +154,7 @@ impl Core {
         self.record(Step::ChangeMembers(membership.clone()));
         let write = self.append_own(1, bytes);
         let index = self.log.last();
+        self.note_priorities(&membership);
         self.memberships.push(index, membership);
         self.on_membership();
         self.replicate_to_all(sizes);

@@ -13,6 +13,8 @@
 //! of the other voters, and doubles with each term that has found no leader. Pre-votes raise no
 //! term, so a node that was cut off returns with the short timeout. Tests: `tests/slow.rs`.
 
+use std::num::NonZeroU64;
+
 use crate::raft::log::LogId;
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
@@ -31,6 +33,9 @@ pub(super) struct ElectionTimer {
     due_us: u64,
     /// When the last election in which this node took part should have ended, without lag.
     outcome_due_us: Option<u64>,
+    /// When this node would first have campaigned since it has heard from a leader, but for its
+    /// rank (`rank.rs`).
+    expired_us: Option<NonZeroU64>,
 }
 
 impl ElectionTimer {
@@ -45,6 +50,11 @@ impl ElectionTimer {
     /// The node's own campaign is over, so no reply is awaited.
     pub(super) fn forget_outcome(&mut self) {
         self.outcome_due_us = None;
+    }
+
+    /// There is a leader.
+    pub(super) fn forget_expiry(&mut self) {
+        self.expired_us = None;
     }
 }
 
@@ -181,7 +191,13 @@ impl Core {
             return;
         }
         self.fail_forwarded_reads(); // The leader is silent.
-        if self.defers_to_others() {
+        // The delay begins only when some voter could win.
+        let has_quorum = self.has_quorum_with(|peer| self.is_connected(peer.id));
+        let expired_us = self.timer.expired_us.or(NonZeroU64::new(self.now_us));
+        self.timer.expired_us = expired_us.filter(|_| has_quorum);
+        let due_us = (self.timer.expired_us).map_or(0, |it| it.get() + self.campaign_delay_us());
+        if self.now_us < due_us {
+            self.timer.due_us = due_us;
             return;
         }
         self.timer.outcome_due_us = Some(self.timer.due_us);

@@ -121,8 +121,8 @@ impl Core {
 
     fn awaits_founder_since(&self, id: Id, at_us: u64) -> bool {
         let has_history = self.peers.iter().any(|it| it.id == id && it.has_history);
-        let is_missing = has_history || !self.connections.is_up_since(id, at_us);
-        self.config.founds_with_all && self.is_voter(id) && is_missing
+        let is_missing = has_history || !self.is_connected_since(id, at_us);
+        self.config.founds_with_all && id != self.id() && self.is_voter(id) && is_missing
     }
 
     /// Whether the group cannot begin until this voter has connected as a new node.

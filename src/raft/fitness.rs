@@ -16,7 +16,6 @@
 //! append, as after a snapshot that ends with its last entry. So a follower that gets no append
 //! within an election timeout asks for a read index, which leaders of all releases give.
 
-use crate::raft::peer::Peer;
 use crate::raft::{Core, Id};
 use crate::unfit::Unfit;
 
@@ -192,6 +191,10 @@ impl Fitness {
         }
     }
 
+    pub(super) fn is_program_stalled(&self) -> bool {
+        self.is_program_stalled
+    }
+
     pub(super) fn on_append(&mut self, leader: Id, commit: u64) {
         self.leader_commit = Some((leader, commit));
     }
@@ -302,7 +305,7 @@ impl Core {
         if !self.is_leader() {
             return self.has_live_leader();
         }
-        self.has_quorum_with(Peer::is_connected)
+        self.has_quorum_with(|peer| self.is_connected(peer.id))
     }
 
     /// Returns how far the state is behind the leader's commit index, in time.
@@ -435,8 +438,7 @@ impl Core {
         let has_delay = delays.expected_us() > 0;
         let state = (delays.waiting_us() > 0, has_delay);
         let own = &mut self.fitness;
-        // A successor of priority 0 would hand back at its first heartbeat.
-        let is_due = own.is_program_stalled || own.report_due_us <= self.now_us;
+        let is_due = own.report_due_us <= self.now_us;
         if state == own.reported && !(has_delay && is_due) {
             return None;
         }

@@ -52,9 +52,9 @@ impl Core {
         // Entries wait in other queues than the end of the connection that has brought them, so
         // entries may come later. Such entries are no sign of life, and do not delay the next
         // election.
-        if !self.connections.was_lost_last(from) {
+        if self.is_connected(from) {
             self.contact.heard_us = Some(self.now_us);
-            self.reset_passes();
+            self.timer.forget_expiry();
             self.reset_election_timer();
         }
         true

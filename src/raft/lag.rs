@@ -6,15 +6,16 @@
 //!
 //! Hosts therefore announce their lag (`flow/network/host_heartbeats.rs`). A node that waits for a
 //! peer adds an *allowance* to its timeout: a multiple of the lags of both hosts. A follower or a
-//! candidate allows nothing for a peer that lags *alone*, so a quorum of quicker hosts replaces
-//! such a leader. A leader sends a lagging peer no more heartbeats than the peer has turns.
+//! candidate allows nothing for a peer whose host is slow *alone*, so a quorum of quicker hosts
+//! replaces such a leader. A leader sends a lagging peer no more heartbeats than the peer has
+//! turns.
 //!
 //! # Invariants
 //!
 //! - Without lag, nothing here has any effect: the scripts in `testdata` run without lags.
 //! - A peer whose host is silent or disconnected has no allowance
 //!   (`a_silent_host_has_no_allowance`).
-//! - A peer that lags alone delays no election
+//! - A peer that is slow alone delays no election
 //!   (`a_leader_that_lags_alone_is_replaced_after_the_usual_timeout`).
 //! - The allowance is bounded, and counts from the group's own last message. So a live host cannot
 //!   cover for a group that has stalled or stepped down, and no message has to report a stall
@@ -34,9 +35,8 @@ use crate::raft::{Core, Id, Role};
 /// The allowance in lags. A message may wait for the rest of one pass over the groups and for all
 /// of the next pass, and so may the timer or the flush that precedes the message.
 const ALLOWED_LAGS: u64 = 4;
-/// A host lags alone beyond so many times the lag of the quickest quorum. A host that leads all
-/// groups has about twice the work of its followers.
-const LONE_FACTOR: u64 = 3;
+/// A host that leads all groups has about twice the work of its followers.
+const SLOW_FACTOR: u64 = 3;
 /// The longest allowance in election timeouts, whatever a peer announces.
 pub(super) const MAX_ALLOWED_TIMEOUTS: u64 = 30;
 
@@ -46,9 +46,13 @@ pub(crate) struct Lags {
     pub(crate) own_us: u64,
     /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
     pub(crate) peers: Vec<(Id, u64)>,
-    /// The peers whose hosts are much slower than most, and so should not lead.
+    /// The hosts that call themselves slow, which may include this one.
     pub(crate) slow: Vec<Id>,
-    pub(crate) is_own_slow: bool,
+}
+
+/// The threshold for a slow host: whether a lag is much longer than another one.
+pub(crate) fn is_much_slower(lag_us: u64, other_us: u64, election_timeout_us: u64) -> bool {
+    other_us.saturating_mul(SLOW_FACTOR) < lag_us.saturating_sub(election_timeout_us / 2)
 }
 
 impl Core {
@@ -85,28 +89,20 @@ impl Core {
         (speed > 0).then_some(!speed)
     }
 
-    /// Whether a host with this lag is much slower than a quorum.
-    fn lags_alone(&self, lag_us: u64) -> bool {
-        let least_us = self.config.election_timeout_us / 2;
-        let excess_us = lag_us.saturating_sub(least_us);
-        self.quorum_lag_us()
-            .is_some_and(|it| it < excess_us / LONE_FACTOR)
-    }
-
-    /// Whether this node's host lags alone or is slow, and a quorum of quicker hosts is alive.
-    pub(super) fn has_quicker_quorum(&self) -> bool {
-        let Some(lags) = &self.lags else {
-            return false;
-        };
-        let is_quick = |id| self.lag_of(id).is_some() && !self.has_slow_host(id);
-        let members = self.memberships.current();
-        self.lags_alone(lags.own_us)
-            || lags.is_own_slow && members.quorum_index(|id| is_quick(id).into()) > 0
+    /// Whether a quorum of much quicker hosts is alive, beside a peer's host. That host may have no
+    /// verdict: it is too starved, or most hosts outside of this group lag too.
+    pub(super) fn is_slow_alone(&self, peer: Id) -> bool {
+        let is_alive = |id| id == self.id() || self.lag_of(id).is_some();
+        let is_quick = |id| u64::from(is_alive(id) && !self.has_slow_host(id));
+        let lags = self.lag_of(peer).zip(self.quorum_lag_us());
+        let timeout_us = self.config.election_timeout_us;
+        lags.is_some_and(|(lag_us, quorum_us)| is_much_slower(lag_us, quorum_us, timeout_us))
+            || self.has_slow_host(peer) && self.memberships.current().quorum_index(is_quick) > 0
     }
 
     /// How much longer than usual a message of the peer may take.
     fn allowance_us(&self, id: Id) -> u64 {
-        let is_excused = |lag_us: &u64| self.is_leader() || !self.lags_alone(*lag_us);
+        let is_excused = |_: &u64| self.is_leader() || !self.is_slow_alone(id);
         let lag_us = self.lag_of(id).filter(is_excused);
         lag_us.map_or(0, |lag_us| self.allow_for(lag_us))
     }

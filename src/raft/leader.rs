@@ -3,21 +3,21 @@
 //! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances,
 //! followers get the index at once, each only up to the entry that it has acknowledged. A leader
 //! steps down when it hears from no quorum for an election timeout
-//! (`testdata/check_quorum_step_down.txt`). A stalled leader hands over (`successor.rs`).
+//! (`testdata/check_quorum_step_down.txt`). A stalled leader hands over (`hand_over.rs`).
 //!
 //! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search
 //! for lost appends in `slow_links.rs`.
 
 use crate::raft::commit::OwnEntries;
+use crate::raft::hand_over::Tenure;
 use crate::raft::leader_transfer::Transfer;
 use crate::raft::lease::Lease;
 use crate::raft::message::{Append, Outcome};
 use crate::raft::peer::Peer;
-use crate::raft::priority::FailBack;
 use crate::raft::progress::Mode;
 use crate::raft::quiesce::Offers;
 use crate::raft::read::Confirmations;
-use crate::raft::successor::Standing;
+use crate::raft::successor::{Reports, Standing};
 use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output};
 
@@ -37,7 +37,7 @@ pub(super) struct Leader {
     pub(super) lease: Option<Box<Lease>>,
     /// `None` unless another node is to lead.
     pub(super) transfer: Option<Box<Transfer>>,
-    pub(super) fail_back: FailBack,
+    pub(super) tenure: Tenure,
     pub(super) offers: Offers,
     pub(super) standing: Standing,
 }
@@ -66,6 +66,7 @@ impl Core {
             peer.begin_progress(next, self.now_us);
             peer.set_contact(self.now_us);
         }
+        let tenure = self.begin_tenure(is_transfer);
         self.become_leader(Leader {
             heartbeat_due_us: self.now_us + self.config.heartbeat_us,
             quorum_check_due_us: self.now_us + self.config.election_timeout_us,
@@ -73,13 +74,13 @@ impl Core {
             reads: Confirmations::default(),
             lease: None,
             transfer: None,
-            fail_back: FailBack::default(),
+            tenure,
             offers: Offers::default(),
             standing: Standing::new(self.now_us),
         });
         self.stay_awake(self.now_us);
-        self.reset_preference(is_transfer);
-        self.comparison.forget_reports();
+        self.timer.forget_expiry();
+        self.reports = Reports::default();
         self.record(Step::Replicate);
         let write = self.append_own(1, 0);
         self.outputs.push_back(Output::AppendTermStart {
@@ -125,7 +126,7 @@ impl Core {
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
         self.end_due_quiescence();
-        self.hand_over_if_stalled();
+        self.hand_over_if_disk_stalled();
         let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
@@ -146,6 +147,7 @@ impl Core {
         if self.is_leader() && self.now_us >= self.role.leading().heartbeat_due_us {
             self.dismiss_former_members();
             self.age_commit();
+            self.hand_over_if_outranked();
             if self.offer_quiescence() {
                 return;
             }
@@ -156,7 +158,6 @@ impl Core {
                 }
                 self.replicate(at, sizes);
             }
-            self.yield_to_preferred();
             self.repeat_transfer();
             self.request_lease();
         }
@@ -177,7 +178,7 @@ impl Core {
     pub(super) fn send_heartbeat(&mut self, at: usize) {
         let (term, round) = (self.term(), self.reads.last_confirmation());
         let peer = &self.peers[at];
-        if !peer.is_connected() {
+        if !self.is_connected(peer.id) {
             return;
         }
         let (to, commit) = (peer.id, self.commit().min(peer.matched()));
@@ -224,7 +225,7 @@ impl Core {
         for _ in 0..BURST {
             let peer = self.progress(at);
             let is_idle = peer.next() > self.log.last();
-            let may_send = self.peers[at].is_connected()
+            let may_send = self.is_connected(self.peers[at].id)
                 && match peer.mode() {
                     Mode::Probe { sent } => !sent,
                     Mode::Replicate => !is_idle && peer.window().room(&self.config) > 0,

@@ -18,10 +18,10 @@
 //!
 //! # The successor
 //!
-//! If the caller names no successor, the voters that are fit to lead come first (`successor.rs`),
-//! then the voters with the highest priority. The leader waits for such a voter for half of the
-//! time. Among equal voters that have the log, the leader takes the voter that can serve soonest,
-//! judged by the round trip of steps 1 and 2 and the delay of the voter's state machine.
+//! If the caller names no successor, the voters of the highest rank come first (`rank.rs`). The
+//! leader waits for such a voter for half of the time. Among equal voters that have the log, the
+//! leader takes the voter that can serve soonest, judged by the round trip of steps 1 and 2 and the
+//! delay of the voter's state machine.
 //!
 //! # Leases
 //!
@@ -37,7 +37,6 @@ use std::cmp::Reverse;
 
 use crate::raft::lease::LeaseRequestId;
 use crate::raft::{Core, Id, Message};
-use crate::types::rank;
 
 /// Why a transfer was not begun. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,7 +216,7 @@ impl Core {
             term: self.term(),
             duration_us: until_us.saturating_sub(self.now_us),
         };
-        self.broadcast(pause, |_, peer| peer.is_connected());
+        self.broadcast(pause, |core, peer| core.is_connected(peer.id));
     }
 
     /// A peer has forwarded its last proposals.
@@ -245,14 +244,12 @@ impl Core {
         }
         let last = self.log.last();
         // After its start a node may be bound by a lease that it has forgotten.
-        let members = self.memberships.current();
+        let started_us = self.now_us.saturating_sub(self.config.election_timeout_us);
         let class = |id| {
-            (
-                self.is_fit_to_lead(id),
-                self.is_long_connected(id),
-                rank(members.priority(id)),
-                self.is_as_quick(self.delays_of(id).write_us),
-            )
+            let rank = self.rank(id);
+            let may_vote = self.is_connected_since(id, started_us);
+            let has_quick_disk = self.is_as_quick(self.delays_of(id).write_us);
+            (rank.condition, may_vote, rank, has_quick_disk)
         };
         let choices = self.active_voters();
         let choices = choices.filter(|id| self.may_succeed(transfer.to, *id));

@@ -160,7 +160,7 @@ impl Core {
             duration_us: self.config.election_timeout_us,
         };
         self.broadcast(request, |core, peer| {
-            peer.is_connected() && core.is_voter(peer.id)
+            core.is_connected(peer.id) && core.is_voter(peer.id)
         });
         self.extend_lease(); // A sole voter needs no grant.
     }

@@ -33,9 +33,10 @@
 //! # How a node learns of its removal
 //!
 //! A leader sends its log to a former member until the member knows of its removal, or for ten
-//! election timeouts. A node that has missed the entry campaigns, and learns of the removal from
-//! every member that it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters
-//! that the node knows were removed too, the node asks for ever, which disturbs nobody.
+//! election timeouts, but no snapshot. A node that has missed the entry campaigns, and learns of
+//! the removal from every member that it asks for a pre-vote (`testdata/removed_node_is_told.txt`).
+//! If all voters that the node knows were removed too, the node asks for ever, which disturbs
+//! nobody.
 
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
@@ -195,6 +196,7 @@ impl Core {
                 // The peer was removed and is added again, perhaps with an empty directory.
                 progress.leaves_us = u64::MAX;
                 progress.forget_acknowledged();
+                progress.assume_lost(); // Its snapshot has ended with its membership.
             }
             true
         });
@@ -204,15 +206,17 @@ impl Core {
             self.end_lease();
             self.confirm_reads();
         }
-        self.reset_passes();
         self.update_follower_role();
     }
 
-    /// As a leader: stops sending to former members that know of their removal, or have had enough
-    /// time to find out.
+    /// As a leader: stops sending to former members that know of their removal, have had enough
+    /// time to find out, or would need a snapshot for that.
     pub(super) fn dismiss_former_members(&mut self) {
         let (now_us, removal) = (self.now_us, self.memberships.index());
-        let must_learn = |it: &Progress| now_us < it.leaves_us && !it.knows_commit_of(removal);
+        let base_index = self.log.base_index();
+        let must_learn = |it: &Progress| {
+            now_us < it.leaves_us && !it.knows_commit_of(removal) && base_index < it.next()
+        };
         (self.peers).retain(|peer| peer.is_member() || peer.progress().is_some_and(must_learn));
     }
 

@@ -40,9 +40,10 @@
 //! | `leader_transfer.rs` | leadership transfer | 3.10 |
 //! | `quiesce.rs` | an idle group sends no heartbeats | not there |
 //! | `lag.rs` | timeouts on overloaded hosts | not there |
-//! | `priority.rs` | which voters should lead | not there |
 //! | `fitness.rs` | whether a node does its work | not there |
-//! | `successor.rs` | which voters can commit or lead; a stalled leader hands over | 4.2.1 |
+//! | `successor.rs` | which voters have the log, can commit, or are stalled | 4.2.1 |
+//! | `rank.rs` | which voter should lead; who campaigns first | not there |
+//! | `hand_over.rs` | when a leader lets a better voter lead | not there |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow | not there |
@@ -61,6 +62,7 @@ mod election;
 mod exclusion;
 mod fitness;
 mod follower;
+mod hand_over;
 mod heal;
 mod id;
 mod lag;
@@ -73,10 +75,10 @@ mod membership;
 mod message;
 mod output;
 mod peer;
-mod priority;
 mod progress;
 mod quiesce;
 mod quorum;
+mod rank;
 mod read;
 mod rng;
 mod role;
@@ -97,7 +99,7 @@ pub(crate) use self::change::ChangeRefused;
 pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
 pub(crate) use self::id::Id;
-pub(crate) use self::lag::Lags;
+pub(crate) use self::lag::{Lags, is_much_slower};
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
 pub(crate) use self::lost_majority::ResetRefused;
@@ -114,19 +116,19 @@ use self::election::ElectionTimer;
 use self::exclusion::Exclusion;
 use self::fitness::Fitness;
 use self::follower::LeaderContact;
+use self::hand_over::HandOvers;
 use self::heal::Healing;
 use self::leader_transfer::Transfers;
 use self::lease::Leases;
 use self::log::{LogId, TermSpans};
 use self::membership::Memberships;
 use self::peer::Peer;
-use self::priority::Preference;
 use self::progress::Progress;
 use self::quiesce::Quiescence;
 use self::read::Reads;
 use self::rng::Rng;
 use self::role::RoleState;
-use self::successor::Comparison;
+use self::successor::Reports;
 use self::writes::{Action, Writes};
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
@@ -263,10 +265,10 @@ pub(crate) struct Core {
     reads: Reads,
     leases: Leases,
     transfers: Transfers,
-    preference: Preference,
+    hand_overs: HandOvers,
     quiescence: Quiescence,
     fitness: Fitness,
-    comparison: Comparison,
+    reports: Reports,
     exclusion: Exclusion,
     /// `None` unless the node has lost durable data.
     healing: Option<Box<Healing>>,
@@ -305,7 +307,7 @@ impl Core {
             commit,
             memberships,
             writes: Writes::default(),
-            connections: Connections::new(&peers),
+            connections: Connections::default(),
             peers,
             lags: None,
             timer: ElectionTimer::default(),
@@ -313,10 +315,10 @@ impl Core {
             reads: Reads::default(),
             leases: Leases::new(&config, is_sole_voter, now_us),
             transfers: Transfers::default(),
-            preference: Preference::default(),
+            hand_overs: HandOvers::default(),
             quiescence: Quiescence::default(),
             fitness: Fitness::default(),
-            comparison: Comparison::default(),
+            reports: Reports::default(),
             exclusion: Exclusion::new(term, initial.is_as_restored),
             healing,
             rng: Rng::new(config.seed),
@@ -590,7 +592,7 @@ impl Core {
                 matched: progress.matched(),
                 next: progress.next(),
                 inflight_bytes: progress.window().bytes(),
-                is_active: peer.is_connected() && self.is_heard(peer),
+                is_active: self.is_active(peer.id),
             })
         })
     }

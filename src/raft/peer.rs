@@ -10,11 +10,10 @@ use crate::raft::{Core, CoreConfig, Id};
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: Id,
-    /// False once the connection is reported as lost, until there is a new connection.
-    connected: bool,
     /// When the peer last replied to this node as its leader.
     contact_us: u64,
-    progress: Option<Progress>,
+    /// Boxed, so that followers stay small.
+    progress: Option<Box<Progress>>,
 
     /// `slow_links.rs`: what is known of the link to the peer.
     pub(super) link: Link,
@@ -28,7 +27,6 @@ impl Peer {
     pub(super) fn new(id: Id) -> Self {
         Self {
             id,
-            connected: true,
             contact_us: 0,
             progress: None,
             link: Link::default(),
@@ -37,21 +35,17 @@ impl Peer {
         }
     }
 
-    pub(super) fn is_connected(&self) -> bool {
-        self.connected
-    }
-
     pub(super) fn contact_us(&self) -> u64 {
         self.contact_us
     }
 
     /// `None` unless this node leads.
     pub(super) fn progress(&self) -> Option<&Progress> {
-        self.progress.as_ref()
+        self.progress.as_deref()
     }
 
     pub(super) fn progress_mut(&mut self) -> Option<&mut Progress> {
-        self.progress.as_mut()
+        self.progress.as_deref_mut()
     }
 
     /// The last entry that the peer has acknowledged to this leader; 0 in another role.
@@ -70,26 +64,11 @@ impl Peer {
 
     /// This node begins to lead the peer, and tries entry `next` first.
     pub(super) fn begin_progress(&mut self, next: u64, now_us: u64) {
-        self.progress = Some(Progress::new(next, now_us));
+        self.progress = Some(Box::new(Progress::new(next, now_us)));
     }
 
     pub(super) fn end_progress(&mut self) {
         self.progress = None;
-    }
-
-    /// A connection was made when the commit index was `commit`.
-    pub(super) fn on_connected(&mut self, commit: u64) {
-        self.connected = true;
-        if let Some(progress) = &mut self.progress {
-            progress.on_connected(commit);
-        }
-    }
-
-    pub(super) fn on_disconnected(&mut self) {
-        self.connected = false;
-        if let Some(progress) = &mut self.progress {
-            progress.assume_lost();
-        }
     }
 
     pub(super) fn check(&self, is_leader: bool, config: &CoreConfig) {

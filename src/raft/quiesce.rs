@@ -15,6 +15,7 @@
 //!
 //! - The leader has something to do, or gets any message but an acceptance: heartbeats resume at
 //!   once.
+//! - A voter comes to outrank the leader (`rank.rs`), because a host is slow or has recovered.
 //! - A follower gets any message but the leader's offers: the election timer runs again, and the
 //!   follower tells the leader, so that heartbeats arrive before the timer expires.
 //! - The leader steps down, and tells the followers. If that message is lost, the followers wake
@@ -165,9 +166,6 @@ impl Core {
         if open_since_us.is_some() && !is_repeated {
             self.stay_awake(self.now_us); // Not all peers have accepted the last offer.
         }
-        if self.may_quiesce() {
-            self.yield_to_preferred(); // The leader has to notice a voter that should lead.
-        }
         if !self.may_quiesce() {
             self.role.leading_mut().offers.open_since_us = None;
             return false;
@@ -185,7 +183,8 @@ impl Core {
             number: self.quiescence.last_offer,
         };
         for at in 0..self.peers.len() {
-            if self.is_present(&self.peers[at]) && (self.take_due_heartbeat(at) || !is_repeated) {
+            if self.is_connected(self.peers[at].id) && (self.take_due_heartbeat(at) || !is_repeated)
+            {
                 self.send(self.peers[at].id, offer);
             }
         }
@@ -205,7 +204,7 @@ impl Core {
 
     fn quiesce_if_accepted(&mut self) {
         let has_accepted = |it: &Progress| it.accepted_quiescence == self.quiescence.last_offer;
-        let mut present = self.peers.iter().filter(|peer| self.is_present(peer));
+        let mut present = self.peers.iter().filter(|peer| self.is_connected(peer.id));
         if !present.all(|peer| peer.progress().is_some_and(has_accepted)) || !self.may_quiesce() {
             return;
         }
@@ -231,7 +230,7 @@ impl Core {
 
     pub(super) fn check_quiescence(&self) {
         debug_assert!(
-            !self.is_quiescent() || self.has_quorum_with(|peer| self.is_present(peer)),
+            !self.is_quiescent() || self.has_quorum_with(|peer| self.is_connected(peer.id)),
             "a leader is quiescent without a quorum: {:?}",
             self.connections
         );
@@ -240,7 +239,7 @@ impl Core {
     /// Whether the peer has replied within the last election timeout, or is quiescent.
     pub(super) fn is_heard(&self, peer: &Peer) -> bool {
         let silent_from_us = peer.contact_us() + self.timeout_of(peer.id);
-        self.now_us < silent_from_us || self.is_quiescent() && self.is_present(peer)
+        self.now_us < silent_from_us || self.is_quiescent() && self.is_connected(peer.id)
     }
 
     /// Whether nothing has been in progress for long enough, and the peers that are there have
@@ -255,17 +254,18 @@ impl Core {
             && !self.is_transferring()
             && !self.is_paused()
             && !self.needs_samples()
-            && !self.has_delayed_peer()
-            && !self.prefers_another();
+            && !self.has_delayed_peer();
         let has_all = |it: &Progress| it.matched() == last && it.is_replicating();
         let is_settled = |peer: &Peer| {
-            peer.is_member() && (peer.progress().is_some_and(has_all) || !self.is_present(peer))
+            peer.is_member()
+                && (peer.progress().is_some_and(has_all) || !self.is_connected(peer.id))
         };
         let busy_us = leader.offers.busy_us;
         is_idle
             && self.now_us >= busy_us.saturating_add(self.config.quiesce_after_us)
             && self.peers.iter().all(is_settled)
-            && self.has_quorum_with(|peer| self.is_present(peer))
+            && self.has_quorum_with(|peer| self.is_connected(peer.id))
+            && !self.has_better_voter()
     }
 
     /// The peers have been there until now. From now on the peers have to answer again.
@@ -276,7 +276,7 @@ impl Core {
         leader.set_heartbeat_timer(self.now_us);
         leader.set_quorum_timer(self.now_us + self.config.election_timeout_us);
         for at in 0..self.peers.len() {
-            if self.is_present(&self.peers[at]) {
+            if self.is_connected(self.peers[at].id) {
                 self.peers[at].set_contact(self.now_us);
             }
         }
@@ -288,7 +288,7 @@ impl Core {
             return;
         }
         for at in 0..self.peers.len() {
-            if self.peers[at].is_connected() {
+            if self.is_connected(self.peers[at].id) {
                 self.reply_to_heartbeat(self.peers[at].id, 0);
             }
         }

@@ -24,7 +24,7 @@ pub(crate) struct Membership {
     pub(crate) voters: Vec<Id>,
     pub(crate) outgoing: Vec<Id>,
     pub(crate) learners: Vec<Id>,
-    /// `(member, priority)`, for the members with a priority (`priority.rs`).
+    /// `(member, priority)`, for the members with a priority (`rank.rs`).
     pub(crate) priorities: Vec<(Id, u16)>,
 }
 

@@ -339,7 +339,8 @@ impl Core {
     /// acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];
-        let counts = peer.is_connected() && peer.progress().is_some_and(Progress::is_replicating);
+        let counts =
+            self.is_connected(peer.id) && peer.progress().is_some_and(Progress::is_replicating);
         counts && self.has_quorum_with(|other| other.id == peer.id)
     }
 

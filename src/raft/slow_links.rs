@@ -39,7 +39,8 @@ struct LongFrames {
 impl Core {
     /// Probes a peer that answers heartbeats, if the peer has left appends unanswered for long.
     pub(super) fn probe_if_overdue(&mut self, at: usize) {
-        if self.peers[at].is_connected() && self.progress(at).is_overdue(self.now_us, &self.config)
+        if self.is_connected(self.peers[at].id)
+            && self.progress(at).is_overdue(self.now_us, &self.config)
         {
             self.send_probe(at);
         }
@@ -117,6 +118,6 @@ impl Core {
     pub(crate) fn is_congested(&self, now_us: u64) -> bool {
         let is_full = |link: &Link| now_us < link.congested_until_us;
         self.peers.iter().any(|peer| is_full(&peer.link))
-            && !self.has_quorum_with(|peer| self.is_present(peer) && !is_full(&peer.link))
+            && !self.has_quorum_with(|peer| self.is_connected(peer.id) && !is_full(&peer.link))
     }
 }

@@ -92,8 +92,10 @@ impl Core {
     pub(super) fn begin_snapshot(&mut self, at: usize) {
         let (to, index, now_us) = (self.peers[at].id, self.log.base_index(), self.now_us);
         self.progress_mut(at).await_snapshot(index, now_us);
-        self.record(Step::SendSnapshot { to, index });
-        self.outputs.push_back(Output::SendSnapshot { to });
+        if self.peers[at].is_member() {
+            self.record(Step::SendSnapshot { to, index });
+            self.outputs.push_back(Output::SendSnapshot { to });
+        }
     }
 
     /// A peer has a snapshot of everything up to `index`. A probe finds out whether the peer can

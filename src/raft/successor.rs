@@ -1,12 +1,11 @@
 //! The leader's comparison of the voters by their fitness (`fitness.rs`): which have the log, which
-//! can commit, which can lead, and whether the leader should hand over. Not in the paper.
+//! can commit, and which are stalled. Not in the paper.
 //!
 //! Every bound here grows with the delays of the node that is compared with. So slowness that all
 //! nodes share moves no leadership, and delays no transfer and no change of the members.
 
 use crate::raft::fitness::Delays;
 use crate::raft::{Core, Id, Membership};
-use crate::unfit::Unfit;
 
 /// One write can take this many times as long as another on the same disk: a vote or a new segment
 /// needs several flushes.
@@ -15,24 +14,9 @@ const WRITE_SPREAD: u64 = 4;
 /// votes.
 const TRANSFER_FLUSHES: u64 = 8;
 
-/// The facts of the comparison that outlast a leadership.
+/// The last report of each peer that has a delay. A follower's pause also depends on them.
 #[derive(Debug, Default)]
-pub(super) struct Comparison {
-    /// The last report of each peer that has a delay. A follower's pause also depends on them.
-    reports: Vec<Report>,
-    /// No further transfer for a stall before this time: each attempt pauses the proposals.
-    retry_us: u64,
-    /// The reason of a hand-over, until the caller has taken the reason.
-    hand_over: Option<Unfit>,
-}
-
-impl Comparison {
-    /// A leadership begins.
-    pub(super) fn forget_reports(&mut self) {
-        self.reports = Vec::new();
-        self.hand_over = None;
-    }
-}
+pub(super) struct Reports(Vec<Report>);
 
 /// The facts of the comparison that exist only on a leader.
 #[derive(Debug, Default)]
@@ -42,8 +26,6 @@ pub(super) struct Standing {
     /// The commit index at the start of this period.
     period_commit: u64,
     period_start_us: u64,
-    /// A voter that could replace this leader and its stalled state machine, and since when.
-    relief: Option<(Id, u64)>,
 }
 
 impl Standing {
@@ -66,7 +48,7 @@ struct Report {
 impl Core {
     /// Takes a follower's report.
     pub(crate) fn peer_delays(&mut self, now_us: u64, from: Id, delays: Delays) {
-        let (reports, peers) = (&mut self.comparison.reports, &self.peers);
+        let (reports, peers) = (&mut self.reports.0, &self.peers);
         let is_peer = |id| peers.iter().any(|peer| peer.id == id);
         reports.retain(|report| report.from != from && is_peer(report.from));
         if is_peer(from) && delays.expected_us() > 0 {
@@ -85,7 +67,7 @@ impl Core {
         }
         // A report counts for longer than a silent peer counts as heard.
         let valid_us = self.timeout_of(id) + self.config.election_timeout_us;
-        let mut reports = self.comparison.reports.iter();
+        let mut reports = self.reports.0.iter();
         let report = reports.find(|it| it.from == id && self.now_us < it.at_us + valid_us);
         report.map_or_else(Delays::default, |report| report.delays)
     }
@@ -93,14 +75,14 @@ impl Core {
     /// Whether work waits on a peer, or its disk has just stalled, so that the group must not
     /// quiesce.
     pub(super) fn has_delayed_peer(&self) -> bool {
-        let reports = self.comparison.reports.iter();
+        let reports = self.reports.0.iter();
         let mut delays = reports.map(|report| self.delays_of(report.from));
         delays.any(|it| it.waiting_us() > 0 || self.is_stall(it.write_us, 0))
     }
 
     /// The duration of a write on the slowest disk, as last known; a hang counts only in part.
     fn slowest_write_us(&self) -> u64 {
-        let reports = self.comparison.reports.iter();
+        let reports = self.reports.0.iter();
         let reports = reports.filter(|report| self.is_active(report.from));
         let writes = reports.map(|report| report.delays.write_us);
         let slowest_us = writes.fold(self.own_delays().write_us, u64::max);
@@ -111,7 +93,7 @@ impl Core {
     /// that the transfer needs count: the disks of this node, of the successor `to`, and of the
     /// fastest quorum.
     pub(super) fn transfer_time_us(&self, to: Option<Id>) -> u64 {
-        let write_us = |id| match self.comparison.reports.iter().find(|it| it.from == id) {
+        let write_us = |id| match self.reports.0.iter().find(|it| it.from == id) {
             _ if id == self.id() => self.own_delays().write_us,
             _ if !self.is_active(id) => u64::MAX,
             report => report.map_or(0, |it| it.delays.write_us),
@@ -145,12 +127,11 @@ impl Core {
 /// The questions.
 impl Core {
     pub(super) fn is_active(&self, id: Id) -> bool {
-        self.peer(id)
-            .is_some_and(|peer| peer.is_connected() && self.is_heard(peer))
+        self.is_connected(id) && self.peer(id).is_some_and(|peer| self.is_heard(peer))
     }
 
     /// Whether a wait of `delay_us` is a stall, beside a node that takes `other_us`.
-    fn is_stall(&self, delay_us: u64, other_us: u64) -> bool {
+    pub(super) fn is_stall(&self, delay_us: u64, other_us: u64) -> bool {
         let usual_us = other_us.saturating_mul(WRITE_SPREAD);
         delay_us >= self.config.disk_stall_us.saturating_add(usual_us)
     }
@@ -178,14 +159,24 @@ impl Core {
         self.is_heard(&self.peers[at]) && peer.matched() >= goal.max(1)
     }
 
-    /// Whether a peer could serve as the leader right away, about as well as this node.
-    pub(crate) fn is_fit_to_lead(&self, id: Id) -> bool {
-        let (own_us, other) = (self.own_delays().expected_us(), self.delays_of(id));
+    /// Whether a peer would do much better than this leader's stalled state machine.
+    pub(super) fn would_relieve(&self, id: Id) -> bool {
+        let (own, other) = (self.own_delays(), self.delays_of(id));
+        // A node that has started later has waited less, although it has more to apply.
+        let is_ahead = other.apply_us == 0 || other.applied > own.applied;
         self.is_active(id)
             && self.has_caught_up(id)
-            && !self.has_slow_host(id)
-            && self.is_as_quick(other.waiting_us())
-            && !self.is_stall(other.write_us, own_us)
+            && is_ahead
+            && self.is_stalled_beside(own.apply_us, id, other.expected_us())
+    }
+
+    /// Whether this leader's disk is stalled beside that of a peer.
+    pub(super) fn has_better_disk(&self, id: Id) -> bool {
+        let other = self.delays_of(id);
+        // The peer's last write may be from an outage of all disks, and this leader causes no
+        // further write.
+        let other_us = (other.disk_us).max(other.write_us.min(self.config.disk_stall_us));
+        self.is_active(id) && self.is_stalled_beside(self.own_delays().disk_us, id, other_us)
     }
 
     /// Whether a peer's delay is about as short as the delays of this node, or of a fit one.
@@ -236,76 +227,5 @@ impl Core {
             .filter(|id| to.is_none_or(|to| to == *id));
         let are_stalled = self.is_leader() && choices.clone().all(|id| self.is_stalled(id));
         choices.next().filter(|_| are_stalled)
-    }
-}
-
-/// The hand-over.
-impl Core {
-    /// Lets another voter lead, if this leader is stalled and that voter is not.
-    pub(super) fn hand_over_if_stalled(&mut self) {
-        let own = self.own_delays();
-        let relief = self.role.leading_mut().standing.relief.take();
-        if !self.is_stall(own.waiting_us(), 0) || self.is_transferring() {
-            return;
-        }
-        // A stalled disk saves no vote, so the other voters must be able to elect a leader alone.
-        let has_better_disk = |id| {
-            let other = self.delays_of(id);
-            // The peer's last write may be from an outage of all disks, and this leader causes no
-            // further write.
-            let write_us = other.write_us.min(self.config.disk_stall_us);
-            let other_us = other.disk_us.max(write_us);
-            self.is_active(id) && self.is_stalled_beside(own.disk_us, id, other_us)
-        };
-        let members = self.memberships.current();
-        if members.quorum_index(|id| has_better_disk(id).into()) > 0 {
-            let successors = self
-                .active_voters()
-                .filter(|id| has_better_disk(*id))
-                .collect();
-            // Entries that the disk does not even take are not sent, and a transfer would wait for
-            // these entries.
-            let is_replicating = self.commit() > self.own_matched();
-            if !(is_replicating && self.try_hand_over(successors)) {
-                self.become_follower(self.term(), None);
-            }
-            self.comparison.hand_over = Some(Unfit::Disk);
-        } else if self.awaited_voter(members).is_none() && !self.is_stall(own.disk_us, 0) {
-            self.relieve_state_machine(own, relief);
-        }
-    }
-
-    /// A voter has to be better for an election timeout: its first report may be on its way.
-    fn relieve_state_machine(&mut self, own: Delays, relief: Option<(Id, u64)>) {
-        let is_better = |id: &Id| {
-            let other = self.delays_of(*id);
-            // A node that has started later has waited less, although it has more to apply.
-            let is_ahead = other.apply_us == 0 || other.applied > own.applied;
-            self.has_caught_up(*id)
-                && is_ahead
-                && self.is_stalled_beside(own.apply_us, *id, other.expected_us())
-        };
-        let successors: Vec<Id> = self.active_voters().filter(is_better).collect();
-        let relief = relief.filter(|(id, _)| successors.contains(id));
-        let first = successors.first().map(|id| (*id, self.now_us));
-        self.role.leading_mut().standing.relief = relief.or(first);
-        let is_due = |(_, since_us)| self.now_us >= since_us + self.config.election_timeout_us;
-        if relief.is_some_and(is_due) && self.try_hand_over(successors) {
-            self.comparison.hand_over = Some(Unfit::StateMachine);
-        }
-    }
-
-    fn try_hand_over(&mut self, successors: Vec<Id>) -> bool {
-        let has_begun = self.now_us >= self.comparison.retry_us && self.transfer_among(successors);
-        if has_begun {
-            self.comparison.retry_us =
-                self.now_us + self.transfer_time_us(None) + self.fitness_limit_us();
-        }
-        has_begun
-    }
-
-    /// Why this node has begun to hand over since the last call; `None` without a hand-over.
-    pub(crate) fn take_hand_over(&mut self) -> Option<Unfit> {
-        self.comparison.hand_over.take()
     }
 }

@@ -5,7 +5,7 @@
 //! | `golden` | scenarios in `testdata/*.txt`: commands, and the messages and writes that follow |
 //! | `votes` | which candidate gets a vote |
 //! | `exact` | one append to one follower, for all small pairs of logs |
-//! | `priority` | which voters should lead |
+//! | `rank` | which voters should lead |
 //! | `fitness` | slow and hung disks, links and state machines |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `slow` | slow disks and far links: elections, probes, reads |
@@ -13,7 +13,7 @@
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `priority`, `fitness`, `slow`, `lag` and `random` share the model in `cluster`, which
+//! `golden`, `rank`, `fitness`, `slow`, `lag` and `random` share the model in `cluster`, which
 //! checks the invariants at every step.
 
 mod cluster;
@@ -25,14 +25,20 @@ mod golden;
 mod heal;
 mod hostile;
 mod lag;
-mod priority;
 mod random;
+mod rank;
 mod slow;
 mod votes;
 
-use crate::raft::Id;
+use crate::raft::{Core, Id};
 
 /// The ids of the nodes with these numbers.
 pub(super) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<Id> {
     numbers.into_iter().map(Id).collect()
+}
+
+/// Node 1 of three, connected to the others.
+fn connected(mut core: Core) -> Core {
+    (2..=3).for_each(|id| core.peer_up(0, Id(id), &cluster::Log::default()));
+    core
 }

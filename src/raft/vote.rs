@@ -52,7 +52,7 @@ impl Core {
             // A leader that campaigns has stepped down, although its last appends may still arrive.
             // A slow host is heard now and then, perhaps between a pre-vote and its vote.
             (_, None) => {
-                let is_kept = |leader| leader != from && !self.has_slow_host(leader);
+                let is_kept = |leader| leader != from && !self.is_slow_alone(leader);
                 self.has_live_leader() && self.leader().is_some_and(is_kept)
             }
         };

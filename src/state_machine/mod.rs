@@ -329,7 +329,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// This node became leader in `term`, and has applied everything up to its first entry of that
-    /// term.
+    /// term. Commands wait during the call. One that takes more than ten election timeouts may cost
+    /// the group a few changes of its leader.
     fn leader_start(&mut self, term: Term) {
         let _ = term;
     }

@@ -101,11 +101,10 @@ pub struct Status {
     pub batch_pause: Duration,
     /// How long work has recently waited on this node's host: for its group's turn, for the disk,
     /// or for the state machines. All groups of a host report the same. Zero below a tenth of the
-    /// election timeout and on a host with one group; eight election timeouts at most. The value is
-    /// renewed only while a peer is connected.
+    /// election timeout and on a host with one group; eight election timeouts at most.
     pub host_lag: Duration,
-    /// Whether [`host_lag`](Self::host_lag) exceeds twice that of half of the hosts by half an
-    /// election timeout. Leaders prefer other successors, and are not spread to such a host.
+    /// Whether the host has lately lagged by half an election timeout more than three times the lag
+    /// of half of the hosts. Such a host hands its leaders over, and gets none.
     pub is_host_slow: bool,
     /// The difference between [log time](crate::Node::log_time_us) and this node's wall clock, in
     /// either direction. Zero up to a second, and until the node has learned the log time.

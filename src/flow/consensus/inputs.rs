@@ -26,6 +26,7 @@ impl Engine {
                 | PeerEvent::Sending { .. }
                 | PeerEvent::Congested
                 | PeerEvent::Delays(_)
+                | PeerEvent::SlowHosts
         );
         if !is_traffic {
             self.notify(Event::PeerChanged);
@@ -42,7 +43,12 @@ impl Engine {
             match slot.event {
                 PeerEvent::Reset => self.notify(Event::SmallRingDrained),
                 // The peer may already belong to the new group.
-                PeerEvent::Up { incarnation, .. } => drop(self.met.insert(slot.from, incarnation)),
+                PeerEvent::Up { incarnation, .. } => {
+                    self.met.insert(slot.from, incarnation);
+                    self.step(now_us, |core, sizes| {
+                        core.peer_up(now_us, Id(slot.from), sizes)
+                    });
+                }
                 _ => {}
             }
             return Take::Taken;
@@ -71,6 +77,7 @@ impl Engine {
                 self.step(now_us, |core, _| core.peer_congested(now_us, from));
                 self.review_load(now_us);
             }
+            PeerEvent::SlowHosts => self.on_slow_hosts(now_us),
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Delays(delays) => {
                 self.step(now_us, |core, _| core.peer_delays(now_us, from, delays));
@@ -179,6 +186,32 @@ impl Engine {
         self.met.retain(keeps);
         self.publisher.retain_ack_metadata(keeps);
         self.sizes.cold_reads().retain(keeps);
+    }
+
+    /// Passes the lags of the hosts to the core. Returns false while they are being replaced.
+    #[inline]
+    pub(super) fn follow_lags(&mut self) -> bool {
+        let Some(published) = self.shared.host.lags.get() else {
+            return true;
+        };
+        let version = published.version();
+        if version != self.lags_version
+            && let Some(lags) = published.try_get()
+        {
+            self.lags_version = version;
+            self.core.update(|core| core.set_lags(lags));
+        }
+        version == self.lags_version
+    }
+
+    /// The ranks may have changed. A quiescent leader wakes only if it has to hand over, since a
+    /// host may have thousands of them.
+    fn on_slow_hosts(&mut self, now_us: u64) {
+        if !self.follow_lags() || self.core.has_better_voter() {
+            self.wake(now_us);
+        }
+        self.publisher.expedite_peers();
+        self.agenda.flag();
     }
 
     /// Ends the quiescence of the group.

@@ -68,14 +68,7 @@ impl Consensus {
     /// Runs the timers of heartbeats and elections, of overload, and of pacing.
     fn run_timers(&mut self, now_us: u64) -> usize {
         let engine = &mut self.engine;
-        if let Some(lags) = engine.shared.host.lags.get()
-            && let version = lags.version()
-            && version != engine.lags_version
-            && let Some(lags) = lags.try_get()
-        {
-            engine.lags_version = version;
-            engine.core.update(|core| core.set_lags(lags));
-        }
+        engine.follow_lags();
         let is_due = engine.core.next_deadline() <= now_us;
         if is_due {
             if engine.life_cycle.awaits_successor() {

@@ -33,6 +33,7 @@ impl Network {
                 self.report_link(peer, PeerEvent::Sending { frame });
             }
             LinkEvent::Congested { peer } => self.report_link(peer, PeerEvent::Congested),
+            LinkEvent::SlowHosts => self.inbound.report(0, PeerEvent::SlowHosts),
             // Nodes that come and go, for admission.
             LinkEvent::Group(event) => {
                 self.with_admission(|it, tools| it.on_group_event(tools, event));

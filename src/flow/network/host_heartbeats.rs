@@ -13,14 +13,19 @@
 //! downwards, and so outlasts the messages that the lag has delayed.
 //!
 //! A host with several groups announces in the same way how long the groups *wait* for the disk or
-//! their state machines. The wait delays no message, and so extends no timeout. Lag and wait
-//! together tell even an idle group which hosts are *slow*, and should get no leaders.
+//! their state machines. The wait delays no message, and so extends no timeout.
+//!
+//! Each host decides whether it is itself *slow*, and announces that verdict too (`raft/rank.rs`).
+//! It compares the longer of its present lag and wait with the announcements of its peers. Time
+//! above the threshold counts up, and time below it counts down. The verdict begins when the count
+//! reaches [`SLOW_INTERVALS`], and ends at zero. So it ignores a brief stall, does not flap, and
+//! outlasts its cause by that time at most.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 
 use std::collections::BTreeMap;
 
-use crate::raft::{Id, Lags};
+use crate::raft::{Id, Lags, is_much_slower};
 use crate::util::counts::Counts;
 use crate::wire::host_heartbeat::HostHeartbeat;
 
@@ -34,6 +39,8 @@ const LAG_DECAY_INTERVALS: u64 = 4;
 /// The longest lag, in intervals. The limit is more than the groups allow for, and bounds the
 /// decay.
 const MAX_LAG_INTERVALS: u64 = 8 * PER_TIMEOUT;
+/// As long as the shortest stall of a disk or a state machine.
+const SLOW_INTERVALS: u64 = 4 * PER_TIMEOUT;
 
 /// A connected host.
 #[derive(Debug, Default)]
@@ -54,10 +61,6 @@ impl Peer {
     fn silence_limit_us(&self, own_interval_us: u64) -> u64 {
         let usual_us = SILENT_INTERVALS.saturating_mul(own_interval_us.max(self.last.interval_us));
         usual_us.saturating_add(self.last.lag_us.min(usual_us))
-    }
-
-    fn host_lag_us(&self) -> u64 {
-        self.last.lag_us.max(self.last.wait_us)
     }
 }
 
@@ -84,6 +87,9 @@ pub(crate) struct HostHeartbeats {
     /// The smoothed lag and wait of this host.
     lag_us: u64,
     wait_us: u64,
+    /// The time above the threshold, less the time below it.
+    slow_us: u64,
+    is_slow: bool,
     peers: BTreeMap<u64, Peer>,
 }
 
@@ -130,7 +136,8 @@ impl HostHeartbeats {
 
     /// When [`HostHeartbeats::next`] has something to do.
     pub(crate) fn deadline_us(&self) -> u64 {
-        if self.interval_us == 0 || self.peers.is_empty() {
+        let has_news = !self.peers.is_empty() || self.slow_us > 0 || self.host_lag_us() > 0;
+        if self.interval_us == 0 || !has_news {
             u64::MAX
         } else {
             self.due_us
@@ -147,7 +154,7 @@ impl HostHeartbeats {
         if now_us < self.deadline_us() {
             return None;
         }
-        self.due_us = now_us + self.interval_us;
+        let late_us = now_us - std::mem::replace(&mut self.due_us, now_us + self.interval_us);
         for peer in self.peers.values_mut() {
             peer.silent_us += self.interval_us;
         }
@@ -156,9 +163,11 @@ impl HostHeartbeats {
         // A single group reports its delays to its leader, and more exactly.
         let wait_us = take_wait_us() * u64::from(self.timeouts.len() > 1);
         self.wait_us = smooth(self.wait_us, wait_us, self.interval_us);
+        self.judge(measured_us.max(wait_us), late_us);
         Some(HostHeartbeat {
             interval_us: self.interval_us,
             asks_for_pieces: false,
+            is_slow: self.is_slow,
             lag_us: self.notable(self.lag_us),
             wait_us: self.notable(self.wait_us),
         })
@@ -178,21 +187,32 @@ impl HostHeartbeats {
         }
     }
 
-    /// The longer of this host's lag and wait, and whether that time makes the host slow. A host
-    /// that `was_slow` has to become twice as quick, so that the verdict does not flap.
-    pub(crate) fn own(&self, was_slow: bool) -> (u64, bool) {
-        let own_us = self.notable(self.lag_us.max(self.wait_us));
-        (own_us, self.is_slow(own_us << u8::from(was_slow)))
+    /// The longer of this host's lag and wait.
+    pub(crate) fn host_lag_us(&self) -> u64 {
+        self.notable(self.lag_us.max(self.wait_us))
     }
 
-    /// Whether a host is much slower than half of all hosts: by twice, and half an election
-    /// timeout. So a single idle host does not make the other hosts slow.
-    fn is_slow(&self, host_lag_us: u64) -> bool {
-        let excess_us = host_lag_us.saturating_sub(PER_TIMEOUT * self.interval_us / 2);
-        let peers = self.alive().map(|(_, peer)| peer.host_lag_us());
-        let all = peers.chain([self.lag_us.max(self.wait_us)]);
-        let quicker = all.clone().filter(|us| us.saturating_mul(2) < excess_us);
-        2 * quicker.count() >= all.count()
+    /// Counts an interval that has ended `late_us` too late. Half of all hosts have to be much
+    /// quicker, so a single idle host does not make the other hosts slow.
+    fn judge(&mut self, measured_us: u64, late_us: u64) {
+        let timeout_us = PER_TIMEOUT * self.interval_us;
+        let own_us = measured_us.min(MAX_LAG_INTERVALS * self.interval_us);
+        let lags = self
+            .peers
+            .values()
+            .map(|it| it.last.lag_us.max(it.last.wait_us));
+        let quicker = lags
+            .filter(|lag_us| is_much_slower(own_us, *lag_us, timeout_us))
+            .count();
+        // A starved host has few intervals, but a suspension is only one event.
+        let passed_us = timeout_us.min(self.interval_us + late_us);
+        let limit_us = SLOW_INTERVALS * self.interval_us;
+        self.slow_us = if 2 * quicker > self.peers.len() {
+            limit_us.min(self.slow_us + passed_us)
+        } else {
+            self.slow_us.saturating_sub(passed_us)
+        };
+        self.is_slow = self.slow_us == limit_us || self.is_slow && self.slow_us > 0;
     }
 
     fn alive(&self) -> impl Iterator<Item = (u64, &Peer)> + Clone {
@@ -200,20 +220,17 @@ impl HostHeartbeats {
         peers.filter(|(_, it)| it.silent_us < it.silence_limit_us(self.interval_us))
     }
 
-    /// The lags of this host and of the peers that are not silent; `None` if all are zero, and no
-    /// host is slow.
-    pub(crate) fn lags(&self, is_own_slow: bool) -> Option<Lags> {
+    /// The lags of this host, `own`, and of the peers that are not silent; `None` if all are zero,
+    /// and no host is slow.
+    pub(crate) fn lags(&self, own: Id) -> Option<Lags> {
         let peers = self.alive().map(|(id, peer)| (Id(id), peer.last.lag_us));
-        let delayed = self.alive().filter(|(_, peer)| peer.host_lag_us() > 0);
-        let slow = delayed.filter(|(_, peer)| self.is_slow(peer.host_lag_us()));
-        let (own_us, slow) = (
-            self.notable(self.lag_us),
-            Vec::from_iter(slow.map(|it| Id(it.0))),
-        );
+        let slow = self.peers.iter().filter(|(_, peer)| peer.last.is_slow);
+        let slow = slow.map(|(id, _)| Id(*id));
+        let slow = Vec::from_iter(slow.chain(self.is_slow.then_some(own)));
+        let own_us = self.notable(self.lag_us);
         let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
-        (has_lag || is_own_slow || !slow.is_empty()).then(|| Lags {
+        (has_lag || !slow.is_empty()).then(|| Lags {
             own_us,
-            is_own_slow,
             peers: peers.collect(),
             slow,
         })
@@ -340,7 +357,7 @@ mod tests {
                 host.note_lag(0);
                 run(&mut host, &mut now_us, 1);
             }
-            host.lags(false).map(|lags| lags.own_us)
+            host.lags(Id(1)).map(|lags| lags.own_us)
         };
         assert_eq!(measure(99, 5), None);
         assert_eq!(measure(500, 1), Some(500));
@@ -358,63 +375,69 @@ mod tests {
         host.received(2, heartbeat(200, u64::MAX));
         assert_eq!(run(&mut host, &mut now_us, 7), []);
         assert_eq!(
-            host.lags(false).expect("it lags").peers,
+            host.lags(Id(1)).expect("it lags").peers,
             [(Id(2), u64::MAX)]
         );
         assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
-        assert_eq!(host.lags(false), None);
+        assert_eq!(host.lags(Id(1)), None);
         host.received(2, heartbeat(200, 500));
-        assert!(host.lags(false).is_some());
+        assert!(host.lags(Id(1)).is_some());
         host.connected(2);
-        assert_eq!(host.lags(false), None);
+        assert_eq!(host.lags(Id(1)), None);
+    }
+
+    /// The intervals until the verdict is `is_slow`, while this host's groups wait so long.
+    fn until_verdict(host: &mut HostHeartbeats, wait_us: u64, is_slow: bool) -> Option<u64> {
+        (1..100).find(|_| {
+            let heartbeat = host.next(host.deadline_us(), || wait_us);
+            heartbeat.expect("it is due").is_slow == is_slow
+        })
+    }
+
+    fn host_beside(groups: u32, lags_us: &[u64]) -> HostHeartbeats {
+        let mut host = HostHeartbeats::default();
+        (1..=groups).for_each(|group| host.open(group, 1_000));
+        for (peer, &lag_us) in (2..).zip(lags_us) {
+            host.connected(peer);
+            host.received(peer, heartbeat(200, lag_us));
+        }
+        host
     }
 
     #[test]
     fn a_host_is_slow_only_if_half_of_the_hosts_are_much_quicker() {
-        // The wait of this host, the lag of host 2 and the wait of host 3.
-        let judge = |groups: u32, own_us, lag_us, wait_us| {
-            let mut host = HostHeartbeats::default();
-            (1..=groups).for_each(|group| host.open(group, 1_000));
-            [2, 3].into_iter().for_each(|peer| host.connected(peer));
-            for _ in 0..3 {
-                host.next(host.deadline_us(), || own_us);
-                host.received(2, heartbeat(200, lag_us));
-                host.received(
-                    3,
-                    HostHeartbeat {
-                        wait_us,
-                        ..heartbeat(200, 0)
-                    },
-                );
-            }
-            (
-                host.own(false).1,
-                Vec::from_iter(
-                    host.lags(false)
-                        .iter()
-                        .flat_map(|it| &it.slow)
-                        .map(|id| id.0),
-                ),
-            )
-        };
-        assert_eq!(judge(2, 0, 500, 500), (false, vec![]));
-        assert_eq!(judge(2, 0, 501, 0), (false, vec![2]));
-        assert_eq!(judge(2, 0, 0, u64::MAX), (false, vec![3]));
-        assert_eq!(judge(2, 501, 0, 0), (true, vec![]));
-        assert_eq!(judge(2, 2_000, 0, 2_000), (false, vec![]));
-        assert_eq!(judge(2, 2_500, 1_000, 2_500), (false, vec![]));
-        assert_eq!(judge(1, 2_500, 0, 0), (false, vec![]));
+        for (groups, wait_us, lags_us, is_slow) in [
+            (2, 500, &[0, 0][..], false),
+            (2, 501, &[0, 0], true),
+            (2, 501, &[0], true),
+            (2, 2_000, &[0, 500], false),
+            (2, 2_001, &[0, 500], true),
+            (2, u64::MAX, &[8_000, 8_000], false),
+            (1, 2_500, &[0, 0], false),
+        ] {
+            let took = until_verdict(&mut host_beside(groups, lags_us), wait_us, true);
+            assert_eq!(took, is_slow.then_some(20), "{wait_us} beside {lags_us:?}");
+        }
     }
 
     #[test]
-    fn a_slow_host_stays_slow_until_its_lag_has_halved() {
-        let mut host = HostHeartbeats::default();
-        host.open(1, 1_000);
-        host.connected(2);
-        for (lag_us, verdicts) in [(250, [false; 2]), (400, [false, true]), (600, [true; 2])] {
-            host.note_lag(lag_us);
-            host.next(host.deadline_us(), || 0);
-            assert_eq!([false, true].map(|was_slow| host.own(was_slow).1), verdicts);
+    fn a_verdict_ends_four_timeouts_after_its_cause_with_or_without_peers() {
+        for has_peer in [true, false] {
+            let mut host = host_beside(2, &[0]);
+            assert!(until_verdict(&mut host, u64::MAX, true).is_some());
+            assert_eq!(host.lags(Id(1)).expect("it is slow").slow, [Id(1)]);
+            if !has_peer {
+                host.disconnected(2);
+            }
+            assert_eq!(until_verdict(&mut host, 0, false), Some(20));
         }
+    }
+
+    #[test]
+    fn a_suspension_makes_no_host_slow() {
+        let mut host = host_beside(2, &[0]);
+        let heartbeat = host.next(1_000_000, || 1_000_000);
+        assert!(!heartbeat.expect("it is due").is_slow);
+        assert_eq!(until_verdict(&mut host, 0, true), None);
     }
 }

@@ -66,6 +66,8 @@ pub(crate) enum LinkEvent<'a> {
     Congested {
         peer: u64,
     },
+    /// A host has become slow, or has recovered.
+    SlowHosts,
     /// A frame of a peer that is up, or the member status of any connected one.
     Frame {
         peer: u64,

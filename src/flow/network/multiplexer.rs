@@ -17,6 +17,8 @@ use crate::flow::network::outbox::{LANE_BYTES, Outbox};
 use crate::flow::network::pieces::Assembler;
 use crate::flow::network::presence::Presence;
 use crate::life_cycle::admission::interface::{GroupEvent, StatusSender};
+use crate::raft::Id;
+use crate::status::Role;
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT, HostHeartbeat};
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::piece::PIECE;
@@ -204,6 +206,7 @@ impl Multiplexer {
                     note(groups, group, LinkEvent::Disconnected { peer });
                 }
                 self.heartbeats.disconnected(peer);
+                self.publish_lags(groups);
                 self.outboxes.remove(&peer);
                 self.assemblers.remove(&peer);
                 self.statuses.remove(&peer);
@@ -236,7 +239,7 @@ impl Multiplexer {
                 kind: HOST_HEARTBEAT,
                 head,
                 ..
-            } => self.take_heartbeat(peer, head),
+            } => self.take_heartbeat(peer, head, groups),
             Event::Frame {
                 peer,
                 group,
@@ -322,14 +325,25 @@ impl Multiplexer {
         }
     }
 
-    fn take_heartbeat(&mut self, peer: u64, head: &[u8]) {
+    fn take_heartbeat(&mut self, peer: u64, head: &[u8], groups: &mut impl OpenGroups) {
         // A peer that sends no valid heartbeat eventually counts as silent.
         if let Ok(heartbeat) = host_heartbeat::decode(head) {
             self.heartbeats.received(peer, heartbeat);
-            self.lags.set(self.heartbeats.lags(self.lags.is_slow()));
+            self.publish_lags(groups);
             let asks_for_pieces = heartbeat.asks_for_pieces;
             if asks_for_pieces || self.outboxes.contains_key(&peer) {
                 self.outboxes.entry(peer).or_default().splitter.is_asked = asks_for_pieces;
+            }
+        }
+    }
+
+    fn publish_lags(&self, groups: &mut impl OpenGroups) {
+        let own = Id(self.presence.node().into());
+        if self.lags.set(self.heartbeats.lags(own)) {
+            for group in groups.ids() {
+                if groups.with(group, |network| network.shared.role()) == Some(Role::Leader) {
+                    deliver(groups, group, LinkEvent::SlowHosts);
+                }
             }
         }
     }
@@ -408,21 +422,21 @@ impl Multiplexer {
                 deliver(groups, group, LinkEvent::Sending { peer, frame });
             }
         }
-        let (host_lag_us, is_slow) = self.heartbeats.own(self.lags.is_slow());
+        let (host_lag_us, is_slow) = (self.heartbeats.host_lag_us(), heartbeat.is_slow);
         if is_slow != self.lags.is_slow() {
             let (node, lag_ms) = (self.presence.node(), host_lag_us / 1_000);
             if is_slow {
                 tracing::warn!(
                     node,
                     lag_ms,
-                    "host slow: it is much slower than the other hosts, so leaders avoid it. Check its CPU, its disk and its state machines"
+                    "host slow: it is much slower than the other hosts, so it hands its leaders over. Check its CPU, its disk and its state machines"
                 );
             } else {
                 tracing::info!(node, lag_ms, "host no longer slow");
             }
         }
         self.lags.set_own(host_lag_us, is_slow);
-        self.lags.set(self.heartbeats.lags(self.lags.is_slow()));
+        self.publish_lags(groups);
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
             let node = self.presence.node();
             tracing::debug!(node, peer, silent_us, "peer silent");

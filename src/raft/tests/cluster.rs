@@ -123,7 +123,8 @@ impl Cluster {
         self.start_compacted(id, 0);
     }
 
-    /// Starts a node from its durable state, with a log that is compacted up to `base`.
+    /// Starts a node from its durable state, with a log that is compacted up to `base`. The node
+    /// takes all others for connected.
     pub(crate) fn start_compacted(&mut self, id: u64, base: u64) {
         let mut config = self.config.clone();
         (config.id, config.seed) = (Id(id), config.seed.wrapping_mul(31).wrapping_add(id));
@@ -137,6 +138,9 @@ impl Cluster {
         let initial = node.initial(base, memberships);
         node.core = Some(Core::new(config, initial, now_us + node.clock_offset_us));
         self.carry_out(id, 0, &[]);
+        for peer in self.ids().into_iter().filter(|peer| *peer != id) {
+            self.peer_up(id, peer);
+        }
     }
 
     /// Stops a node, whose disk keeps the first `kept` pending writes.

@@ -51,11 +51,7 @@ impl Group {
         };
         let mut cluster = Cluster::new(members, &[], config);
         cluster.is_traced = false;
-        for (a, b) in [(1, 2), (1, 3), (2, 3)] {
-            cluster.peer_up(a, b);
-            cluster.peer_up(b, a);
-        }
-        cluster.campaign(1);
+        cluster.call(1, |core, _, _| core.become_candidate(None)); // Whatever its rank.
         let machines = (1..=3).map(|id| (id, Machine::default())).collect();
         let mut group = Self {
             cluster,
@@ -209,6 +205,7 @@ fn a_healthy_group_reports_nothing_and_is_fit_while_quiescent() {
 fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
     for (set_time, verdict) in PARTS {
         let mut group = Group::new(&[(1, 9)]);
+        group.run(8); // Its trial ends.
         group.set(&[3], |it| it.apply_us = HUNG);
         group.set(&[1], |it| set_time(it, HUNG));
         group.run(6);
@@ -222,6 +219,29 @@ fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
         group.set(&[1], |it| set_time(it, 0));
         group.run(15);
         assert_eq!(group.leadership(), Some((1, 3)), "{verdict:?}");
+    }
+}
+
+/// The state machine of each new leader stands still for so many election timeouts.
+#[test]
+fn a_slow_start_of_every_leader_moves_the_leadership_only_until_a_trial_is_long_enough() {
+    for (timeouts, most_terms) in [(7, 1), (15, 4), (30, 7)] {
+        let mut group = Group::new(&[]);
+        let (mut led, mut ends) = (None, BTreeMap::new());
+        for now in 0..400 {
+            if let Some((id, _)) = group
+                .leadership()
+                .filter(|it| led.replace(*it) != Some(*it))
+            {
+                ends.insert(id, now + timeouts);
+            }
+            for (&id, &end) in &ends {
+                group.set(&[id], |it| it.apply_us = HUNG * u64::from(now < end));
+            }
+            group.run(1);
+        }
+        let (_, term) = group.leadership().expect("a node leads");
+        assert!(term <= most_terms, "{timeouts}: term {term}");
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
 pub(super) fn started(initial: InitialState) -> Core {
     let mut config = config();
     config.id = Id(1);
-    Core::new(config, initial, 0)
+    super::connected(Core::new(config, initial, 0))
 }
 
 /// The loss of a whole directory.

@@ -34,7 +34,7 @@ fn started(base_index: u64, seed: u64) -> Core {
     };
     let mut config = config();
     (config.id, config.seed) = (Id(1), seed);
-    Core::new(config, initial, 0)
+    super::connected(Core::new(config, initial, 0))
 }
 
 /// Small numbers around the indexes and terms of the node, and the ends of the range.

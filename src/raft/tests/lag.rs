@@ -20,6 +20,8 @@ struct Lagging {
     delivered: Vec<Envelope>,
     /// The node whose program has reported a stall.
     stalled: Option<u64>,
+    /// The hosts that call themselves slow.
+    slow: Vec<Id>,
 }
 
 impl Lagging {
@@ -34,14 +36,12 @@ impl Lagging {
             is_lost: |_| false,
             delivered: Vec::new(),
             stalled: None,
+            slow: Vec::new(),
         };
         group.cluster.is_traced = false;
         // A node that grants leases does not vote right after its start.
         group.cluster.now_us = TIMEOUT_MS * 1000;
         for id in IDS {
-            for peer in IDS.into_iter().filter(|peer| *peer != id) {
-                group.cluster.peer_up(id, peer);
-            }
             group.cluster.input(id).0.reset_election_timer();
         }
         group.cluster.campaign(1);
@@ -62,8 +62,7 @@ impl Lagging {
             let lags = Arc::new(Lags {
                 own_us: lag_us(id),
                 peers,
-                slow: Vec::new(),
-                is_own_slow: false,
+                slow: self.slow.clone(),
             });
             self.cluster
                 .call(id, |core, _, _| core.set_lags(Some(lags)));
@@ -220,7 +219,6 @@ fn a_leader_that_sends_and_does_not_receive_is_replaced() {
         own_us: 100_000,
         peers: Vec::new(),
         slow: Vec::new(),
-        is_own_slow: false,
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(alone)));
     group.is_lost = |it| it.to == 1;
@@ -312,6 +310,8 @@ fn a_leader_that_lags_alone_is_replaced_after_the_usual_timeout() {
         let others_ms = seed % 2 * 30;
         let lag_ms = [800, others_ms, others_ms];
         let mut group = Lagging::new(CoreConfig { seed, ..config() }, lag_ms);
+        group.slow = vec![Id(1)];
+        group.announce(lag_ms, &IDS);
         let took_ms = group.until(|group| [2, 3].iter().any(|id| group.core(*id).is_leader()));
         // That leaves time for a split vote, in which no candidate waits for the slow voter.
         assert!(
@@ -337,8 +337,9 @@ fn a_lagging_leader_stays_if_every_quorum_needs_a_lagging_host() {
     let mut group = Lagging::new(config(), [600, 0, 0]);
     group.cluster.crash(3, 0);
     group.is_lost = |it| it.to == 3;
+    group.slow = vec![Id(1)];
     group.announce([600, 0, 0], &[1, 2]);
-    group.run(50 * TIMEOUT_MS);
+    group.run(9 * TIMEOUT_MS); // After its trial it hands over.
     assert!(!group.has_campaigned());
 }
 
@@ -371,53 +372,10 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
         own_us: 0,
         peers: vec![(Id(2), 0), (Id(3), 0)],
         slow: vec![Id(2)],
-        is_own_slow: false,
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
     let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(Id(id)));
     assert_eq!(is_fit, [false, true]);
-}
-
-#[test]
-fn a_host_that_lags_alone_campaigns_only_if_the_others_do_not() {
-    let mut group = Lagging::new(config(), [0; 3]);
-    group.announce([0, 0, 500], &IDS);
-    group.is_lost = |it| it.from != 3;
-    group
-        .cluster
-        .call(3, |core, _, _| core.become_follower(1, None));
-    let has_asked = |group: &Lagging| {
-        group
-            .delivered
-            .iter()
-            .any(|it| it.from == 3 && matches!(it.message, Message::Vote { .. }))
-    };
-    assert!(group.until(has_asked) > 5 * TIMEOUT_MS);
-}
-
-/// Seed 27011045 with many groups: a slow host that did not lag alone won its groups back.
-#[test]
-fn a_slow_host_campaigns_late_only_beside_a_quorum_of_quicker_hosts() {
-    let time_until_campaign = |peers: &[u64]| {
-        let mut group = Lagging::new(config(), [0; 3]);
-        let lags = Lags {
-            own_us: 0,
-            peers: peers.iter().map(|&id| (Id(id), 0)).collect(),
-            slow: Vec::new(),
-            is_own_slow: true,
-        };
-        group.is_lost = |it| it.from != 3;
-        group.cluster.call(3, |core, _, _| {
-            core.set_lags(Some(Arc::new(lags)));
-            core.become_follower(1, None);
-        });
-        group.until(|group| {
-            let mut delivered = group.delivered.iter();
-            delivered.any(|it| it.from == 3 && matches!(it.message, Message::Vote { .. }))
-        })
-    };
-    assert!(time_until_campaign(&[1, 2]) > 5 * TIMEOUT_MS);
-    assert!(time_until_campaign(&[2]) < 3 * TIMEOUT_MS);
 }
 
 /// A vote request of node 3 for term 2, whose log ends at `last_index` of term 1.
@@ -444,7 +402,6 @@ fn a_leader_on_a_slow_host_does_not_keep_its_followers_from_voting() {
             own_us: 0,
             peers: vec![(Id(1), 0), (Id(3), 0)],
             slow: slow.into_iter().map(Id).collect(),
-            is_own_slow: false,
         };
         group.cluster.input(2).0.set_lags(Some(Arc::new(lags)));
         ask_for_vote(&mut group, 9);

@@ -30,7 +30,7 @@ fn initial(
 fn started(initial: InitialState) -> Core {
     let mut config = config();
     config.id = Id(1);
-    Core::new(config, initial, 0)
+    super::connected(Core::new(config, initial, 0))
 }
 
 /// All outputs, with a disk that makes votes durable at once.

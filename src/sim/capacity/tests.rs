@@ -169,3 +169,13 @@ fn a_quorum_waits_for_no_pause_that_earlier_load_has_booked() {
 fn a_slow_follower_leaves_the_leader_room_for_its_snapshots() {
     passes(151, &["Outpaced"]);
 }
+
+#[test]
+fn a_slow_host_hands_over_its_busy_and_its_idle_groups() {
+    passes(237, &["groups: 4", "a command takes 2563290 us on n1"]);
+}
+
+#[test]
+fn a_snapshot_ends_with_the_membership_of_its_receiver() {
+    passes(239, &["Farewell"]);
+}

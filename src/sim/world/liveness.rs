@@ -228,21 +228,10 @@ impl World<'_> {
         self.intact(group).all(follows).then_some(leader)
     }
 
-    /// How long priorities may have no effect: a leader pauses between two transfers because of
-    /// them.
+    /// How long priorities may have no effect: after an attempt, and again after a transfer.
     fn longest_pause_us(&self) -> u64 {
-        if self.plan.operator.is_none() {
-            return 0;
-        }
-        let running = (0..self.groups.len()).flat_map(|group| self.nodes.of_group(group));
-        let pauses = running.filter_map(|node| {
-            let process = node.process.as_ref()?;
-            let until_us = process.core().may_yield_from_us();
-            Some(until_us.saturating_sub(process.clock.now_us()))
-        });
         let fail_back_us = self.plan.config.group.fail_back.as_micros() as u64;
-        // A leader to which the leadership was transferred pauses once more.
-        2 * (pauses.max().unwrap_or(0) + fail_back_us)
+        u64::from(self.plan.operator.is_some()) * 2 * fail_back_us
     }
 
     /// Whether no other voter should lead: one has a higher priority, and can.

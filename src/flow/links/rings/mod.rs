@@ -384,6 +384,8 @@ pub(crate) enum PeerEvent {
     },
     /// Frames have waited for the link to the peer for a while.
     Congested,
+    /// A host has become slow, or has recovered. No peer sends this event.
+    SlowHosts,
     /// A peer has refused this node's directory.
     Excluded,
     /// A peer with history outranks this node, which waits to join if its log is empty, and is

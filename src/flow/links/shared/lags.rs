@@ -1,9 +1,9 @@
 //! The lags of a host and its peers (`raft/lag.rs`), which the host's connections publish to all
 //! groups.
 //!
-//! A change wakes no group: each group checks for a change at the start of its turn. Readers and
-//! the writer never wait for each other: after a collision, a later turn or the next heartbeat
-//! tries again.
+//! Each group checks for a change at the start of its turn. Only a change of the slow hosts causes
+//! a turn, for the leaders. Readers and the writer never wait for each other: after a collision, a
+//! later turn or the next heartbeat tries again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use storage::lock::RwLock;
 
 use crate::flow::links::shared::pass_time::PassTime;
-use crate::raft::Lags;
+use crate::raft::{Id, Lags};
 
 #[derive(Debug, Default)]
 pub(crate) struct PublishedLags {
@@ -30,16 +30,22 @@ pub(crate) struct PublishedLags {
 }
 
 impl PublishedLags {
-    pub(crate) fn set(&self, lags: Option<Lags>) {
-        if self
-            .try_get()
-            .is_some_and(|known| known.as_deref() != lags.as_ref())
-            && let Ok(mut published) = self.lags.try_write()
-        {
-            *published = lags.map(Arc::new);
-            drop(published);
-            self.version.fetch_add(1, Ordering::Release);
+    /// Returns whether other hosts are slow than before.
+    pub(crate) fn set(&self, lags: Option<Lags>) -> bool {
+        fn slow(lags: Option<&Lags>) -> &[Id] {
+            lags.map_or(&[], |lags| &lags.slow)
         }
+        let Some(known) = self.try_get().filter(|it| it.as_deref() != lags.as_ref()) else {
+            return false;
+        };
+        let Ok(mut published) = self.lags.try_write() else {
+            return false;
+        };
+        let has_new_verdict = slow(known.as_deref()) != slow(lags.as_ref());
+        *published = lags.map(Arc::new);
+        drop(published);
+        self.version.fetch_add(1, Ordering::Release);
+        has_new_verdict
     }
 
     pub(crate) fn note_wait(&self, wait_us: u64) {

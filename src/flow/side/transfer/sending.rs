@@ -2,7 +2,7 @@
 //! of it has arrived.
 //!
 //! The bytes `written .. sent` are in the window. A file that is being sent stays readable when the
-//! store removes its name.
+//! store removes its name. An upload ends with the leadership, and with the follower's membership.
 //!
 //! Only a `Fetch` makes the leader send bytes again. Without progress it asks a *question*: an
 //! offer, or a probe, which is a chunk without bytes. Both travel behind the chunks, so the answer
@@ -253,7 +253,9 @@ impl<D: Dir> Sending<D> {
             self.abandon_all(tools);
             return 1;
         }
-        let mut work = 0;
+        let (mut work, members) = (0, tools.shared.report.members.get());
+        let is_member = |id| members.member(id).is_some();
+        self.waiting.retain(|to| is_member(*to));
         while self.has_waited(tools) && tools.has_room() {
             let to = self.waiting.remove(0);
             self.offer_newest(tools, now_us, to);
@@ -262,7 +264,8 @@ impl<D: Dir> Sending<D> {
         let mut at = 0;
         while at < self.uploads.len() && tools.has_room() {
             let upload = &mut self.uploads[at];
-            match upload.turn(tools, now_us) {
+            let turn = is_member(upload.to).then(|| upload.turn(tools, now_us));
+            match turn.unwrap_or(Err(Failed)) {
                 Ok(done) => {
                     work += done;
                     at += 1;

@@ -8,7 +8,7 @@
 //! | `node_thread.rs` | the turns of the product's worker, and their CPU time |
 //! | `server.rs` | the start of a server, and the order in which its threads run |
 //! | `database.rs` | a state on disk |
-//! | `stall.rs` | the leadership transfers that a stalled disk calls for |
+//! | `stall.rs` | the leadership transfers that a slow disk calls for |
 //! | `shortage.rs`, `slow_host.rs`, `volume.rs`, `costs.rs` | the scenarios of one promise each |
 
 mod costs;

@@ -18,7 +18,6 @@ use crate::sim::network::SimNetwork;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::SimStages;
 use crate::sim::node::task::Task;
-use crate::status::Role;
 
 /// So many received frames take as much CPU time as the turn of a group.
 const FRAMES_PER_TURN: u64 = 16;
@@ -50,7 +49,7 @@ impl NodeThread<'_> {
         let shared = &self.nodes.all[group].process.shared;
         let node = Observation {
             term: shared.consensus.term(),
-            leads: shared.role() == Role::Leader,
+            is_transferring: self.nodes.all[group].process.core().is_transferring(),
             last: shared.watermarks.last.get(),
             durable: shared.watermarks.durable.get(),
         };

@@ -1,10 +1,11 @@
 //! A shortage of CPU time or of disk requests that the hosts share makes commands slow or `Busy`.
-//! It causes no election, and the hosts recover by themselves. A leader whose disk alone is stalled
+//! It causes no election, and the hosts recover by themselves. A host whose disk alone is slow
 //! may hand over (`stall.rs`). `slow_host.rs` has the host that must lose its leaders.
 
 use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
+use crate::sim::capacity::many_groups::stall::StallWatch;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
@@ -122,10 +123,11 @@ impl Testbed<'_> {
             self.run_for(ELECTION_US / 2)?;
             self.founding_terms = self.terms();
         }
+        self.threads(LEADER).stalls.fill(StallWatch::default());
         Ok(())
     }
 
-    /// The leadership transfers that a stall has called for. Only a server whose disk is slower
+    /// The leadership transfers that a slow disk has called for. Only a server whose disk is slower
     /// than all others has a reason for one.
     fn stall_transfers(&self) -> u64 {
         let (first, others) = (&self.servers[LEADER], &self.servers[LEADER + 1..]);
@@ -137,7 +139,8 @@ impl Testbed<'_> {
             .filter(|_| is_slowest)
             .into_iter()
             .flat_map(|it| &it.stalls);
-        stalls.map(|it| it.transfers).sum()
+        let has_waited = stalls.clone().any(|it| it.has_waited);
+        stalls.map(|it| it.transfers * u64::from(has_waited)).sum()
     }
 
     /// The new terms, apart from those of [`Testbed::stall_transfers`].
@@ -148,7 +151,10 @@ impl Testbed<'_> {
     pub(super) fn check_leaders_stay(&mut self) -> CheckResult {
         let (count, groups) = (self.elections(), self.plan.groups);
         if let transfers @ 1.. = self.stall_transfers() {
-            trace!(self, "{transfers} stalled leaders have handed over");
+            trace!(
+                self,
+                "{transfers} leaders on the slow disk have handed over"
+            );
         }
         self.require(
             KEEPS_LEADERS,

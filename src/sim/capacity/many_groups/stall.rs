@@ -1,19 +1,19 @@
-//! Tells the leadership transfer of a leader with a stalled disk from an election.
+//! Tells the hand-over of a leader whose disk is slow from an election.
 //!
-//! A leader whose log gets no flush for four election timeouts has to hand over to voters with
-//! better disks (`raft/successor.rs`). It cannot know whether its neighbours cause the wait or its
-//! file hangs. The wait is measured here from the watermarks, so a wrong verdict of the core shows.
+//! A host whose logs wait for their flushes may be slow, and then has to hand over
+//! (`raft/hand_over.rs`). The wait is measured here from the watermarks, so a verdict without a
+//! cause shows.
 
 use crate::sim::capacity::ELECTION_US;
 
-/// The manual's shortest wait before a stalled leader transfers its leadership.
-const STALL_US: u64 = 4 * ELECTION_US;
+/// The manual's shortest wait that can make a host slow.
+const SLOW_US: u64 = ELECTION_US / 2;
 
 /// The state of a node after a turn.
 #[derive(Clone, Copy)]
 pub(super) struct Observation {
     pub(super) term: u64,
-    pub(super) leads: bool,
+    pub(super) is_transferring: bool,
     pub(super) last: u64,
     pub(super) durable: u64,
 }
@@ -23,9 +23,11 @@ pub(super) struct Observation {
 pub(super) struct StallWatch {
     /// While entries wait for a flush: the durable index, and since when it has stood still.
     wait: Option<(u64, u64)>,
-    /// The term that the node leads, and when it was last seen stalled in it.
-    stall: Option<(u64, u64)>,
-    /// How often the node has led from a stall right up to the next term, without stepping down.
+    /// The term in which the node transfers its leadership.
+    led: Option<u64>,
+    /// Whether entries have ever waited for long.
+    pub(super) has_waited: bool,
+    /// How often the node has transferred right up to the next term, without stepping down.
     pub(super) transfers: u64,
 }
 
@@ -33,13 +35,9 @@ impl StallWatch {
     pub(super) fn observe(&mut self, now_us: u64, node: Observation) {
         let wait = self.wait.filter(|(durable, _)| *durable == node.durable);
         self.wait = (node.durable < node.last).then(|| wait.unwrap_or((node.durable, now_us)));
-        if node.leads {
-            if (self.wait).is_some_and(|(_, since_us)| since_us + STALL_US <= now_us) {
-                self.stall = Some((node.term, now_us));
-            }
-        } else if let Some((term, seen_us)) = self.stall.take() {
-            self.transfers += u64::from(node.term == term + 1 && now_us < seen_us + STALL_US);
-        }
+        self.has_waited |= (self.wait).is_some_and(|(_, since_us)| since_us + SLOW_US <= now_us);
+        let led = std::mem::replace(&mut self.led, node.is_transferring.then_some(node.term));
+        self.transfers += u64::from(led.is_some_and(|it| node.term == it + 1));
     }
 }
 
@@ -48,29 +46,33 @@ mod tests {
     use super::*;
 
     /// A leader of term 1 waits for its disk, and then follows in `term`.
-    fn transfers(wait_us: u64, flushed: u64, term: u64) -> u64 {
+    fn watched(wait_us: u64, flushed: u64, term: u64) -> (bool, u64) {
         let mut watch = StallWatch::default();
         let mut node = Observation {
             term: 1,
-            leads: true,
+            is_transferring: true,
             last: 9,
             durable: 0,
         };
         watch.observe(0, node);
         node.durable = flushed;
         watch.observe(wait_us, node);
-        (node.term, node.leads) = (term, false);
+        (node.term, node.is_transferring, node.durable) = (term, false, 9);
         watch.observe(wait_us + 1, node);
         node.term = 2;
         watch.observe(wait_us + 2, node);
-        watch.transfers
+        (watch.has_waited, watch.transfers)
     }
 
     #[test]
-    fn only_a_transfer_after_a_stall_counts() {
-        assert_eq!(transfers(STALL_US, 0, 2), 1);
-        assert_eq!(transfers(STALL_US - 1, 0, 2), 0, "it is too early");
-        assert_eq!(transfers(STALL_US, 1, 2), 0, "the disk makes progress");
-        assert_eq!(transfers(STALL_US, 0, 1), 0, "it has stepped down");
+    fn waits_and_transfers_are_noted() {
+        assert_eq!(watched(SLOW_US, 0, 2), (true, 1));
+        assert_eq!(watched(SLOW_US - 1, 0, 2), (false, 1), "it is too early");
+        assert_eq!(
+            watched(SLOW_US, 1, 2),
+            (false, 1),
+            "the disk makes progress"
+        );
+        assert_eq!(watched(SLOW_US, 0, 1), (true, 0), "it has stepped down");
     }
 }
