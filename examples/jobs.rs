@@ -187,7 +187,7 @@ fn serve(
     let builder = Node::builder(NodeId(id), data, members.collect());
     let limits = SessionLimits::default().with_expire_after(silence);
     let node = builder.start(Sessions::new(Queue::default(), limits))?;
-    tokio::runtime::Runtime::new()?.block_on(listen(node.clone(), http))?;
+    tokio::runtime::Runtime::new()?.block_on(listen(node.framed(), http))?;
     Ok(node.shutdown()?)
 }
 

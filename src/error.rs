@@ -51,6 +51,11 @@ pub enum ProposeError {
     /// The group only elects a leader ([`Election`](crate::machine::Election)) and has no commands.
     /// Use a group with a state machine.
     ElectionOnly,
+    /// The state machine is wrapped in [`Sessions`](crate::session::Sessions), which would take the
+    /// first bytes of a bare command for a header. Propose through
+    /// [`Node::session`](crate::Node::session), or write the headers yourself and use
+    /// [`Node::framed`](crate::Node::framed).
+    Unframed,
     /// The leader that had the command lost its leadership before committing it, and the command is
     /// not in the new leader's log. Propose again.
     Dropped,
@@ -91,6 +96,7 @@ impl fmt::Display for ProposeError {
             }
             Self::TooLarge { max } => too_large(*max, f),
             Self::ElectionOnly => write!(f, "{ELECTION_ONLY}; the command was not appended"),
+            Self::Unframed => write!(f, "{UNFRAMED}; the command was not appended"),
             Self::Dropped => f.write_str(
                 "the leader changed before the command was committed; it was not applied, try again",
             ),
@@ -134,6 +140,8 @@ pub enum ReadError {
     /// The group only elects a leader ([`Election`](crate::machine::Election)): no query goes
     /// through its log. Use another consistency.
     ElectionOnly,
+    /// The query lacks the header of a session: see [`ProposeError::Unframed`].
+    Unframed,
     /// The leader was lost or cut off before it confirmed the read. Read again.
     Unconfirmed,
     /// There was no answer within the timeout: the leader did not confirm the read, this node has
@@ -171,6 +179,7 @@ impl fmt::Display for ReadError {
             Self::Busy => f.write_str("busy: read again after a pause"),
             Self::TooLarge { max } => too_large(*max, f),
             Self::ElectionOnly => f.write_str(ELECTION_ONLY),
+            Self::Unframed => f.write_str(UNFRAMED),
             Self::Unconfirmed => f.write_str(
                 "read not confirmed: the leader was lost or did not answer in time; read again",
             ),
@@ -498,6 +507,8 @@ const REMOVED: &str = "this node was removed from the group: ask one of its memb
 const ELECTION_ONLY: &str =
     "this group only elects a leader, and its log takes neither commands nor queries";
 
+const UNFRAMED: &str = "the state machine has sessions, and takes no bare request: use Node::session, or \
+                        Node::framed for requests that begin with a session::Request";
 const QUEUE_CLOSED: &str = "the completion queue was dropped, or belongs to another node";
 
 fn not_leader(leader: Option<NodeId>, f: &mut fmt::Formatter<'_>) -> fmt::Result {

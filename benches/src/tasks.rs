@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringraft::Node;
 use ringraft::error::ProposeError;
-use ringraft::session::{AsyncSession, SharedSession};
+use ringraft::session::SharedSession;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
@@ -47,10 +47,8 @@ impl TaskLoad {
 
     /// Like [`new`](Self::new), but the tasks share one session. The cluster must have sessions.
     pub fn in_session(node: &Node, tasks: usize, payload: usize) -> Self {
-        let runtime = Builder::new_current_thread().build().expect("a runtime");
-        let session = runtime.block_on(AsyncSession::open([node.clone()], SESSION_TIMEOUT));
         Self {
-            session: Some(session.expect("a session is opened").into_shared()),
+            session: Some(node.with_timeout(SESSION_TIMEOUT).session()),
             ..Self::new(node, tasks, payload)
         }
     }

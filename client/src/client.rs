@@ -87,8 +87,7 @@ impl Client {
     /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker
     /// is dropped under the lock.
     pub(crate) fn cancel(&self, fetch: u64) {
-        let Handle { thread, slot } = &*self.0;
-        thread.change(|driven| driven.engine_mut(*slot).cancel(fetch));
+        self.change(|engine| engine.cancel(fetch));
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -173,7 +172,13 @@ impl Client {
         Ok(Pending { promise, polls })
     }
 
-    fn inspect<R>(&self, read: impl FnOnce(&Engine<Promise>) -> R) -> R {
+    /// Changes the engine, and wakes the thread for that.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Engine<Promise>)) {
+        let Handle { thread, slot } = &*self.0;
+        thread.change(|driven| change(driven.engine_mut(*slot)));
+    }
+
+    pub(crate) fn inspect<R>(&self, read: impl FnOnce(&Engine<Promise>) -> R) -> R {
         read(lock(&self.0.thread.state).driven.engine(self.0.slot))
     }
 }

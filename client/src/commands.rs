@@ -114,6 +114,11 @@ impl<T> Commands<T> {
         deadline_us.min(self.paused_until_us.unwrap_or(NEVER))
     }
 
+    /// The deadline of the oldest command.
+    pub(crate) fn first_deadline_us(&self) -> Option<u64> {
+        self.deadlines.front().map(|(_, at_us)| *at_us)
+    }
+
     #[inline]
     pub(crate) fn push(&mut self, tag: T, command: &[u8]) {
         let offset = self.packed_offset + self.packed.len() as u64;

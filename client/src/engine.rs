@@ -6,10 +6,11 @@
 //! requests that can be repeated.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use net::channel::{ChannelError, Poller};
 use ringbuf::{Expect, IdleStrategy, Turnaround};
+use ringraft_session::LeaseError;
 use ringraft_session::wire::{Call, MAX_REQUEST_BYTES, Outcome, Role};
 
 use crate::calls::Calls;
@@ -41,6 +42,8 @@ pub(crate) struct Engine<T> {
     /// A call without a tag opens or keeps the session.
     calls: Calls<Option<T>>,
     keeper: Keeper,
+    /// Made for the first caller that waits for the lease.
+    lease_watch: Option<Box<LeaseWatch<T>>>,
     pub(crate) is_closed: bool,
     /// The request to close, while it waits for the commands.
     closing: Option<T>,
@@ -48,6 +51,15 @@ pub(crate) struct Engine<T> {
     call_times: Turnaround,
     /// What follows the last step of a quick request, until the thread takes it.
     pub(crate) expected: Option<Expect>,
+}
+
+/// The callers that wait for the next change of the lease.
+struct LeaseWatch<T> {
+    waiting: Vec<T>,
+    /// The session, the verdict on its lease, and the time of its renewal, as of the last look.
+    seen: Option<(u64, Option<LeaseError>, u64)>,
+    /// When the lease lapses.
+    due_us: u64,
 }
 
 impl<T> Engine<T> {
@@ -85,6 +97,7 @@ impl<T> Engine<T> {
             commands: Commands::new(),
             calls: Calls::new(),
             keeper: Keeper::new(micros(options.keep_alive)),
+            lease_watch: None,
             is_closed: false,
             closing: None,
             command_times: Turnaround::default(),
@@ -146,6 +159,48 @@ impl<T> Engine<T> {
     pub(crate) fn session(&self) -> Option<u64> {
         let session = self.commands.session?;
         (!session.has_ended).then_some(session.id)
+    }
+
+    pub(crate) fn want_lease(&mut self) {
+        self.keeper.want_lease();
+    }
+
+    /// The rest of the lease of `session`.
+    pub(crate) fn lease(&self, session: u64) -> Result<Duration, LeaseError> {
+        if self.is_closed || self.session() != Some(session) {
+            return Err(LeaseError::Ended);
+        }
+        self.keeper.lease(session, self.now_us()).0
+    }
+
+    /// Answers the tag when the lease is renewed, lapses or ends.
+    pub(crate) fn watch_lease(&mut self, tag: T) -> Result<(), Error> {
+        self.admit(&[], 0, 0)?;
+        let watch = self.lease_watch.get_or_insert_with(|| {
+            Box::new(LeaseWatch {
+                waiting: Vec::new(),
+                seen: None,
+                due_us: 0,
+            })
+        });
+        watch.waiting.push(tag);
+        Ok(())
+    }
+
+    fn report_lease(&mut self, done: &mut impl Done<T>) {
+        let session = self.session().filter(|_| !self.is_closed);
+        let Some(watch) = &mut self.lease_watch else {
+            return;
+        };
+        let lease = session.map(|session| (session, self.keeper.lease(session, self.sent_us)));
+        watch.due_us = match lease {
+            Some((_, (Ok(left), _))) => self.sent_us + micros(left) + 1,
+            _ => NEVER,
+        };
+        let seen = lease.map(|(session, (left, renewed_us))| (session, left.err(), renewed_us));
+        if std::mem::replace(&mut watch.seen, seen) != seen || self.is_closed {
+            (watch.waiting.drain(..)).for_each(|tag| done(tag, Ok((0, &[]))));
+        }
     }
 
     /// Whether no answer is about to arrive.
@@ -230,6 +285,7 @@ impl<T> Engine<T> {
         search_us
             .min(link_us)
             .min(self.keeper.due_us)
+            .min(self.lease_watch.as_ref().map_or(NEVER, |it| it.due_us))
             .min(self.commands.due_us())
             .min(self.calls.due_us(self.sent_us))
     }
@@ -267,6 +323,7 @@ impl<T> Engine<T> {
         let mut has_entries = false;
         let mut has_done_command = false;
         let mut has_done_call = false;
+        let first_deadline_us = self.commands.first_deadline_us();
         let is_moving = link.receive(now_us, |response| {
             let is_done = response.outcome == Outcome::Done;
             has_done_command |= is_done && !response.is_call;
@@ -290,8 +347,9 @@ impl<T> Engine<T> {
         if is_moving || is_answered {
             self.progress_us = now_us;
         }
-        if has_done_command {
-            self.keeper.postpone(now_us);
+        if has_done_command && let Some(deadline_us) = first_deadline_us {
+            let proposed_us = deadline_us - micros(self.options.timeout);
+            self.keeper.on_command_applied(proposed_us);
         }
         if is_answered && (has_done_command || has_done_call) {
             self.served_us = Some(now_us);
@@ -396,6 +454,7 @@ impl<T> Engine<T> {
         self.commands
             .on_time(self.sent_us, micros(self.options.timeout));
         self.tend_session(done);
+        self.report_lease(done);
         if let Err(why) = self.write(done) {
             self.lose_link(why, done);
         }

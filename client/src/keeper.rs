@@ -3,29 +3,71 @@
 //! A claim shows the client's key. It makes the connection the owner of the session, and the group
 //! applies the owner's commands in their order.
 //!
-//! Invariant: the commands of a session are sent only on a connection on which a claim has
-//! succeeded, unless the session has ended.
+//! For a caller that wants a lease, the keeper asks for the expiry after each claim.
+//!
+//! Invariants:
+//! - The commands of a session are sent only on a connection on which a claim has succeeded, unless
+//!   the session has ended.
+//! - A lease counts from before the first attempt of the claim that has renewed it.
+
+use std::time::{Duration, SystemTime};
 
 use ringraft_session::wire::{Call, Claim, Role, Status};
+use ringraft_session::{LeaseError, keep_alive_interval, lease_time};
 
 use crate::commands::{Commands, Session};
 use crate::error::{Done, Error};
-use crate::time::NEVER;
+use crate::time::{NEVER, micros};
 
 pub(crate) struct Keeper {
     key: u64,
     interval_us: u64,
     /// When the session has to be marked as used.
     pub(crate) due_us: u64,
-    /// The session of the call in progress; 0 while one is opened.
-    calling: Option<u64>,
+    /// That time has come, perhaps during another call.
+    is_due: bool,
+    calling: Option<Calling>,
     answer: Option<Answer>,
     /// A claim of the session has succeeded on the present connection.
     is_owner: bool,
+    /// Set once a caller has asked for a lease.
+    lease: Option<Box<Lease>>,
+}
+
+/// The call in progress.
+#[derive(Clone, Copy)]
+enum Calling {
+    /// The session is 0 while one is opened.
+    Claim { session: u64, sent: Moment },
+    /// The question for the expiry, after a claim that has succeeded.
+    Expiry { session: u64, sent: Moment },
+}
+
+/// The monotonic clock stands still while the machine is suspended, and the wall clock may be set
+/// back. A lease ends by the first of the two.
+#[derive(Clone, Copy)]
+struct Moment {
+    us: u64,
+    wall: SystemTime,
+}
+
+#[derive(Default)]
+struct Lease {
+    /// A claim of this session, sent at this moment, has succeeded. The expiry is asked for next.
+    claimed: Option<(u64, Moment)>,
+    /// The last claim for which the expiry is known.
+    renewed: Option<(u64, Moment)>,
+    /// As of that claim. `None`: the group has none, or its node does not tell.
+    expiry: Option<Duration>,
 }
 
 enum Answer {
-    Open { id: u64, window: u32 },
+    Open {
+        id: u64,
+        window: u32,
+    },
+    /// In µs; 0: none.
+    Expiry(u64),
     Ended,
     Other,
 }
@@ -36,9 +78,11 @@ impl Keeper {
             key: net::channel::draw_key(),
             interval_us,
             due_us: NEVER,
+            is_due: false,
             calling: None,
             answer: None,
             is_owner: false,
+            lease: None,
         }
     }
 
@@ -53,14 +97,47 @@ impl Keeper {
                 self.answer = Some(Answer::Open { id, window });
                 self.is_owner = true;
             }
+            (None, Ok((expiry_us, []))) => self.answer = Some(Answer::Expiry(expiry_us)),
             (None, Err(Error::Expired { .. })) => self.answer = Some(Answer::Ended),
             (None, _) => self.answer = Some(Answer::Other),
         }
     }
 
-    /// Puts the next keep-alive off, because the session was used.
-    pub(crate) fn postpone(&mut self, now_us: u64) {
+    /// Puts the next keep-alive off, because the group has applied a command that was proposed at
+    /// `proposed_us` or later. The time of its answer says nothing: it may have waited in a
+    /// backlog. Only keep-alives renew a lease.
+    pub(crate) fn on_command_applied(&mut self, proposed_us: u64) {
+        if self.lease.is_none() {
+            self.due_us = self.due_us.max(proposed_us + self.interval_us);
+        }
+    }
+
+    fn postpone(&mut self, now_us: u64) {
         self.due_us = now_us + self.interval_us;
+    }
+
+    pub(crate) fn want_lease(&mut self) {
+        if self.lease.is_none() {
+            self.lease = Some(Box::default());
+            self.due_us = 0;
+        }
+    }
+
+    /// The rest of the lease of a session that has not ended, and the time at which the lease was
+    /// last renewed.
+    pub(crate) fn lease(&self, session: u64, now_us: u64) -> (Result<Duration, LeaseError>, u64) {
+        let lease = self.lease.as_deref();
+        let renewed = lease.and_then(|it| it.renewed).filter(|it| it.0 == session);
+        let Some((lease, (_, sent))) = lease.zip(renewed) else {
+            return (Err(LeaseError::Lapsed), 0);
+        };
+        let Some(expiry) = lease.expiry else {
+            return (Err(LeaseError::NoExpiry), sent.us);
+        };
+        let age = Duration::from_micros(now_us.saturating_sub(sent.us));
+        let age = age.max(sent.wall.elapsed().unwrap_or_default());
+        let left = Some(lease_time(expiry).saturating_sub(age)).filter(|left| !left.is_zero());
+        (left.ok_or(LeaseError::Lapsed), sent.us)
     }
 
     pub(crate) fn on_link_lost(&mut self) {
@@ -69,14 +146,40 @@ impl Keeper {
 
     /// Brings the session up to date with the last answer.
     pub(crate) fn update(&mut self, session: &mut Option<Session>) {
-        if let Some(answer) = self.answer.take() {
-            match (answer, self.calling.take(), session.as_mut()) {
-                (Answer::Open { id, window }, Some(0), _) => {
-                    *session = Some(Session::new(id, window))
+        let Some(answer) = self.answer.take() else {
+            return;
+        };
+        match (self.calling.take(), answer) {
+            (Some(Calling::Claim { session: old, sent }), Answer::Open { id, window }) => {
+                if old == 0 {
+                    *session = Some(Session::new(id, window));
                 }
-                (Answer::Ended, _, Some(session)) => session.has_ended = true,
-                _ => {}
+                if let Some(lease) = &mut self.lease {
+                    lease.claimed = Some((id, sent));
+                }
             }
+            (Some(Calling::Claim { .. }), Answer::Ended) => {
+                session.iter_mut().for_each(|it| it.has_ended = true);
+            }
+            (Some(Calling::Expiry { session, sent }), Answer::Expiry(expiry_us)) => {
+                let expiry = (expiry_us > 0).then(|| Duration::from_micros(expiry_us));
+                self.renew(session, sent, expiry);
+            }
+            // A node of 0.1.5 does not tell. Another one may have.
+            (Some(Calling::Expiry { session, sent }), Answer::Ended) => {
+                let known = self.lease.as_ref().and_then(|lease| lease.expiry);
+                self.renew(session, sent, known);
+            }
+            _ => {}
+        }
+    }
+
+    fn renew(&mut self, session: u64, sent: Moment, expiry: Option<Duration>) {
+        let lease = self.lease.get_or_insert_default();
+        (lease.renewed, lease.expiry) = (Some((session, sent)), expiry);
+        if let Some(interval) = expiry.map(keep_alive_interval) {
+            self.interval_us = self.interval_us.min(micros(interval));
+            self.due_us = self.due_us.min(sent.us + self.interval_us);
         }
     }
 
@@ -92,13 +195,18 @@ impl Keeper {
         node: Option<Status>,
         now_us: u64,
     ) -> Option<Call<'static>> {
-        let is_unused = self.due_us <= now_us;
-        if is_unused {
+        if self.due_us <= now_us {
+            self.is_due = true;
             self.postpone(now_us);
         }
         if self.calling.is_some() {
             return None;
         }
+        if let Some((session, sent)) = self.lease.as_mut().and_then(|it| it.claimed.take()) {
+            self.calling = Some(Calling::Expiry { session, sent });
+            return Some(Call::EXPIRY);
+        }
+        let is_unused = std::mem::take(&mut self.is_due);
         let is_needed = commands.len() > 0
             && node.is_some_and(|node| node.has_sessions && node.role >= Role::Follower);
         let session = match commands.session {
@@ -111,7 +219,9 @@ impl Keeper {
             }
             _ => return None,
         };
-        self.calling = Some(session);
+        let (us, wall) = (now_us, SystemTime::now());
+        let sent = Moment { us, wall };
+        self.calling = Some(Calling::Claim { session, sent });
         self.postpone(now_us);
         Some(Call::Claim(Claim {
             acked_below: commands.first,

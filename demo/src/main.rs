@@ -139,9 +139,7 @@ async fn run_client(session: SharedSession, replies: &mpsc::SyncSender<Result<u6
 }
 
 async fn read_count(node: &Node) -> Result<u64> {
-    let session = AsyncSession::open([node.clone()], TIMEOUT)
-        .await?
-        .into_shared();
+    let session = node.with_timeout(TIMEOUT).session();
     let reply = session.read(b"", Consistency::Linearizable).await?;
     Ok(u64::from_le_bytes(reply.bytes[..].try_into()?))
 }

@@ -136,6 +136,7 @@ fn store_count_in_all(open: &Mutex<BTreeMap<u32, Node>>, groups: u32) {
 
 /// It needs no session, since a repetition does no harm.
 fn store_count(node: &Node, groups: u32) -> Fallible<()> {
+    let node = node.framed();
     let plain = |text: &str| {
         let mut request = Vec::new();
         Request::Plain.encode(&mut request);

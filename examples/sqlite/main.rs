@@ -154,7 +154,7 @@ fn main() -> Fallible<()> {
         .rejoin_with_empty_dir(args.rejoin)
         .start(machine)?;
     let server = Arc::new(Server {
-        node: node.clone(),
+        node: node.framed(),
         dir: args.dir,
         read_timeout: Duration::from_millis(args.read_timeout_ms),
         limit_bytes,

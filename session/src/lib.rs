@@ -3,9 +3,9 @@
 //! I/O, no clock, no dependencies. For nodes that call `Node::serve`, take the complete client
 //! `ringraft-client` instead.
 //!
-//! The server hands the bytes of each request to `Node::propose`, unchanged, and returns the reply.
-//! The client opens a session, and gives each command a number. It may then send the command any
-//! number of times, to any server, until it has an answer: the command is applied once.
+//! The server hands the bytes of each request to `node.framed().propose`, unchanged, and returns
+//! the reply. The client opens a session, and gives each command a number. It may then send the
+//! command any number of times, to any server, until it has an answer: the command is applied once.
 //!
 //! ```
 //! use ringraft_session::{Answer, Request, SequenceTracker};
@@ -70,6 +70,7 @@
 #![warn(unreachable_pub)]
 
 mod answer;
+mod lease;
 mod limits;
 mod position;
 mod request;
@@ -78,6 +79,9 @@ mod tracker;
 pub mod wire;
 
 pub use answer::Answer;
+pub use lease::LeaseError;
+#[doc(hidden)]
+pub use lease::{keep_alive_interval, lease_time};
 pub use limits::{MAX_WINDOW, SessionLimits};
 #[doc(hidden)]
 pub use position::PositionParts;

@@ -23,8 +23,8 @@ pub const MAX_WINDOW: u32 = 1 << 15;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SessionLimits {
-    /// Number of open sessions. Opening one more evicts the least recently used.
-    /// Default: 10 000. Minimum: 1.
+    /// Number of open sessions. Opening one more evicts the least recently used, whatever its lease
+    /// says. Default: 10 000. Minimum: 1.
     pub sessions: u32,
     /// Sequence numbers that one session may use from its `acked_below` on. Each number in use
     /// takes 24 bytes. Default: 256. Minimum: 1, maximum: [`MAX_WINDOW`].

@@ -164,6 +164,11 @@ pub struct Claim {
 }
 
 impl Claim {
+    /// Whether it neither opens nor closes a session.
+    pub fn is_keep_alive(&self) -> bool {
+        self.session != 0 && !self.closes
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_numbers(out, [self.session, self.key, self.acked_below]);
         out.extend_from_slice(&self.keep_alive_ms.to_le_bytes());
@@ -209,6 +214,13 @@ impl Hold<'_> {
 }
 
 impl<'a> Call<'a> {
+    /// Asks for `SessionLimits::expire_after`, which the node answers at once, in µs or as 0. No
+    /// session has the id 0, so a node of 0.1.5 answers `Expired`.
+    pub const EXPIRY: Self = Self::Keep {
+        session: 0,
+        acked_below: 0,
+    };
+
     pub fn encode(&self, id: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&id.to_le_bytes());
         match *self {

@@ -394,8 +394,9 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Requests in flight on this node; further ones are `Busy` (backpressure). A power of two.
-    /// Default: 16,384. Minimum: 64. Maximum: 16,777,216.
+    /// Requests in flight on this node; further ones are `Busy` (backpressure). The keep-alives of
+    /// sessions have room for as many again, up to 1,024. A power of two. Default: 16,384.
+    /// Minimum: 64. Maximum: 16,777,216.
     #[doc(alias = "backpressure")]
     pub fn max_pending(mut self, value: usize) -> Self {
         self.config.group.max_pending = value;

@@ -42,7 +42,26 @@ impl Node {
     #[must_use = "it returns another handle, and does not change this one"]
     pub fn with_max_lag(&self, entries: u64) -> Self {
         let mut node = self.clone();
-        node.limits.max_lag = entries.min(u64::MAX - 1);
+        node.limits.max_lag = entries.min(u64::from(u32::MAX - 1)) as u32;
+        node
+    }
+
+    /// Returns a handle for a program that writes the headers of [`Sessions`] itself, or passes on
+    /// those of its clients. Each command and query has to begin with a [`Request`], and each reply
+    /// is an [`Answer`]. Other handles refuse the commands and queries of such a state machine with
+    /// `Unframed`. Without `Sessions`, this changes nothing.
+    ///
+    /// [`Sessions`]: crate::session::Sessions
+    /// [`Request`]: crate::session::Request
+    /// [`Answer`]: crate::session::Answer
+    #[must_use = "it returns another handle, and does not change this one"]
+    pub fn framed(&self) -> Self {
+        self.with_framing(true)
+    }
+
+    pub(crate) fn with_framing(&self, is_framed: bool) -> Self {
+        let mut node = self.clone();
+        node.limits.is_framed = is_framed;
         node
     }
 
@@ -53,13 +72,12 @@ impl Node {
     ///
     /// Commands that one thread proposes on one node are appended in that order.
     ///
-    /// If the state machine is wrapped in [`Sessions`](crate::session::Sessions), propose through a
-    /// [`Session`](crate::session::Session) instead. This method adds no session header, so the
-    /// first bytes of a bare command would be misread as one.
+    /// If the state machine is wrapped in [`Sessions`](crate::session::Sessions), propose through
+    /// [`session`](Node::session) instead.
     ///
     /// # Errors
-    /// `TooLarge` is returned at once, `Busy` (backpressure) and `Stopped` at once or by the
-    /// [`Pending`], and the other errors by the [`Pending`].
+    /// `TooLarge` and `Unframed` are returned at once, `Busy` (backpressure) and `Stopped` at once
+    /// or by the [`Pending`], and the other errors by the [`Pending`].
     pub fn propose(&self, command: &[u8]) -> Result<Pending, ProposeError> {
         let token = self.submit(EntryKind::Command.into(), Caller::default(), command)?;
         Ok(self.pending(token))
@@ -104,8 +122,8 @@ impl Node {
     /// Proposes a command like [`propose`](Node::propose); the answer goes to `queue` with `tag`.
     ///
     /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will
-    /// arrive in the queue. Later errors arrive there.
+    /// `Busy`, `TooLarge`, `Unframed`, `QueueClosed`, `Stopped`: nothing was appended, and no
+    /// answer will arrive in the queue. Later errors arrive there.
     pub fn propose_to(&self, queue: QueueId, tag: u64, command: &[u8]) -> Result<(), ProposeError> {
         let caller = self.caller(queue, tag, false)?;
         self.submit(EntryKind::Command.into(), caller, command)
@@ -117,14 +135,14 @@ impl Node {
     /// node, whatever its role. Never blocks.
     ///
     /// # Errors
-    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at
-    /// once or by the [`Pending`], and the other errors by the [`Pending`].
+    /// `Unframed`, and `TooLarge` with [`Consistency::Log`], are returned at once, `Busy` and
+    /// `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
     pub fn read(
         &self,
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Pending<ReadError>, ReadError> {
-        let token = self.submit_read(A_READ, query, consistency)?;
+        let token = self.submit_query(A_READ, query, consistency)?;
         Ok(self.pending(token))
     }
 
@@ -193,9 +211,9 @@ impl Node {
     pub fn try_read_guard(&self) -> Option<ReadGuard> {
         let shared = &self.inner.shared;
         let index = shared.requests.table.restore_lock.view()?;
-        let lags = self.limits.max_lag < u64::MAX
+        let lags = self.limits.max_lag() < u64::MAX
             && (shared.awaits_snapshot()
-                || shared.watermarks.committed.get().saturating_sub(index) > self.limits.max_lag);
+                || shared.watermarks.committed.get().saturating_sub(index) > self.limits.max_lag());
         if lags || shared.is_stopping() || !self.is_member() {
             return None;
         }
@@ -205,8 +223,8 @@ impl Node {
     /// Queries the state machine like [`read`](Node::read); the answer goes to `queue` with `tag`.
     ///
     /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later
-    /// errors arrive there.
+    /// `Busy`, `TooLarge`, `Unframed`, `QueueClosed`, `Stopped`: no answer will arrive in the
+    /// queue. Later errors arrive there.
     pub fn read_to(
         &self,
         queue: QueueId,
@@ -215,7 +233,7 @@ impl Node {
         consistency: Consistency,
     ) -> Result<(), ReadError> {
         let caller = self.caller(queue, tag, true)?;
-        self.submit_read(caller, query, consistency)
+        self.submit_query(caller, query, consistency)
             .map(drop)
             .map_err(ReadError::from)
     }

@@ -5,15 +5,16 @@ mod commands;
 mod many;
 
 pub(crate) mod backup;
-mod claims;
 pub(crate) mod events;
 pub(crate) mod import;
+mod sessions;
 mod submit;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watch;
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,7 @@ use crate::request::token::Token;
 use crate::runtime::group::Handles;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::threads::HostThreads;
+use crate::state_machine::Kind;
 use crate::status::Status;
 use crate::types::{Index, Member, Members, NewLeader, NodeId};
 use crate::unfit::Unfit;
@@ -121,8 +123,20 @@ pub struct Node {
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     timeout_us: u64,
+    /// [`Limits::max_lag`], in half the bytes: an idle group has several handles.
+    max_lag: u32,
+    /// The caller writes the headers of sessions.
+    is_framed: bool,
+}
+
+impl Limits {
     /// The most entries that a read waits for. `u64::MAX`: it also waits for a snapshot.
-    max_lag: u64,
+    fn max_lag(self) -> u64 {
+        match u32::MAX - self.max_lag {
+            below_max @ (0 | 1) => u64::MAX - u64::from(below_max),
+            _ => self.max_lag.into(),
+        }
+    }
 }
 
 struct Inner {
@@ -131,10 +145,13 @@ struct Inner {
     ending: Arc<Ending>,
     /// Whether the state machine has commands.
     takes_commands: bool,
+    /// Whether its commands and queries begin with the header of a session.
+    has_sessions: bool,
+    session_expiry_us: Option<Arc<AtomicU64>>,
     max_entry_bytes: usize,
     inline_bytes: usize,
     max_batch_bytes: usize,
-    max_pending: usize,
+    max_pending: u32,
     /// The threads and connections that end with this node; `None` in a simulator.
     host: Option<Box<HostThreads>>,
     /// Dropping the last handle shuts the node down.
@@ -154,16 +171,19 @@ impl Node {
             ingress,
             ending,
             takes_commands,
+            session_expiry_us,
         } = handles;
         let inner = Inner {
+            has_sessions: shared.identity.machine.kind == Kind::Sessions as u16,
             shared,
             ingress,
             ending,
             takes_commands,
+            session_expiry_us,
             max_entry_bytes: config.group.max_entry_bytes,
             inline_bytes: config.group.inline_bytes,
             max_batch_bytes: config.group.max_batch_bytes,
-            max_pending: config.group.max_pending,
+            max_pending: config.group.max_pending as u32,
             host: host.map(Box::new),
             keeps_running: true,
         };
@@ -171,7 +191,8 @@ impl Node {
             inner: Arc::new(inner),
             limits: Limits {
                 timeout_us: micros(config.group.proposal_timeout),
-                max_lag: u64::MAX,
+                max_lag: u32::MAX,
+                is_framed: false,
             },
         }
     }
@@ -182,6 +203,7 @@ impl Node {
             shared: self.inner.shared.clone(),
             ingress: self.inner.ingress.clone(),
             ending: self.inner.ending.clone(),
+            session_expiry_us: self.inner.session_expiry_us.clone(),
             host: None,
             keeps_running: false,
             ..*self.inner
@@ -194,7 +216,7 @@ impl Node {
 
     /// The most requests that the node takes at a time.
     pub(crate) fn max_pending(&self) -> usize {
-        self.inner.max_pending
+        self.inner.max_pending as usize
     }
 
     pub(crate) fn downgrade(&self) -> WeakNode {
@@ -482,12 +504,15 @@ impl Node {
         Duration::from_micros(self.limits.timeout_us)
     }
 
-    /// A handle for the attempts of a session, which end after `limit` at the latest. A session
-    /// repeats a command that has timed out, so the usual timeout would add load to a slow group.
+    /// A [framed](Node::framed) handle for the attempts of a session, which end after `limit` at
+    /// the latest. A session repeats a command that has timed out, so the usual timeout would add
+    /// load to a slow group.
     pub(crate) fn with_attempt_timeout(&self, limit: Duration) -> Self {
         /// Twice the default timeout of a client. It frees the slot of an attempt that was lost.
         const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
-        self.with_timeout(self.timeout().max(ATTEMPT_TIMEOUT).min(limit))
+        let mut node = self.with_timeout(self.timeout().max(ATTEMPT_TIMEOUT).min(limit));
+        node.limits.is_framed = true;
+        node
     }
 
     fn pending<E: From<Failure>, T: FromReply>(&self, token: Token) -> Pending<E, T> {

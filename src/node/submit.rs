@@ -66,10 +66,22 @@ impl Node {
         if is_for_machine && !self.inner.takes_commands {
             return Err(Failure::ElectionOnly);
         }
+        // A query may be that of a guard, which asks the state machine nothing.
+        if is_for_machine && kind != EntryKind::Query.into() {
+            self.check_framing()?;
+        }
         if command.len() > self.inner.max_entry_bytes {
             return Err(Failure::TooLarge {
                 max: self.inner.max_entry_bytes,
             });
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn check_framing(&self) -> Result<(), Failure> {
+        if self.inner.has_sessions && !self.limits.is_framed {
+            return Err(Failure::Unframed);
         }
         Ok(())
     }
@@ -115,6 +127,18 @@ impl Node {
         true
     }
 
+    /// Submits a read that the state machine answers.
+    pub(super) fn submit_query(
+        &self,
+        caller: Caller,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Token, Failure> {
+        self.check_framing()
+            .inspect_err(|failure| self.count_failure(failure, caller))?;
+        self.submit_read(caller, query, consistency)
+    }
+
     pub(super) fn submit_read(
         &self,
         caller: Caller,
@@ -148,7 +172,7 @@ impl Node {
         let token = self.take(caller, query)?;
         let sent = self.inner.ingress.read.try_send(|slot| {
             slot.level = level;
-            slot.max_wait = self.limits.max_lag;
+            slot.max_wait = self.limits.max_lag();
             slot.token = token.0;
         });
         if sent.is_err() {
@@ -161,7 +185,7 @@ impl Node {
     /// Refuses a request for which there is no room, unless it has its answer already.
     pub(super) fn busy(&self, token: Token) -> Result<Token, Failure> {
         if self.inner.shared.requests.table.untake(token) {
-            Err(Failure::Busy)
+            Err(self.no_room())
         } else {
             Ok(token)
         }
@@ -185,6 +209,16 @@ impl Node {
             .requests
             .table
             .take(caller, now_us, self.limits.timeout_us, query)
-            .ok_or(Failure::Busy)
+            .ok_or_else(|| self.no_room())
+    }
+
+    /// The failure of a request that finds no room. A node that has ended never makes any.
+    #[cold]
+    pub(super) fn no_room(&self) -> Failure {
+        if self.inner.shared.is_out() {
+            Failure::Stopped
+        } else {
+            Failure::Busy
+        }
     }
 }

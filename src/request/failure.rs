@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     TooLarge { max: usize },
     /// The group only elects a leader and has no commands.
     ElectionOnly,
+    /// The state machine has sessions, and the caller has not said that it writes their headers.
+    Unframed,
     /// The completion queue was dropped, or belongs to another node.
     QueueClosed,
     /// The leader that had the entry lost its leadership, and the log of a later term lacks the
@@ -68,6 +70,7 @@ impl From<Failure> for ProposeError {
             Failure::Busy => Self::Busy,
             Failure::TooLarge { max } => Self::TooLarge { max },
             Failure::ElectionOnly => Self::ElectionOnly,
+            Failure::Unframed => Self::Unframed,
             Failure::QueueClosed => Self::QueueClosed,
             Failure::Dropped => Self::Dropped,
             Failure::Stopped => Self::Stopped,
@@ -95,6 +98,7 @@ impl From<Failure> for ReadError {
             Failure::Busy => Self::Busy,
             Failure::TooLarge { max } => Self::TooLarge { max },
             Failure::ElectionOnly => Self::ElectionOnly,
+            Failure::Unframed => Self::Unframed,
             Failure::QueueClosed => Self::QueueClosed,
             Failure::TimedOut => Self::TimedOut,
             Failure::Stopped | Failure::Interrupted => Self::Stopped,
@@ -131,6 +135,7 @@ impl From<Failure> for SnapshotError {
             | Failure::TooLarge { .. }
             | Failure::Removed
             | Failure::ElectionOnly
+            | Failure::Unframed
             | Failure::QueueClosed
             | Failure::Dropped
             | Failure::Unconfirmed
@@ -168,6 +173,7 @@ impl From<Failure> for ChangeError {
             | Failure::QueryPanicked
             | Failure::Removed
             | Failure::ElectionOnly
+            | Failure::Unframed
             | Failure::QueueClosed
             | Failure::SnapshotRunning
             | Failure::SnapshotFailed(_)
@@ -193,6 +199,7 @@ impl From<Failure> for ResetError {
             | Failure::TooLarge { .. }
             | Failure::Removed
             | Failure::ElectionOnly
+            | Failure::Unframed
             | Failure::QueueClosed
             | Failure::Unconfirmed
             | Failure::Behind { .. }
@@ -220,6 +227,7 @@ impl From<Failure> for TransferError {
             | Failure::TooLarge { .. }
             | Failure::Removed
             | Failure::ElectionOnly
+            | Failure::Unframed
             | Failure::QueueClosed
             | Failure::Dropped
             | Failure::Unconfirmed

@@ -9,10 +9,14 @@
 //! word that no thread has begun. So all slots are used in turn, the slots of consecutive requests
 //! lie side by side, and threads share a cache line only once for each word. No word is reserved:
 //! every thread finds every free slot.
+//!
+//! The *reserve* is one more chunk, beyond the capacity. It is made when a keep-alive first finds
+//! the table full, and other requests never use it.
 
 use std::ops::Index;
 use std::sync::OnceLock;
 
+use once_cell::race::OnceBox;
 use ringbuf::{Line, Link, STRIPES, own_stripe};
 
 use crate::util::sync::{AtomicU64, AtomicUsize, Ordering};
@@ -20,10 +24,14 @@ use crate::util::sync::{AtomicU64, AtomicUsize, Ordering};
 /// Slots that are made for the first request.
 const FIRST: usize = 4;
 
+/// The most slots of the reserve. A session has one keep-alive in flight, or a few in a backlog.
+const MAX_RESERVE: usize = 1024;
+
 pub(super) const BITS: usize = u64::BITS as usize;
 
 pub(super) struct Slots<T> {
-    chunks: Box<[OnceLock<Box<Chunk<T>>>]>,
+    chunks: Box<[OnceBox<Chunk<T>>]>,
+    reserve: OnceBox<Chunk<T>>,
     /// The number of slots in use, free or taken. Their chunks are made.
     in_use: AtomicUsize,
     /// Where searches begin: first the hint for the next word, and then the hints within the words
@@ -44,6 +52,13 @@ struct Chunk<T> {
     links: Box<[Link]>,
     /// A bit for each slot, which is set while it is free.
     free: Box<[Line<AtomicU64>]>,
+}
+
+impl<T> Chunk<T> {
+    fn taken(&self) -> usize {
+        let free = |word: &Line<AtomicU64>| word.0.load(Ordering::SeqCst).count_ones() as usize;
+        self.slots.len() - self.free.iter().map(free).sum::<usize>()
+    }
 }
 
 /// A slot whose chunk has been found.
@@ -138,7 +153,8 @@ impl<T> Slots<T> {
     pub(super) fn new(capacity: usize, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
         let chunks = 0..=chunk_of(capacity - 1);
         Self {
-            chunks: chunks.map(|_| OnceLock::new()).collect(),
+            chunks: chunks.map(|_| OnceBox::new()).collect(),
+            reserve: OnceBox::new(),
             in_use: AtomicUsize::new(0),
             hints: OnceLock::new(),
             make: Box::new(make),
@@ -245,25 +261,38 @@ impl<T> Slots<T> {
     #[cold]
     fn make_chunk(&self, first: usize) -> usize {
         let len = first.max(FIRST);
-        let all_free = |_| Line(AtomicU64::new(low_bits(len)));
-        self.chunks[chunk_of(first)].get_or_init(|| {
-            Box::new(Chunk {
-                first,
-                slots: (0..len).map(|_| (self.make)()).collect(),
-                links: (0..len).map(|_| Link::default()).collect(),
-                free: (0..len.div_ceil(BITS)).map(all_free).collect(),
-            })
-        });
+        self.chunks[chunk_of(first)].get_or_init(|| self.new_chunk(first, len));
         len
     }
 
-    /// The number of slots that are not free.
+    fn new_chunk(&self, first: usize, len: usize) -> Box<Chunk<T>> {
+        let all_free = |_| Line(AtomicU64::new(low_bits(len)));
+        Box::new(Chunk {
+            first,
+            slots: (0..len).map(|_| (self.make)()).collect(),
+            links: (0..len).map(|_| Link::default()).collect(),
+            free: (0..len.div_ceil(BITS)).map(all_free).collect(),
+        })
+    }
+
+    /// Takes a slot of the reserve, after [`take`](Self::take) has found none. So all chunks are in
+    /// use, and the numbers of the slots have no gap.
+    #[cold]
+    pub(super) fn take_reserved(&self) -> Option<Found<'_, T>> {
+        let (first, len) = (self.capacity(), self.capacity().min(MAX_RESERVE));
+        debug_assert_eq!(self.in_use.load(Ordering::Relaxed), first);
+        self.reserve.get_or_init(|| self.new_chunk(first, len));
+        let mut words = (first..first + len).step_by(BITS);
+        words.find_map(|slot| Some(self.known(slot).take_in_word(1)?.0))
+    }
+
+    /// The number of slots that are not free, with those of the reserve.
     pub(super) fn taken(&self) -> usize {
-        let taken = |chunk: &Chunk<T>| {
-            let free = |word: &Line<AtomicU64>| word.0.load(Ordering::SeqCst).count_ones() as usize;
-            chunk.slots.len() - chunk.free.iter().map(free).sum::<usize>()
-        };
-        self.chunks_in_use().map(taken).sum()
+        self.chunks_in_use().map(Chunk::taken).sum()
+    }
+
+    pub(super) fn taken_of_reserve(&self) -> usize {
+        self.reserve.get().map_or(0, |chunk| chunk.taken())
     }
 
     pub(super) fn capacity(&self) -> usize {
@@ -273,7 +302,8 @@ impl<T> Slots<T> {
     /// `None` for a slot that was never made.
     #[inline]
     pub(super) fn find(&self, slot: usize) -> Option<Found<'_, T>> {
-        let chunk = &**self.chunks.get(chunk_of(slot))?.get()?;
+        let chunk = self.chunks.get(chunk_of(slot)).unwrap_or(&self.reserve);
+        let chunk = chunk.get()?;
         let at = slot - chunk.first;
         let slot = chunk.slots.get(at)?;
         Some(Found { slot, chunk, at })
@@ -291,11 +321,13 @@ impl<T> Slots<T> {
     }
 
     fn chunks_in_use(&self) -> impl Iterator<Item = &Chunk<T>> {
-        let chunks = self.chunks.iter().map_while(OnceLock::get);
+        // In this order: with a reserve, all other chunks are in use.
+        let reserve = self.reserve.get();
+        let chunks = self.chunks.iter().map_while(OnceBox::get);
         let in_use = self.in_use.load(Ordering::SeqCst);
         chunks
-            .map(|chunk| &**chunk)
             .take_while(move |chunk| chunk.first < in_use)
+            .chain(reserve)
     }
 }
 
@@ -352,6 +384,18 @@ mod tests {
         assert!(slots.iter().copied().eq(0..64));
         assert!((0..64).all(|slot| slots[slot] == slot));
         assert!(slots.find(64).is_none());
+    }
+
+    #[test]
+    fn the_reserve_follows_a_full_table_and_serves_no_other_request() {
+        let slots = numbered(128);
+        assert_eq!(take(&slots, 200).len(), 128);
+        let reserved = std::iter::from_fn(|| slots.take_reserved()).map(|it| it.number());
+        assert!(reserved.eq(128..256));
+        assert!(slots.iter().copied().eq(0..256) && slots.find(256).is_none());
+        free(&slots, [200]);
+        assert_eq!((take(&slots, 1), slots.taken()), (vec![], 255));
+        assert_eq!(slots.take_reserved().map(|it| it.number()), Some(200));
     }
 
     #[test]

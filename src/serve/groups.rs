@@ -141,7 +141,7 @@ impl Groups {
             role: RoleJudge::default(),
             renewed_us: 0,
             node_for_sessions: node.with_attempt_timeout(Duration::MAX),
-            node,
+            node: node.framed(),
         };
         self.by_number.insert(group.status.group, group);
     }

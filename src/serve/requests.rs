@@ -16,6 +16,7 @@ use crate::serve::answers::{Purpose, Tag};
 use crate::serve::feeder::Feeder;
 use crate::serve::groups::Group;
 use crate::serve::streams::Stream;
+use crate::util::clock::micros;
 
 /// The commands of one call of the node. Their addresses are on the stack.
 const BATCH_COMMANDS: usize = 256;
@@ -188,17 +189,25 @@ impl Requests {
                     .map_err(RequestError::Propose)
             }
             Call::Open => self.ask_sessions(from.group, tag, Request::Open),
+            Call::Keep { session: 0, .. } => {
+                let expire_us = from.group.node.session_expiry().map_or(0, micros);
+                return answers.send(outbox, tag, Outcome::Done, expire_us, &[]);
+            }
             Call::Keep {
                 session,
                 acked_below,
-            } => self.ask_sessions(
-                from.group,
-                tag,
-                Request::Keep {
+            } => {
+                let keep = Request::Keep {
                     session,
                     acked_below,
-                },
-            ),
+                };
+                self.encode(from.group, keep, &[]);
+                (from
+                    .group
+                    .node
+                    .keep_alive_to(self.queue, tag.0, &self.encoded))
+                .map_err(RequestError::Propose)
+            }
             Call::Close { session } => {
                 self.ask_sessions(from.group, tag, Request::Close { session })
             }

@@ -1,5 +1,5 @@
 //! The alarm of a shared session: tells the commands that have waited too long for their first
-//! attempt. A command that is answered in time costs it one store and two loads.
+//! attempt. A command that is answered in time costs it two loads.
 //!
 //! The alarm rings at an interval while commands are in flight. Those that had begun before the
 //! last ring are *late*. It runs on the node of the attempts, so a node that hangs delays only its
@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
@@ -17,28 +17,24 @@ use ringraft_session::Sequence;
 
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
-use crate::request::token::Token;
-use crate::session::keeper::run_in_background;
+use crate::session::background::run_in_background;
+use crate::session::numbers::Numbers;
 use crate::session::wait::Outcome;
-use crate::session::window::Window;
 
 /// The task of an alarm outlives its session by this time at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Alarm {
-    window: Arc<Window>,
+    numbers: Arc<Numbers>,
     interval: Duration,
-    /// The first attempt of each command in the window, or of an earlier command.
-    attempts: Box<[AtomicU64]>,
     late_below: AtomicU64,
     is_set: AtomicBool,
 }
 
 impl Alarm {
-    pub(super) fn new(window: Arc<Window>, interval: Duration) -> Arc<Self> {
+    pub(super) fn new(numbers: Arc<Numbers>, interval: Duration) -> Arc<Self> {
         Arc::new(Self {
-            attempts: (0..window.len()).map(|_| AtomicU64::new(0)).collect(),
-            window,
+            numbers,
             interval: interval.min(MAX_INTERVAL),
             late_below: AtomicU64::new(0),
             is_set: AtomicBool::new(false),
@@ -52,8 +48,6 @@ impl Alarm {
         sequence: Sequence,
         attempt: &mut Pending,
     ) -> Option<Outcome> {
-        // A ring that misses this store is followed by another.
-        self.attempt(sequence).store(attempt.token().0, Relaxed);
         if !self.is_set.load(SeqCst) && !self.is_set.swap(true, SeqCst) {
             run_in_background(ring(Arc::downgrade(self), node.downgrade()));
         }
@@ -64,15 +58,12 @@ impl Alarm {
         .await
     }
 
-    fn attempt(&self, sequence: Sequence) -> &AtomicU64 {
-        &self.attempts[(sequence % self.attempts.len() as u64) as usize]
-    }
-
     /// Wakes the commands below `sequence` that still wait.
     fn wake_late(&self, node: &Node, sequence: Sequence) {
         self.late_below.store(sequence, SeqCst);
-        for late in self.window.acked_below()..sequence {
-            let token = Token(self.attempt(late).load(Relaxed));
+        // A ring that misses the token of an attempt is followed by another.
+        for late in self.numbers.window.acked_below()..sequence {
+            let token = self.numbers.attempt(late);
             node.shared().requests.table.wake_early(token);
         }
     }
@@ -80,25 +71,27 @@ impl Alarm {
     /// Turns the alarm off, unless commands are in flight. Returns whether the caller may stop
     /// ringing.
     fn rests(&self) -> bool {
-        if !self.window.is_empty() {
+        if !self.numbers.window.is_empty() {
             return false;
         }
         self.is_set.store(false, SeqCst);
         // A command that has begun meanwhile may have seen that it was set.
-        self.window.is_empty() || self.is_set.swap(true, SeqCst)
+        self.numbers.window.is_empty() || self.is_set.swap(true, SeqCst)
     }
 }
 
 /// Keeps neither the session nor the node alive.
 async fn ring(alarm: Weak<Alarm>, node: WeakNode) -> Option<()> {
     loop {
-        let (begun_below, interval) = alarm.upgrade().map(|it| (it.window.next(), it.interval))?;
+        let (begun_below, interval) = alarm
+            .upgrade()
+            .map(|it| (it.numbers.window.next(), it.interval))?;
         let pause = node.upgrade()?.pause(interval);
         pause.await;
         let (alarm, node) = (alarm.upgrade()?, node.upgrade()?);
         // A node that stops keeps no time, so all its commands watch themselves.
-        if node.shared().is_stopping() {
-            alarm.wake_late(&node, alarm.window.next());
+        if node.has_stopped() {
+            alarm.wake_late(&node, alarm.numbers.window.next());
             return None;
         }
         alarm.wake_late(&node, begun_below);

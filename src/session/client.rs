@@ -9,9 +9,9 @@ use std::time::Duration;
 use ringraft_session::{Answer, Request, Sequence, SequenceTracker};
 
 use crate::node::{Consistency, Node};
-use crate::request::token::Reply;
 use crate::session::error::SessionError;
 use crate::session::keeper::Keeper;
+use crate::session::lease::{Sending, SessionLease};
 use crate::session::requester::{Requester, unexpected};
 use crate::session::shared::SharedSession;
 use crate::session::wait::{Await, Block, Wait, at_once};
@@ -21,8 +21,9 @@ use crate::types::Term;
 #[derive(Debug)]
 pub struct Session(Client<Block>);
 
-/// A client session that sends one command at a time and is awaited, on any runtime. See the
-/// [module](super). Tasks can share it after [`into_shared`](Self::into_shared).
+/// A client session that sends one command at a time and is awaited, on any runtime. Most async
+/// programs take [`Node::session`] instead: this one is for a process with several nodes of one
+/// group, such as a test. Tasks can share it after [`into_shared`](Self::into_shared).
 ///
 /// A future that is dropped gives its command up: it may have been applied, or may still be, until
 /// a later command of this session is.
@@ -104,11 +105,17 @@ impl Session {
     /// Keeps the session alive in the background, until it is dropped: each of its present nodes
     /// proposes a keep-alive now and once in each `interval`. Choose at most a third of
     /// [`SessionLimits::expire_after`](super::SessionLimits::expire_after). The session still
-    /// expires if these nodes reach no leader for that long; its next command says so.
+    /// expires if these nodes reach no leader for that long, but not because they are overloaded.
     ///
     /// Needs no thread and no runtime. Call it again after a change of [`nodes`](Self::nodes).
     pub fn keep_alive_every(&mut self, interval: Duration) {
         self.0.keep_alive_every(interval);
+    }
+
+    /// Returns the session's lease, for the holder of a lock. The session keeps itself alive from
+    /// now on, unless it [does so](Self::keep_alive_every) already.
+    pub fn lease(&mut self) -> SessionLease {
+        self.0.lease()
     }
 
     /// Marks the session as used, so that it does not expire
@@ -155,17 +162,17 @@ impl AsyncSession {
     }
 
     /// Turns it into a session that tasks can share, with the same id, nodes, limit and
-    /// [keep-alives](Self::keep_alive_every).
+    /// [keep-alives](Self::keep_alive_every). No other session follows its end.
     pub fn into_shared(mut self) -> SharedSession {
         self.0.give_up_current();
         let Client {
-            keepers,
+            keeper,
             requester,
             tracker,
             window,
             ..
         } = self.0;
-        SharedSession::new(requester, keepers, tracker.acked_below(), window)
+        SharedSession::of(requester, keeper, tracker.acked_below(), window)
     }
 
     /// As [`Session::propose`].
@@ -205,6 +212,11 @@ impl AsyncSession {
         self.0.keep_alive_every(interval);
     }
 
+    /// As [`Session::lease`].
+    pub fn lease(&mut self) -> SessionLease {
+        self.0.lease()
+    }
+
     /// As [`Session::keep_alive`].
     ///
     /// # Errors
@@ -225,8 +237,7 @@ impl AsyncSession {
 /// Either kind of session.
 #[derive(Debug)]
 struct Client<W> {
-    /// Dropped before the nodes, so that none of them has a last handle.
-    keepers: Vec<Keeper>,
+    keeper: Keeper,
     requester: Requester<W>,
     tracker: SequenceTracker,
     /// The most commands that the group lets it have in flight.
@@ -237,22 +248,15 @@ struct Client<W> {
 
 impl<W: Wait> Client<W> {
     async fn open(nodes: Vec<Node>, limit: Duration) -> Result<Self, SessionError> {
-        let mut client = Self {
-            keepers: Vec::new(),
-            requester: Requester::new(nodes, limit, 0),
-            tracker: SequenceTracker::new(0, 0),
-            window: 0,
+        let mut requester = Requester::new(nodes, limit, 0);
+        let (keeper, window) = requester.open().await?;
+        Ok(Self {
+            tracker: SequenceTracker::new(keeper.session, window),
+            keeper,
+            requester,
+            window,
             current: None,
-        };
-        match Answer::decode(&client.request(Request::Open).await?.bytes) {
-            Answer::Opened { session, window } => {
-                client.tracker = SequenceTracker::new(session, window);
-                client.window = window;
-                client.requester.session = session;
-                Ok(client)
-            }
-            other => Err(unexpected(other, "opening a session")),
-        }
+        })
     }
 
     async fn read(&self, query: &[u8], consistency: Consistency) -> Result<Vec<u8>, SessionError> {
@@ -260,8 +264,20 @@ impl<W: Wait> Client<W> {
     }
 
     fn keep_alive_every(&mut self, interval: Duration) {
-        let start = |node| Keeper::start(node, self.tracker.session(), interval);
-        self.keepers = self.requester.nodes.iter().map(start).collect();
+        self.keeper.start(&self.requester.nodes, Some(interval));
+    }
+
+    fn lease(&mut self) -> SessionLease {
+        self.keeper.lease(&self.requester.nodes)
+    }
+
+    /// Brings the lease up to date with the outcome of a request.
+    fn note<T>(&self, sent: Sending, outcome: &Result<T, SessionError>) {
+        match outcome {
+            Ok(_) => self.keeper.liveness.renew(sent, &self.requester.nodes),
+            Err(SessionError::Expired { .. }) => self.keeper.liveness.end(),
+            Err(_) => {}
+        }
     }
 
     fn give_up_current(&mut self) {
@@ -284,12 +300,13 @@ impl<W: Wait> Client<W> {
         self.requester.term = term;
         self.requester
             .set_command(sequence, self.tracker.acked_below(), command);
+        let sent = Sending::now(&self.requester.nodes);
         let answered = self.requester.retry().await;
         self.current = None;
         self.tracker.ack(sequence);
-        Ok(answered?
-            .into_reply(self.tracker.session(), sequence)?
-            .bytes)
+        let outcome = answered?.into_reply(self.tracker.session(), sequence);
+        self.note(sent, &outcome);
+        Ok(outcome?.bytes)
     }
 
     async fn keep_alive(&mut self) -> Result<(), SessionError> {
@@ -299,28 +316,20 @@ impl<W: Wait> Client<W> {
             session,
             acked_below,
         };
-        match Answer::decode(&self.request(keep).await?.bytes) {
+        self.requester.acked_below = acked_below;
+        let sent = Sending::now(&self.requester.nodes);
+        let outcome = match Answer::decode(&self.requester.request(keep).await?.bytes) {
             Answer::Done => Ok(()),
             Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
             other => Err(unexpected(other, &format!("keeping session {session}"))),
-        }
+        };
+        self.note(sent, &outcome);
+        outcome
     }
 
     async fn close(&mut self) -> Result<(), SessionError> {
-        let session = self.tracker.session();
-        match Answer::decode(&self.request(Request::Close { session }).await?.bytes) {
-            // `Expired`: an earlier attempt may have closed it.
-            Answer::Done | Answer::Expired | Answer::NotOwner => Ok(()),
-            other => Err(unexpected(other, &format!("closing session {session}"))),
-        }
-    }
-
-    async fn request(&mut self, request: Request) -> Result<Reply, SessionError> {
-        let requester = &mut self.requester;
-        requester.term = None;
-        requester.acked_below = self.tracker.acked_below();
-        requester.bytes.clear();
-        request.encode(&mut requester.bytes);
-        Ok(requester.retry().await?.reply)
+        self.keeper.liveness.end();
+        self.requester.acked_below = self.tracker.acked_below();
+        self.requester.close().await
     }
 }

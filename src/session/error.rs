@@ -28,6 +28,42 @@ pub enum SessionError {
     UnexpectedAnswer(String),
     /// No node has answered a read. Carries the last error.
     Read(ReadError),
+    /// The command was not applied: [`SharedSession::close`](super::SharedSession::close) was
+    /// called.
+    Closed,
+}
+
+impl SessionError {
+    /// Whether the command was not applied and never will be, so that it is safe to propose it
+    /// again.
+    pub fn definitely_not_applied(&self) -> bool {
+        matches!(
+            self,
+            Self::Expired { in_doubt: false } | Self::Refused(_) | Self::Read(_) | Self::Closed
+        )
+    }
+
+    /// Whether the same request may succeed later, on the same nodes. Repeat a command only if it
+    /// was [not applied](Self::definitely_not_applied), or does no harm twice.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Expired { .. } | Self::NotKept | Self::Unknown => true,
+            Self::Refused(error) => matches!(
+                error,
+                ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Dropped
+            ),
+            Self::Read(error) => matches!(
+                error,
+                ReadError::NotLeader { .. }
+                    | ReadError::Busy
+                    | ReadError::Unconfirmed
+                    | ReadError::TimedOut
+                    | ReadError::Behind { .. }
+                    | ReadError::InstallingSnapshot
+            ),
+            Self::UnexpectedAnswer(_) | Self::Closed => false,
+        }
+    }
 }
 
 impl fmt::Display for SessionError {
@@ -46,10 +82,11 @@ impl fmt::Display for SessionError {
                 f.write_str("outcome unknown: the time limit passed, and the command may have been applied")
             }
             Self::Refused(ProposeError::WouldDeadlock) => f.write_str(
-                "not applied: this thread belongs to the node and would wait for itself; use the session on another thread, or an AsyncSession",
+                "not applied: this thread belongs to the node and would wait for itself; use the session on another thread, or Node::session",
             ),
             Self::Refused(error) => write!(f, "not applied: {error}"),
             Self::Read(error) => write!(f, "{error}"),
+            Self::Closed => f.write_str("not applied: the session was closed"),
             Self::UnexpectedAnswer(what) => write!(
                 f,
                 "unexpected answer: {what}; do two clients share the session, or do the nodes run without `Sessions`?"

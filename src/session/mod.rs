@@ -1,5 +1,6 @@
-//! Exactly-once commands: [`Sessions`] wraps a state machine; [`Session`], [`AsyncSession`] and
-//! [`SharedSession`] are the client side.
+//! Exactly-once commands: [`Sessions`] wraps a state machine. Tasks write through the
+//! [`SharedSession`] of [`Node::session`](crate::Node::session), and a thread through a
+//! [`Session`].
 //!
 //! A client that loses its leader may get [`Unknown`](crate::error::ProposeError::Unknown): the
 //! command was applied, will be, or never will be. Sending it again could apply it twice. In a
@@ -48,7 +49,8 @@
 //! `ringraft-session`.
 //!
 //! That small crate is all that a client in another process needs, if it reaches the nodes over a
-//! protocol of your own: the server proposes the client's bytes unchanged, and returns the reply.
+//! protocol of your own: the server proposes the client's bytes unchanged, on a
+//! [framed](crate::Node::framed) handle, and returns the reply.
 //!
 //! # Limits and eviction
 //!
@@ -68,22 +70,28 @@
 //! when it has ended. A [restore](crate::Builder::restore) ends all sessions of its backup.
 //!
 //! Every command lets idle sessions expire, also one of another client. In a group without commands
-//! nothing expires: a client that waits for a lock keeps its own session alive
-//! ([`Session::keep_alive_every`]), and that is enough.
+//! nothing expires: a client that waits for a lock keeps its own session alive, and that is enough.
+//! The holder of a lock acts only while its [`SessionLease`] is valid.
 //!
 //! Raft thesis §6.3.
 
 mod alarm;
+mod background;
 mod client;
 mod error;
 mod keeper;
+mod lease;
+mod numbers;
+mod opener;
 mod redo;
 mod requester;
 mod shared;
+mod signal;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
+mod time;
 mod wait;
 mod window;
 
@@ -100,13 +108,16 @@ use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, End, Entry, Service, SessionEnd, StateMachine};
 use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, Kind, Lend};
 use crate::types::{Index, StateDigest, Term};
+use crate::util::clock::micros;
 
 pub use client::{AsyncSession, Session};
 pub use error::SessionError;
+pub use lease::SessionLease;
 use redo::{LoggedBatch, RedoLog, redo};
 #[doc(inline)]
 pub use ringraft_session::{
-    Answer, MAX_WINDOW, NUMBERED_BYTES, Request, Sequence, SequenceTracker, SessionLimits,
+    Answer, LeaseError, MAX_WINDOW, NUMBERED_BYTES, Request, Sequence, SequenceTracker,
+    SessionLimits,
 };
 pub use shared::SharedSession;
 use snapshot::Captured;
@@ -117,8 +128,8 @@ use table::{Admission, AnswerSlot, Table};
 ///
 /// Send all commands and queries through a session of this module, or `ringraft-client`.
 /// They put a [`Request`] before each, and take the verdict off each answer ([`Answer::decode`]).
-/// [`Node::propose`](crate::Node::propose) does not, so the first bytes of a bare command are
-/// taken for that header: the command may lose a byte, open a session, or change the limits.
+/// [`Node::propose`](crate::Node::propose) and [`Node::read`](crate::Node::read) do not, so the
+/// node refuses them, except on a [framed](crate::Node::framed) handle.
 ///
 /// Whether a group uses sessions is fixed at its first start. The data directory records it, and a
 /// node refuses to start with the other kind of machine, since that would misread every command;
@@ -126,7 +137,8 @@ use table::{Admission, AnswerSlot, Table};
 /// record.)
 ///
 /// Make it the outermost state machine. Inside a wrapper of yours the node does not know of it, so
-/// the feed shows the headers of requests, and [`Node::serve`](crate::Node::serve) writes none.
+/// the feed shows the headers of requests, [`Node::serve`](crate::Node::serve) writes none, bare
+/// commands are not refused, and sessions have no lease.
 ///
 /// The wrapped machine must answer session commands on every node, and the answer must depend only
 /// on the state and the command, because every node stores it for retries. [`Entry::local`] is
@@ -305,6 +317,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn kind(&self) -> Kind {
         Kind::Sessions
+    }
+
+    fn session_expiry_us(&self) -> Option<Arc<AtomicU64>> {
+        Some(self.table.metrics.0.expiry_us.clone())
     }
 
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
@@ -542,6 +558,8 @@ struct Gauges {
     repeated: AtomicU64,
     refused: AtomicU64,
     limits: Mutex<SessionLimits>,
+    /// [`StateMachine::session_expiry_us`]
+    expiry_us: Arc<AtomicU64>,
 }
 
 /// The values of [`SessionMetrics`] at one moment.
@@ -590,6 +608,8 @@ impl SessionMetrics {
 
     fn set_limits(&self, limits: SessionLimits) {
         *self.0.limits.lock() = limits;
+        let expiry_us = limits.expire_after.map_or(0, micros);
+        self.0.expiry_us.store(expiry_us, Ordering::Release);
     }
 
     fn add_repeated(&self) {

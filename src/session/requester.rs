@@ -14,15 +14,15 @@ use crate::node::{Consistency, Node};
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::session::error::SessionError;
+use crate::session::keeper::Keeper;
+use crate::session::lease::Sending;
+use crate::session::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
 use crate::session::wait::{Outcome, Wait};
 use crate::types::Term;
-use crate::util::clock::{deadline, time_left};
 
 /// Probes are sent or checked so many times within the session's limit. An attempt that is lost
 /// takes two of these rounds, so there is time for four.
 const PROBE_ROUNDS: u32 = 8;
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(1);
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Requester<W> {
@@ -38,6 +38,8 @@ pub(super) struct Requester<W> {
     pub(super) bytes: Vec<u8>,
     /// The only term in which it may be appended.
     pub(super) term: Option<Term>,
+    /// It is a keep-alive, which passes the load.
+    is_keep_alive: bool,
     /// An attempt on the present node that the caller has made: it has failed, or is late.
     pub(super) first_attempt: Option<Result<Pending, ProposeError>>,
     wait: W,
@@ -119,6 +121,7 @@ impl<W: Wait> Requester<W> {
             acked_below: 1,
             bytes: Vec::new(),
             term: None,
+            is_keep_alive: false,
             first_attempt: None,
             wait: W::default(),
         }
@@ -132,12 +135,45 @@ impl<W: Wait> Requester<W> {
         command: &[u8],
     ) {
         self.acked_below = acked_below;
+        self.is_keep_alive = false;
         let numbers = (sequence, acked_below);
         encode_command(&mut self.bytes, self.session, numbers, command);
     }
 
     pub(super) fn at(&self) -> usize {
         self.at.load(Ordering::Relaxed)
+    }
+
+    /// Opens a session. Returns its keeper, which sends nothing yet, and its window.
+    pub(super) async fn open(&mut self) -> Result<(Keeper, u32), SessionError> {
+        let sent = Sending::now(&self.nodes);
+        match Answer::decode(&self.request(Request::Open).await?.bytes) {
+            Answer::Opened { session, window } => {
+                self.session = session;
+                let keeper = Keeper::new(session);
+                keeper.liveness.renew(sent, &self.nodes);
+                Ok((keeper, window))
+            }
+            other => Err(unexpected(other, "opening a session")),
+        }
+    }
+
+    pub(super) async fn close(&mut self) -> Result<(), SessionError> {
+        let session = self.session;
+        match Answer::decode(&self.request(Request::Close { session }).await?.bytes) {
+            // `Expired`: an earlier attempt may have closed it.
+            Answer::Done | Answer::Expired | Answer::NotOwner => Ok(()),
+            other => Err(unexpected(other, &format!("closing session {session}"))),
+        }
+    }
+
+    /// Sends a request that is no command.
+    pub(super) async fn request(&mut self, request: Request) -> Result<Reply, SessionError> {
+        self.term = None;
+        self.is_keep_alive = matches!(request, Request::Keep { .. });
+        self.bytes.clear();
+        request.encode(&mut self.bytes);
+        Ok(self.retry().await?.reply)
     }
 
     pub(super) async fn read(
@@ -167,10 +203,11 @@ impl<W: Wait> Requester<W> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(ReadError::WouldDeadlock);
         }
-        let (deadline, mut pause, mut stopped) = (deadline(self.limit), FIRST_PAUSE, 0);
+        let deadline = Deadline::after(&self.nodes, self.limit);
+        let (mut pause, mut stopped) = (FIRST_PAUSE, 0);
         for (at, node) in self.nodes.iter().enumerate().cycle().skip(self.at()) {
             let share = self.limit / self.nodes.len() as u32;
-            let attempt = node.with_attempt_timeout(share.min(time_left(deadline)));
+            let attempt = node.with_attempt_timeout(share.min(deadline.left(&self.nodes)));
             let error = match async { W::read(attempt.read(request, consistency)?).await }.await {
                 Ok(reply) => {
                     self.at.store(at, Ordering::Relaxed);
@@ -180,10 +217,10 @@ impl<W: Wait> Requester<W> {
             };
             stopped = match error {
                 ReadError::TooLarge { .. } | ReadError::QueryPanicked => return Err(error),
-                ReadError::Stopped => stopped + 1,
+                ReadError::Stopped | ReadError::Removed => stopped + 1,
                 _ => 0,
             };
-            if time_left(deadline) <= pause || stopped == self.nodes.len() {
+            if deadline.left(&self.nodes) <= pause || stopped == self.nodes.len() {
                 return Err(error);
             }
             W::default().pause(node, pause).await;
@@ -197,27 +234,25 @@ impl<W: Wait> Requester<W> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(SessionError::Refused(ProposeError::WouldDeadlock));
         }
-        let deadline = deadline(self.limit);
+        let deadline = Deadline::after(&self.nodes, self.limit);
         let mut pause = FIRST_PAUSE;
         let mut in_doubt = false;
         let mut stopped = 0; // Attempts in a row that found no node that will ever take it.
         let mut overtaken = Vec::new();
         loop {
             let mut next = (self.at() + 1) % self.nodes.len().max(1);
-            let attempt = self.attempt(time_left(deadline), &mut next, &mut overtaken);
+            let attempt = self.attempt(deadline, &mut next, &mut overtaken);
             let refused = match attempt.await {
                 Ok(reply) => return Ok(Answered { reply, in_doubt }),
                 Err(refused) => refused,
             };
             in_doubt |= !refused.definitely_not_applied();
             stopped = match refused {
-                ProposeError::Stopped => stopped + 1,
-                ProposeError::NotLeader { .. } | ProposeError::Removed if self.term.is_some() => {
-                    stopped + 1
-                }
+                ProposeError::Stopped | ProposeError::Removed => stopped + 1,
+                ProposeError::NotLeader { .. } if self.term.is_some() => stopped + 1,
                 _ => 0,
             };
-            let is_late = time_left(deadline) <= pause;
+            let is_late = deadline.left(&self.nodes) <= pause;
             let is_final = matches!(
                 refused,
                 ProposeError::TooLarge { .. } | ProposeError::ElectionOnly
@@ -237,39 +272,44 @@ impl<W: Wait> Requester<W> {
         }
     }
 
-    /// Proposes `bytes` on the present node, and waits for `limit` at most. If a probe overtakes
+    /// Proposes `bytes` on the present node, and waits until `deadline`. If a probe overtakes
     /// the attempt, the outcome is `Unknown`, and `next` becomes the position of the probe's node.
     /// The attempt then joins the `overtaken` ones, which may still be answered.
     async fn attempt(
         &mut self,
-        limit: Duration,
+        deadline: Deadline,
         next: &mut usize,
         overtaken: &mut Vec<Pending>,
     ) -> Outcome {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
-        let deadline = deadline(limit);
         let round = probe_interval(node, self.limit);
         let (mut pending, mut wait) = match self.first_attempt.take() {
             Some(late) => (late?, Duration::ZERO),
             None => {
-                let attempt = node.with_attempt_timeout(limit);
-                (propose(&attempt, self.term, &self.bytes)?, round)
+                let attempt = node.with_attempt_timeout(deadline.left(&self.nodes));
+                if self.is_keep_alive {
+                    (attempt.keep_alive(&self.bytes)?, round)
+                } else {
+                    (propose(&attempt, self.term, &self.bytes)?, round)
+                }
             }
         };
         let mut probes = Vec::new();
         loop {
             match self
                 .wait
-                .outcome(node, pending, wait.min(time_left(deadline)))
+                .outcome(node, pending, wait.min(deadline.left(&self.nodes)))
                 .await
             {
                 Ok(outcome) => return outcome,
-                Err(_) if time_left(deadline).is_zero() => return Err(ProposeError::Unknown),
+                Err(_) if deadline.left(&self.nodes).is_zero() => {
+                    return Err(ProposeError::Unknown);
+                }
                 Err(unanswered) => pending = unanswered,
             }
             wait = round;
-            let faster = self.probe(&mut probes, time_left(deadline));
+            let faster = self.probe(&mut probes, deadline.left(&self.nodes));
             if let Some(reply) = late_reply(overtaken) {
                 return Ok(reply);
             }

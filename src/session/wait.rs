@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::slice;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::node::Node;
 use crate::request::pending::Pending;
 use crate::request::room;
 use crate::request::token::Reply;
-use crate::util::clock::{deadline, time_left};
+use crate::session::time::Deadline;
 
 /// The outcome of an attempt.
 pub(super) type Outcome = Result<Reply, ProposeError>;
@@ -100,14 +101,15 @@ impl Wait for Await {
         mut pending: Pending,
         limit: Duration,
     ) -> Result<Outcome, Pending> {
-        let due = deadline(limit);
+        let nodes = slice::from_ref(node);
+        let due = Deadline::after(nodes, limit);
         // An alarm of an earlier request serves first, unless it would come too late.
         self.alarm.take_if(|(_, length)| limit < *length);
         loop {
             let is_own = self.alarm.is_none();
             let (alarm, _) = self
                 .alarm
-                .get_or_insert_with(|| (node.pause(time_left(due)), limit));
+                .get_or_insert_with(|| (node.pause(due.left(nodes)), limit));
             let outcome = poll_fn(|context| match Pin::new(&mut pending).poll(context) {
                 Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
                 Poll::Pending => Pin::new(&mut *alarm).poll(context).map(|()| None),

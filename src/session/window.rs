@@ -8,7 +8,8 @@
 //! Taking and finishing a number needs no lock. Only tasks that find the window full queue under
 //! one, and get their numbers in order.
 //!
-//! Invariants: `acked_below <= next <= acked_below + len`, and each number is finished once.
+//! Invariants: `acked_below <= next <= acked_below + len`, and each number is finished by its
+//! ticket, or earlier by the usher (`numbers.rs`).
 //!
 //! All atomics are sequentially consistent, because two pairs of threads each store and then load:
 //! those that finish neighbouring numbers, and one that queues with one that makes room. So one of
@@ -92,6 +93,22 @@ impl Window {
         self.acked_below() == self.next()
     }
 
+    pub(super) fn has_waiters(&self) -> bool {
+        self.has_waiters.load(SeqCst)
+    }
+
+    pub(super) fn is_finished(&self, sequence: Sequence) -> bool {
+        self.slot(sequence).load(SeqCst) >= sequence
+    }
+
+    /// Finishes a number, whether or not its ticket is still held.
+    #[inline]
+    pub(super) fn take_back(&self, sequence: Sequence) {
+        if self.finish(sequence) && self.has_waiters() {
+            self.admit_waiters();
+        }
+    }
+
     /// Takes the next number, unless the window is full or others wait.
     pub(super) fn try_take(&self) -> Option<Ticket<'_>> {
         if self.has_waiters.load(SeqCst) {
@@ -128,7 +145,8 @@ impl Window {
 
     /// Marks a number as finished. Returns whether that has made room.
     fn finish(&self, sequence: Sequence) -> bool {
-        self.slot(sequence).store(sequence, SeqCst);
+        // A number that was taken back has a successor in its slot.
+        self.slot(sequence).fetch_max(sequence, SeqCst);
         let advance = |low| (self.slot(low).load(SeqCst) == low).then_some(low + 1);
         let mut has_advanced = false;
         while self.acked_below.try_update(SeqCst, SeqCst, advance).is_ok() {
@@ -171,9 +189,7 @@ impl Window {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        if self.window.finish(self.sequence) && self.window.has_waiters.load(SeqCst) {
-            self.window.admit_waiters();
-        }
+        self.window.take_back(self.sequence);
     }
 }
 
@@ -234,6 +250,18 @@ mod tests {
         assert_eq!(poll(&mut second).map(|it| it.sequence), Some(9));
         drop(first);
         assert_eq!(window.try_take().map(|it| it.sequence), Some(10));
+    }
+
+    #[test]
+    fn a_ticket_that_was_taken_back_does_not_touch_its_successor() {
+        let window = Window::new(1, 2);
+        let late = window.try_take().expect("free");
+        window.take_back(late.sequence);
+        let [second, third] = [(); 2].map(|()| window.try_take().expect("free"));
+        drop((third, late));
+        assert_eq!(window.acked_below(), 2);
+        drop(second);
+        assert_eq!(window.acked_below(), 4);
     }
 
     #[test]

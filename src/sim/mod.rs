@@ -52,6 +52,7 @@ mod scenario_tests;
 mod service;
 mod site;
 mod subscriber;
+mod tasks;
 mod test_cluster;
 #[cfg(test)]
 mod tests;
@@ -70,6 +71,7 @@ pub use self::counts::Counts;
 pub use self::file::File;
 pub(crate) use self::invariants::Violation;
 pub use self::rng::Rng;
+pub use self::tasks::{JoinHandle, Time};
 pub use self::test_cluster::TestCluster;
 
 use self::service::SharedService;

@@ -6,8 +6,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use storage::simulated::memory::Loss;
@@ -24,11 +23,13 @@ use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, Workload};
 use crate::sim::rng::Rng;
 use crate::sim::service::MachineSource;
+use crate::sim::tasks::{JoinHandle, Tasks, Time, Woken};
 use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
 use crate::types::{Member, NodeId};
+use crate::util::clock::micros;
 
 /// The most nodes, including those that were removed.
 const MAX_NODES: usize = 9;
@@ -77,10 +78,16 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// Await each request: a call that blocks, such as [`Pending::wait`](crate::Pending::wait), would
 /// wait for ever on the thread that runs the nodes, and returns an error that says so.
 ///
+/// Async code runs in the same simulated time: sessions with their limits and leases, the tasks of
+/// [`spawn`](Self::spawn), and the sleeps of [`time`](Self::time). The timers and sockets of a
+/// runtime do not, so pass your code a function with which it sleeps.
+///
 /// # Panics
 /// Each method that lets time pass panics if a node fails, for example because its state machine
 /// does, or if one of the simulator's checks does.
 pub struct TestCluster {
+    /// Dropped first, since they may have handles of the nodes.
+    tasks: Tasks,
     pub(super) world: World<'static>,
     /// By node: whether it is cut off from the others.
     is_cut: Vec<bool>,
@@ -94,15 +101,6 @@ pub struct TestCluster {
 impl fmt::Debug for TestCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TestCluster, {:?} after its begin", self.elapsed())
-    }
-}
-
-/// Notes that a future can go on.
-struct Woken(AtomicBool);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -229,6 +227,7 @@ impl TestCluster {
         world.fault_free = true;
         let mut cluster = Self {
             _own_thread: Current::of(world.number, true).enter(),
+            tasks: Tasks::default(),
             world,
             is_cut: vec![false; nodes],
             cut_links: BTreeSet::new(),
@@ -259,7 +258,7 @@ impl TestCluster {
         .process
         .as_ref();
         let process = process.unwrap_or_else(|| panic!("node {id} does not run"));
-        process.node.clone()
+        process.node.with_framing(false)
     }
 
     fn check_group(&self, group: usize) {
@@ -376,10 +375,10 @@ impl TestCluster {
     /// If it takes more than ten minutes of simulated time.
     pub fn block_on<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let woken = Arc::new(Woken(AtomicBool::new(true)));
+        let woken = Woken::new();
         let waker = Waker::from(woken.clone());
         self.until("the future is ready", |world| {
-            if !woken.0.swap(false, Ordering::Relaxed) {
+            if !woken.take() {
                 return None;
             }
             let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
@@ -395,7 +394,64 @@ impl TestCluster {
     pub fn run_for(&mut self, time: Duration) {
         let until_us = self.world.now_us + time.as_micros() as u64;
         self.world.notice_requests();
-        sound(self.world.run(until_us, u64::MAX));
+        while !self.turn(until_us) {}
+    }
+
+    /// Starts a task, which runs whenever time passes. Tasks that are ready together run in the
+    /// order of their starts. Dropping the handle does not end the task.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use ringraft::machine::Election;
+    /// # use ringraft::sim::TestCluster;
+    /// # let mut cluster = TestCluster::new(1, 1, || Election::new(|_| (), |_| ()));
+    /// let (time, begin) = (cluster.time(), cluster.elapsed());
+    /// let task = cluster.spawn(async move {
+    ///     time.sleep(Duration::from_secs(60)).await;
+    ///     time.elapsed()
+    /// });
+    /// assert_eq!(cluster.block_on(task), Some(begin + Duration::from_secs(60)));
+    /// ```
+    pub fn spawn<T: 'static>(&mut self, task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+        self.tasks.spawn(None, task)
+    }
+
+    /// As [`spawn`](Self::spawn), for a task in the process of a node: it stands still while that
+    /// is [paused](Self::pause), and is dropped when it ends.
+    ///
+    /// # Panics
+    /// If the node does not run now.
+    pub fn spawn_on<T: 'static>(
+        &mut self,
+        id: NodeId,
+        task: impl Future<Output = T> + 'static,
+    ) -> JoinHandle<T> {
+        let host = self.running_host(id);
+        self.tasks.spawn(Some(host), task)
+    }
+
+    /// The simulated clock, for tasks.
+    pub fn time(&self) -> Time {
+        self.tasks.time()
+    }
+
+    /// Stops the process of a node for the next `time`, as `SIGSTOP` does. Its clocks go on. No
+    /// time passes in this call.
+    ///
+    /// # Panics
+    /// If the node does not run now.
+    pub fn pause(&mut self, id: NodeId, time: Duration) {
+        let host = self.running_host(id);
+        let until_us = self.world.now_us.saturating_add(micros(time));
+        self.world.hosts[host].paused_until_us = Some(until_us);
+        self.world.network.state().set_paused(host, true);
+    }
+
+    fn running_host(&self, id: NodeId) -> usize {
+        let host = self.replica(id).host;
+        let runs = self.world.hosts[host].process.is_some();
+        assert!(runs, "node {id} does not run");
+        host
     }
 
     /// Simulated time since the cluster was made.
@@ -419,6 +475,7 @@ impl TestCluster {
         for at in self.world.nodes.replicas(at.host) {
             self.world.nodes[at].start_us = u64::MAX;
         }
+        self.tasks.end_host(at.host);
     }
 
     /// Starts a node again, with what its disk has. Time passes until it runs.
@@ -505,12 +562,25 @@ impl TestCluster {
             if let Some(found) = check(&mut self.world) {
                 return found;
             }
-            let is_over = sound(self.world.turn(last_us));
+            let is_over = self.turn(last_us);
             assert!(
                 !is_over,
                 "{LONGEST_WAIT:?} have passed, and not yet: {what}"
             );
         }
+    }
+
+    /// Polls the tasks that are ready, or makes a step of the nodes. Returns whether nothing is
+    /// left to do before `until_us`.
+    fn turn(&mut self, until_us: u64) -> bool {
+        let hosts = &self.world.hosts;
+        let has_polled = self.tasks.poll(|host| hosts[host].runs());
+        if has_polled {
+            self.world.notice_requests();
+        }
+        let is_idle = sound(self.world.turn(until_us.min(self.tasks.next_us())));
+        let has_woken = self.tasks.advance_to(self.world.now_us);
+        is_idle && !has_polled && !has_woken && self.world.now_us >= until_us
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) mod version;
 use std::any::TypeId;
 use std::cell::Cell;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use storage::{MachineFormat, ServiceName};
 
@@ -312,6 +314,12 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     fn kind(&self) -> Kind {
         Kind::Plain
+    }
+
+    /// Of `Sessions`: the cell with the expiry in force, or with 0 if there is none.
+    #[doc(hidden)]
+    fn session_expiry_us(&self) -> Option<Arc<AtomicU64>> {
+        None
     }
 
     /// The first entry of a new term was applied, at index `at` and log time `time_us`. Commands

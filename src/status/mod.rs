@@ -114,7 +114,7 @@ pub struct Status {
     pub apply_times: Histogram,
     /// Calls of the state machine that took longer than 100 ms, by method.
     pub slow_calls: Vec<SlowCalls>,
-    /// Requests in flight on this node.
+    /// Requests in flight on this node. Keep-alives may raise them beyond `max_pending`.
     pub pending: usize,
     /// Requests on this node that ended without a reply.
     pub failed: FailedRequests,

@@ -62,6 +62,17 @@ impl Clock {
         }
     }
 
+    /// Microseconds since a moment that all nodes of this process share; monotonic. In a simulation
+    /// it stands still once the node's process has ended.
+    #[inline]
+    pub(crate) fn common_us(&self) -> u64 {
+        match self {
+            Self::System { .. } => since_boot_us(),
+            #[cfg(feature = "sim")]
+            Self::Simulated(clock) => clock.true_us(),
+        }
+    }
+
     /// The id of the machine's boot, or zeros without one, and the time from that boot to the start
     /// of the node.
     pub(crate) fn boot(&self) -> ([u64; 2], u64) {

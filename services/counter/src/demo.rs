@@ -100,7 +100,7 @@ impl Cluster {
             .segment_bytes(16 << 20)
             .listener(listener);
         let machine = Sessions::new(Counters::default(), limits());
-        Ok(node.start(machine)?)
+        Ok(node.start(machine)?.framed())
     }
 
     fn leader(&self) -> Result<usize, Failure> {

@@ -695,7 +695,7 @@ fn start(
             (builder.start(machine)?, None)
         };
         Ok(Started {
-            node,
+            node: node.framed(),
             driver,
             sessions,
             key_counts,

@@ -207,13 +207,18 @@ impl Consensus {
     fn has_proposals(&self) -> bool {
         let Self { inputs, engine } = self;
         inputs.rings.has_slots(bit::PROPOSE, &inputs.propose) && engine.takes_proposals()
+            || engine.has_keep_alives()
     }
 
     /// Appends or forwards this node's proposals. After the last proposal, a node that shuts down
     /// hands over.
     fn take_proposals(&mut self, now_us: u64) -> usize {
         let Self { inputs, engine } = self;
-        let mut work = (inputs.rings).visit(bit::PROPOSE, &mut inputs.propose, |ring| {
+        let mut work = 0;
+        if engine.has_keep_alives() {
+            work += engine.on_keep_alives(now_us);
+        }
+        work += (inputs.rings).visit(bit::PROPOSE, &mut inputs.propose, |ring| {
             engine.on_proposals(now_us, ring)
         });
         engine.end_batch(now_us);

@@ -15,7 +15,7 @@ pub(crate) struct Wakers {
 }
 
 impl Wakers {
-    /// One waker for each thread: stages on the same thread share theirs.
+    /// One waker for each thread, consensus first: stages on the same thread share theirs.
     pub(crate) fn all(&self) -> Vec<Waker> {
         let mut all: Vec<Waker> = Vec::new();
         for waker in [

@@ -12,6 +12,7 @@ pub(crate) mod stages;
 pub(crate) mod stored;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use ringbuf::Receiver;
 use storage::{Dir, SharedDisk};
@@ -58,6 +59,8 @@ pub(crate) struct Handles {
     pub(crate) ending: Arc<Ending>,
     /// Whether the state machine has commands.
     pub(crate) takes_commands: bool,
+    /// `StateMachine::session_expiry_us`
+    pub(crate) session_expiry_us: Option<Arc<AtomicU64>>,
 }
 
 impl<D: Dir> Group<D> {
@@ -112,6 +115,7 @@ impl<D: Dir> Group<D> {
             shared: shared.clone(),
             ingress: ends.ingress,
             takes_commands: machine.kind() != Kind::Election,
+            session_expiry_us: machine.session_expiry_us(),
         };
 
         let (inputs, outputs) = ends.network;

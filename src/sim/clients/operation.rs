@@ -138,6 +138,7 @@ pub(crate) fn name(error: &RequestError) -> &'static str {
         Propose(ProposeError::ElectionOnly) | Read(ReadError::ElectionOnly) => {
             "answer: election only"
         }
+        Propose(ProposeError::Unframed) | Read(ReadError::Unframed) => "answer: unframed",
         Propose(ProposeError::Dropped) => "answer: dropped",
         Read(ReadError::Unconfirmed) => "answer: unconfirmed",
         Propose(ProposeError::Stopped) | Read(ReadError::Stopped) => "answer: stopped",

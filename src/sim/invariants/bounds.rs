@@ -89,7 +89,7 @@ pub(crate) fn memory(node: u64, process: &Process, limits: &Config) -> CheckResu
             format!("node {node}: {found} {what}, the limit is {most}"),
         )
     };
-    let pending = process.shared.requests.table.taken();
+    let pending = process.shared.requests.table.taken_of_capacity();
     if pending > limits.group.max_pending {
         fail("pending requests", pending, limits.group.max_pending)?;
     }

@@ -194,7 +194,7 @@ impl Process {
         } = Group::new(context, start.rings, machine, state);
         let (stages, borrower) = Stages::with_loan(stages, start.disk);
         let (shared, ending) = (handles.shared.clone(), handles.ending.clone());
-        let node = Node::new(handles, config, None);
+        let node = Node::new(handles, config, None).framed();
         let queue = node
             .completion_queue(|| ())
             .expect("the first queue of a node");

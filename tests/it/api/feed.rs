@@ -434,6 +434,7 @@ fn a_read_before_the_replay_names_the_last_entry_of_the_state_on_disk() {
     nodes.iter().for_each(Node::abort);
     let alone = start(0);
     let read = alone
+        .framed()
         .read(&plain, Consistency::Stale)
         .and_then(answer)
         .expect("answered");

@@ -22,6 +22,7 @@ mod host_queue;
 mod hosts;
 mod import;
 mod leader_changes;
+mod leases;
 mod life;
 mod life_cycle;
 mod limits;
@@ -238,7 +239,7 @@ fn number(reply: &Reply) -> u64 {
 /// Proposes a command until it is applied; a refused one is proposed again.
 fn commit(node: &Node, command: &[u8]) -> Reply {
     until_some("a command is committed", || {
-        match node.propose(command).map(Pending::wait) {
+        match node.framed().propose(command).map(Pending::wait) {
             Ok(Ok(reply)) => Some(reply),
             Ok(Err(error)) | Err(error) if error.definitely_not_applied() => None,
             other => panic!("an undisturbed cluster knows what became of a command: {other:?}"),

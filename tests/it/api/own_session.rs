@@ -36,6 +36,7 @@ fn a_kept_session_outlives_a_leader_and_ends_with_its_handle() {
         open(&mut cluster, &[follower]),
         open(&mut cluster, &[follower]),
     );
+    let mut unaware = open(&mut cluster, &[follower]);
     kept.keep_alive_every(EXPIRY / 3);
     cluster.run_for(EXPIRY);
     cluster.disconnect(leader);
@@ -48,7 +49,7 @@ fn a_kept_session_outlives_a_leader_and_ends_with_its_handle() {
     let before = node.applied();
     assert!(before < 30, "{before} entries for a minute");
     drop(kept);
-    idle.keep_alive_every(EXPIRY / 3);
+    unaware.keep_alive_every(EXPIRY / 3);
     cluster.run_for(3 * EXPIRY);
     assert_eq!(
         node.applied(),

@@ -233,7 +233,7 @@ fn replies_wait_for_their_batch_only_if_somebody_needs_views() {
     Request::Plain.encode(&mut plain);
     let case = InLongCommand::new(&plain, |builder, machine| {
         let wrapped = Sessions::new(machine, SessionLimits::default());
-        builder.start(wrapped).expect("it starts")
+        builder.start(wrapped).expect("it starts").framed()
     });
     assert!(case.is_short_answered);
     let early = case.node.try_read_guard();

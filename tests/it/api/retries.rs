@@ -91,7 +91,7 @@ fn storm(nodes: &RwLock<Vec<Option<Node>>>, bytes: &[u8]) -> Vec<u8> {
         let pending: Vec<Pending> = running(nodes)
             .iter()
             .chain(running(nodes).iter())
-            .filter_map(|node| node.propose(bytes).ok())
+            .filter_map(|node| node.framed().propose(bytes).ok())
             .collect();
         let mut answers: Vec<Vec<u8>> = pending
             .into_iter()
@@ -237,7 +237,7 @@ fn an_evicted_session_is_reported_as_expired_and_applies_nothing() {
     }
     let mut query = Vec::new();
     Request::Plain.encode(&mut query);
-    let read = group.nodes()[1].read(&query, Consistency::Stale);
+    let read = group.nodes()[1].framed().read(&query, Consistency::Stale);
     let reply = answer(read.expect("it is taken")).expect("it is answered");
     assert_eq!(
         Answer::decode(&reply.bytes),

@@ -80,7 +80,9 @@ impl Group {
         [0, 1, 2].map(|at| {
             let query = encoded(Request::Plain);
             let reply = until_some("a read is answered", || {
-                let read = self.nodes[at].read(&query, Consistency::Linearizable);
+                let read = self.nodes[at]
+                    .framed()
+                    .read(&query, Consistency::Linearizable);
                 read.and_then(answer).ok()
             });
             let Answer::Applied(&[dial]) = Answer::decode(&reply.bytes) else {

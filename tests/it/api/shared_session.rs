@@ -1,8 +1,7 @@
 //! A session that tasks share.
 
-use ringraft::error::ProposeError;
 use ringraft::session::{
-    AsyncSession, Request, SessionError, SessionLimits, SessionMetrics, Sessions, SharedSession,
+    AsyncSession, Request, SessionLimits, SessionMetrics, Sessions, SharedSession,
 };
 
 use super::*;
@@ -115,26 +114,18 @@ fn the_alarm_moves_commands_from_a_node_that_hangs() {
 }
 
 #[test]
-fn dropped_futures_free_the_window_and_a_full_one_ends_at_the_limit() {
+fn dropped_futures_free_the_window() {
     let places = Places::new();
     let (node, journal, _) = start(&places, 2);
-    let nodes = [node];
-    let (hasty, session) = (
-        open(&nodes, Duration::from_millis(100)),
-        open(&nodes, DEADLINE),
-    );
+    let session = open(&[node], DEADLINE);
     let gate = journal.shut();
-    let _unpolled = [b"1", b"2"].map(|command| begin(hasty.propose(command)));
-    let refused = block_on(hasty.propose(b"never"));
-    assert_eq!(refused, Err(SessionError::Refused(ProposeError::Busy)));
-
     let [a, b, waiting, last] =
         [&b"a"[..], b"b", b"never", b"c"].map(|it| begin(session.propose(it)));
     drop((waiting, a));
     gate.open();
     let [b, last] = [b, last].map(|it| number(&block_on(it).expect("applied")));
-    assert_eq!([b, last], [4, 5]);
-    assert_eq!(journal.commands(), [b"1", b"2", b"a", b"b", b"c"]);
+    assert_eq!([b, last], [2, 3]);
+    assert_eq!(journal.commands(), [b"a", b"b", b"c"]);
 }
 
 #[test]

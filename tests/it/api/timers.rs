@@ -13,6 +13,7 @@ pub(super) fn commit(cluster: &mut TestCluster, command: impl AsRef<[u8]>) -> Re
     let leader = cluster.leader();
     let pending = cluster
         .node(leader)
+        .framed()
         .propose(command.as_ref())
         .expect("it leads");
     cluster.block_on(pending).expect("applied")

@@ -146,7 +146,8 @@ fn state(node: &Node) -> Vec<u64> {
     let mut query = Vec::new();
     Request::Plain.encode(&mut query);
     let read = || {
-        node.read(&query, Consistency::Linearizable)
+        node.framed()
+            .read(&query, Consistency::Linearizable)
             .and_then(answer)
             .ok()
     };

@@ -287,7 +287,9 @@ impl Case {
         let reply = Processes::new().until("the node answers a read", || {
             let fault = node.status().error;
             assert!(fault.is_none(), "{fault:?}");
-            let pending = node.read(&self.plain(""), Consistency::Linearizable);
+            let pending = node
+                .framed()
+                .read(&self.plain(""), Consistency::Linearizable);
             pending.ok()?.wait().ok()
         });
         let state = String::from_utf8_lossy(self.unwrap(&reply.bytes));
@@ -383,7 +385,7 @@ fn when_free<T>(mut start: impl FnMut() -> Result<T, StartError>) -> Result<T, S
 }
 
 fn propose(node: &Node, command: &[u8]) -> Vec<u8> {
-    let pending = node.propose(command).expect("accepted");
+    let pending = node.framed().propose(command).expect("accepted");
     pending.wait().expect("applied").bytes
 }
 

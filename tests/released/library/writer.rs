@@ -403,6 +403,7 @@ fn propose_run(node: &Node, commands: [Vec<u8>; 3]) -> bool {
     let mut queue = node.completion_queue(|| ()).expect("a free queue");
     let commands = commands.map(|command| (0, command));
     let count = node
+        .framed()
         .propose_many_to(queue.id(), &commands)
         .expect("accepted");
     assert_eq!(count, commands.len());
@@ -469,7 +470,10 @@ fn write_round(case: &mut Case, running: &Running, round: u32) {
             }
             request.extend_from_slice(note.as_bytes());
             group.notes.push(note);
-            pending.push((nodes[0].propose(&request).expect("accepted"), request));
+            pending.push((
+                nodes[0].framed().propose(&request).expect("accepted"),
+                request,
+            ));
         }
         for (pending, request) in pending {
             let reply = pending.wait().expect("applied").bytes;

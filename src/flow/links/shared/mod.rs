@@ -13,6 +13,7 @@ pub(crate) mod fitness;
 pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod intake;
+pub(crate) mod keep_alives;
 pub(crate) mod lags;
 pub(crate) mod messages;
 pub(crate) mod pass_time;
@@ -284,6 +285,11 @@ impl Shared {
         self.ending.wakers.iter().for_each(Waker::wake);
     }
 
+    /// Wakes the consensus stage, whose waker is the first.
+    pub(crate) fn wake_consensus(&self) {
+        self.ending.wakers[0].wake();
+    }
+
     /// The last entry of the received snapshot that is replacing the state.
     pub(crate) fn installing(&self) -> Option<Index> {
         let index = self.watermarks.restore.get();
@@ -400,7 +406,7 @@ impl Shared {
 
     /// Whether the node no longer takes part in the group, whatever role the consensus stage
     /// published last.
-    fn is_out(&self) -> bool {
+    pub(crate) fn is_out(&self) -> bool {
         self.stop() == Stop::Now || self.ending.has_ended.load(Ordering::Acquire)
     }
 

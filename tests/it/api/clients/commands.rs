@@ -186,11 +186,13 @@ fn a_full_node_is_busy_and_the_commands_that_it_took_survive_their_connection() 
     assert!(taken > 0);
 
     service.cut_connections();
-    let before = service.nodes[0].status().failed.busy;
-    until("the node refuses the client's next attempt", || {
-        pipeline.poll(Duration::ZERO, |answer| panic!("{answer:?}"));
-        service.nodes[0].status().failed.busy > before
-    });
+    until(
+        "the full node takes the claim of the next connection",
+        || {
+            pipeline.poll(Duration::ZERO, |answer| panic!("{answer:?}"));
+            service.nodes[0].status().pending > 64
+        },
+    );
     gate.open();
     let mut applied = 0;
     until("the other commands have succeeded", || {

@@ -7,6 +7,7 @@ mod faults;
 mod feed;
 mod groups;
 mod guards;
+mod leases;
 mod order;
 mod owners;
 mod raw;

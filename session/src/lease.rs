@@ -1,0 +1,56 @@
+//! The lease of a session: the time for which its client knows that the session has not expired.
+//!
+//! A request that the group has applied in the session has a log time no earlier than the moment at
+//! which the client sent it. So the session lasts for `expire_after` from that moment. The client
+//! counts on two thirds of that time: the rest is for the clocks, and for the holder to stop.
+
+use std::fmt;
+use std::time::Duration;
+
+/// The time from the sending of a request to the end of the lease that its answer grants.
+#[doc(hidden)]
+pub fn lease_time(expire_after: Duration) -> Duration {
+    expire_after / 3 * 2
+}
+
+/// The interval of keep-alives at which a lease outlasts the loss of two of them.
+#[doc(hidden)]
+pub fn keep_alive_interval(expire_after: Duration) -> Duration {
+    (expire_after / 6).max(Duration::from_millis(1))
+}
+
+/// Why work under the lease of a session has not begun, or was dropped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseError {
+    /// No keep-alive was confirmed in time, so the session may end soon. It may also go on, with
+    /// all that it holds: wait for the lease again, or release the locks.
+    Lapsed,
+    /// The session has ended, or its client or its nodes have stopped.
+    Ended,
+    /// No expiry is known, so there is no lease: set
+    /// [`SessionLimits::expire_after`](crate::SessionLimits::expire_after). A node of 0.1.5 does
+    /// not tell its clients the expiry.
+    NoExpiry,
+}
+
+impl fmt::Display for LeaseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lapsed => "lease lapsed: the session may end soon, and its locks with it",
+            Self::Ended => "session ended: acquire its locks again",
+            Self::NoExpiry => {
+                "no lease: set SessionLimits::expire_after on the nodes, and upgrade those of 0.1.5"
+            }
+        })
+    }
+}
+
+/// The sentence of `Display`, which a `main` that returns the error shows.
+impl fmt::Debug for LeaseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for LeaseError {}

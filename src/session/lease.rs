@@ -1,0 +1,187 @@
+//! The lease of a session in the node's process. `ringraft-session` has the rule.
+//!
+//! Invariant: the session has not expired before `valid_until_us`. Only the answer to a request of
+//! the session raises that time, and it counts from before the request was sent.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::Poll;
+use std::time::Duration;
+
+use ringraft_session::{LeaseError, lease_time};
+
+use crate::node::Node;
+use crate::session::signal::Signal;
+use crate::session::time::now_us;
+use crate::util::clock::micros;
+
+/// Tells the holder of a lock that its session may end, before the group can give the lock away:
+/// also while the node is cut off, and after a pause of the process.
+///
+/// ```no_run
+/// # use ringraft::session::{LeaseError, SharedSession};
+/// # async fn lead() {}
+/// /// `holder` is the session to which the state machine has granted the lock.
+/// async fn hold(session: &SharedSession, holder: u64) -> Result<(), LeaseError> {
+///     session.lease(holder).while_valid(lead()).await
+/// }
+/// ```
+///
+/// The lease lasts for two thirds of [`expire_after`](super::SessionLimits::expire_after) from the
+/// sending of the last keep-alive that the group has confirmed. It lapses without a majority, and
+/// while this node is so far behind with applying. It is valid again if the session has survived.
+///
+/// A process can be paused between any check and the next step. So give other systems a fencing
+/// token that rises with each grant, such as [`Entry::index`](crate::Entry::index), and let the
+/// state machine compare [`Entry::session`](crate::Entry::session) with the holder.
+///
+/// The lease covers expiry. The session ends without this warning if a full table
+/// [evicts](super::SessionLimits::sessions) it, if an operator lowers `expire_after`, or if a
+/// client of the port closes it.
+#[derive(Clone, Debug)]
+pub struct SessionLease {
+    liveness: Arc<Liveness>,
+    /// They do not keep the nodes running.
+    nodes: Arc<[Node]>,
+}
+
+/// The client's knowledge of whether one session exists.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    valid_until_us: AtomicU64,
+    has_ended: AtomicBool,
+    changed: Signal,
+}
+
+/// The moment before a request is sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sending {
+    at_us: u64,
+    expiry: Option<Duration>,
+}
+
+/// The shortest expiry that one of the nodes has in force.
+pub(super) fn expiry(nodes: &[Node]) -> Option<Duration> {
+    nodes.iter().filter_map(Node::session_expiry).min()
+}
+
+impl Sending {
+    pub(super) fn now(nodes: &[Node]) -> Self {
+        Self {
+            at_us: now_us(nodes),
+            expiry: expiry(nodes),
+        }
+    }
+}
+
+impl Liveness {
+    /// One of `nodes` has applied a request of the session.
+    pub(super) fn renew(&self, sent: Sending, nodes: &[Node]) {
+        let Some(now) = expiry(nodes) else {
+            return;
+        };
+        let expiry = sent.expiry.map_or(now, |then| then.min(now));
+        let until_us = sent.at_us.saturating_add(micros(lease_time(expiry)));
+        self.valid_until_us.fetch_max(until_us, SeqCst);
+        self.changed.notify();
+    }
+
+    /// The session has ended, or is about to be closed or abandoned.
+    pub(super) fn end(&self) {
+        self.has_ended.store(true, SeqCst);
+        self.changed.notify();
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(SeqCst)
+    }
+
+    pub(super) fn on_node_stopped(&self) {
+        self.changed.notify();
+    }
+}
+
+impl SessionLease {
+    pub(super) fn new(liveness: Arc<Liveness>, nodes: &[Node]) -> Self {
+        let nodes = nodes.iter().map(Node::borrowed).collect();
+        Self { liveness, nodes }
+    }
+
+    /// The lease of a session that has ended, or belongs to another client.
+    pub(super) fn ended() -> Self {
+        let liveness = Arc::<Liveness>::default();
+        liveness.end();
+        Self::new(liveness, &[])
+    }
+
+    /// The time for which the session is certain to last. Zero: it may have ended. Reads the clock,
+    /// and waits for no thread.
+    pub fn remaining(&self) -> Duration {
+        if self.has_ended() {
+            return Duration::ZERO;
+        }
+        let until_us = self.liveness.valid_until_us.load(SeqCst);
+        Duration::from_micros(until_us.saturating_sub(now_us(&self.nodes)))
+    }
+
+    /// Waits until the lease is valid, without a time limit, and runs `work` for as long as it
+    /// stays so. The lease is checked before each poll of `work`, which is dropped when the lease
+    /// lapses. Code that runs long without an `await` checks [`remaining`](Self::remaining) itself.
+    ///
+    /// # Errors
+    /// [`LeaseError`]: `work` was not begun, or not finished.
+    pub async fn while_valid<T>(&self, work: impl Future<Output = T>) -> Result<T, LeaseError> {
+        self.liveness.changed.until(|| self.verdict()).await?;
+        let (mut work, mut lapse) = (pin!(work), pin!(self.until_lapsed()));
+        poll_fn(|context| match lapse.as_mut().poll(context) {
+            Poll::Ready(()) if self.has_ended() => Poll::Ready(Err(LeaseError::Ended)),
+            Poll::Ready(()) => Poll::Ready(Err(LeaseError::Lapsed)),
+            Poll::Pending => work.as_mut().poll(context).map(Ok),
+        })
+        .await
+    }
+
+    /// `None`: a keep-alive has yet to tell.
+    fn verdict(&self) -> Option<Result<(), LeaseError>> {
+        if self.has_ended() {
+            Some(Err(LeaseError::Ended))
+        } else if expiry(&self.nodes).is_none() {
+            Some(Err(LeaseError::NoExpiry))
+        } else {
+            (!self.remaining().is_zero()).then_some(Ok(()))
+        }
+    }
+
+    /// Checks the lease in each poll.
+    async fn until_lapsed(&self) {
+        let has_lapsed = || self.remaining().is_zero().then_some(());
+        let mut lapsed = pin!(self.liveness.changed.until(has_lapsed));
+        loop {
+            // On each node, since one of them may hang.
+            let left = self.remaining();
+            let mut pauses = Vec::from_iter(self.running().map(|node| node.pause(left)));
+            let is_over = poll_fn(|context| {
+                if lapsed.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(true);
+                }
+                let mut polls = pauses.iter_mut().map(|it| Pin::new(it).poll(context));
+                (polls.find(Poll::is_ready)).map_or(Poll::Pending, |_| Poll::Ready(false))
+            });
+            if is_over.await {
+                return;
+            }
+        }
+    }
+
+    /// Without a node, no timer could end the work in time.
+    fn has_ended(&self) -> bool {
+        self.liveness.has_ended() || self.running().next().is_none()
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Node> {
+        (self.nodes.iter()).filter(|node| !node.has_stopped())
+    }
+}

@@ -1,0 +1,188 @@
+//! The numbers that the commands of a shared session hold, and the *usher*, which takes a number
+//! back from a future that nobody polls. Such a future would otherwise hold the window shut.
+//!
+//! The usher runs while tasks wait for the window, and acts only while the oldest number stays.
+//!
+//! | the command with the oldest number | loses the number | its future, if it is polled again |
+//! |---|---|---|
+//! | has its reply | at once | returns the reply |
+//! | was not sent | after a short grace, which doubles whenever its task was only slow | takes another number |
+//! | has no reply yet, or has failed | after three probe intervals without a poll | takes another number, or is `Unknown` if an attempt is in doubt |
+//!
+//! Invariant: a command takes another number only if no attempt with the old one can be applied. So
+//! a wrong verdict of the usher never applies a command twice.
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ringraft_session::Sequence;
+
+use crate::node::Node;
+use crate::request::token::Token;
+use crate::session::background::run_in_background;
+use crate::session::window::{Queued, Window};
+
+/// The time between two looks of the usher. It counts its looks, so a paused process is no stall.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// In place of the token of a first attempt that was not made.
+const NO_ATTEMPT: Token = Token(u64::MAX);
+
+pub(super) struct Numbers {
+    pub(super) window: Window,
+    /// For each number in the window, or for an earlier one.
+    commands: Box<[Command]>,
+    /// They do not keep the nodes running.
+    nodes: Vec<Node>,
+    /// The looks after which a command without a reply and without a poll is abandoned.
+    patience: u32,
+    has_usher: AtomicBool,
+    /// A task has come back for a number that it lost before it was sent.
+    was_hasty: AtomicBool,
+}
+
+#[derive(Default)]
+struct Command {
+    sequence: AtomicU64,
+    /// The token of its first attempt, and the position of that node.
+    token: AtomicU64,
+    node: AtomicU32,
+    /// Its retries were polled since the stall began.
+    is_polled: AtomicBool,
+}
+
+/// The time in which the oldest number has stayed the same.
+#[derive(Default)]
+struct Stall {
+    oldest: Sequence,
+    /// The commands below this number are older than the stall.
+    next: Sequence,
+    looks: u32,
+}
+
+impl Numbers {
+    /// A future that is polled wakes at least once in each `probe_interval`.
+    pub(super) fn new(window: Window, nodes: &[Node], probe_interval: Duration) -> Self {
+        let patience = probe_interval.saturating_mul(3).as_micros() / LOOK_EVERY.as_micros();
+        Self {
+            commands: (0..window.len()).map(|_| Command::default()).collect(),
+            window,
+            nodes: nodes.iter().map(Node::borrowed).collect(),
+            patience: patience.clamp(2, u32::MAX.into()) as u32,
+            has_usher: AtomicBool::new(false),
+            was_hasty: AtomicBool::new(false),
+        }
+    }
+
+    /// Queues for a number.
+    pub(super) fn queue(self: &Arc<Self>) -> Queued<'_> {
+        let queued = self.window.queue();
+        if !self.has_usher.load(SeqCst) && !self.has_usher.swap(true, SeqCst) {
+            run_in_background(usher(Arc::downgrade(self)));
+        }
+        queued
+    }
+
+    /// Returns `acked_below` for the first attempt of a command. `None`: it has lost its number.
+    #[inline]
+    pub(super) fn acked_below_for(&self, sequence: Sequence) -> Option<Sequence> {
+        let acked_below = self.window.acked_below();
+        if acked_below > sequence {
+            self.was_hasty.store(true, Relaxed);
+            return None;
+        }
+        Some(acked_below)
+    }
+
+    /// A command has begun on the node at position `node`, with or without a first attempt.
+    #[inline]
+    pub(super) fn begin(&self, sequence: Sequence, node: usize, attempt: Option<Token>) {
+        let command = self.command(sequence);
+        command
+            .token
+            .store(attempt.unwrap_or(NO_ATTEMPT).0, Relaxed);
+        command.node.store(node as u32, Relaxed);
+        command.sequence.store(sequence, Release);
+    }
+
+    /// The retries of a command are being polled.
+    pub(super) fn note_poll(&self, sequence: Sequence) {
+        self.command(sequence).is_polled.store(true, Relaxed);
+    }
+
+    /// The first attempt of this command, or of an earlier one.
+    pub(super) fn attempt(&self, sequence: Sequence) -> Token {
+        Token(self.command(sequence).token.load(Relaxed))
+    }
+
+    #[inline]
+    fn command(&self, sequence: Sequence) -> &Command {
+        &self.commands[(sequence % self.commands.len() as u64) as usize]
+    }
+
+    /// Takes the oldest numbers back, as far as they are abandoned. `grace` is in looks.
+    fn look(&self, stall: &mut Stall, grace: u32) {
+        let oldest = self.window.acked_below();
+        if oldest != stall.oldest || stall.looks >= self.patience {
+            let (next, looks) = (self.window.next(), 0);
+            *stall = Stall {
+                oldest,
+                next,
+                looks,
+            };
+            return;
+        }
+        let older = oldest..stall.next;
+        if stall.looks == 0 {
+            (older.clone()).for_each(|it| self.command(it).is_polled.store(false, Relaxed));
+        }
+        stall.looks += 1;
+        for sequence in older.take_while(|it| self.is_abandoned(*it, stall.looks, grace)) {
+            self.window.take_back(sequence);
+        }
+    }
+
+    fn is_abandoned(&self, sequence: Sequence, looks: u32, grace: u32) -> bool {
+        let command = self.command(sequence);
+        if self.window.is_finished(sequence) {
+            return true;
+        }
+        if command.sequence.load(Acquire) != sequence {
+            return looks >= grace;
+        }
+        let node = self.nodes.get(command.node.load(Relaxed) as usize);
+        node.is_some_and(|node| (node.shared().requests.table).has_reply(self.attempt(sequence)))
+            || looks >= self.patience && !command.is_polled.load(Relaxed)
+    }
+
+    /// Dismisses the usher, unless tasks wait. Returns whether the caller may stop looking.
+    fn rests(&self) -> bool {
+        if self.window.has_waiters() {
+            return false;
+        }
+        self.has_usher.store(false, SeqCst);
+        // A task that has queued meanwhile may have seen the usher.
+        !self.window.has_waiters() || self.has_usher.swap(true, SeqCst)
+    }
+}
+
+/// Keeps neither the session nor a node alive.
+async fn usher(numbers: Weak<Numbers>) -> Option<()> {
+    let (mut stall, mut grace) = (Stall::default(), 1u32);
+    loop {
+        let pause = {
+            let numbers = numbers.upgrade()?;
+            if numbers.rests() {
+                return None;
+            }
+            if numbers.was_hasty.swap(false, Relaxed) {
+                grace = grace.saturating_mul(2).min(numbers.patience);
+            }
+            numbers.look(&mut stall, grace);
+            let mut nodes = numbers.nodes.iter();
+            (nodes.find(|node| !node.has_stopped())?).pause(LOOK_EVERY)
+        };
+        pause.await;
+    }
+}

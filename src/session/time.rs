@@ -1,0 +1,70 @@
+//! The time of a session. It comes from the clocks of the session's nodes, so a simulation sets it.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::error::ProposeError;
+use crate::node::Node;
+use crate::util::clock::{Clock, micros};
+
+/// The pauses between the attempts of a request double from the first to the longest.
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+
+/// Microseconds since a moment that all nodes of the process share.
+#[inline]
+pub(super) fn now_us(nodes: &[Node]) -> u64 {
+    let clocks = nodes.iter().map(|node| &node.shared().clock);
+    match clocks.clone().next() {
+        Some(clock @ Clock::System { .. }) => clock.common_us(),
+        // The clock of a simulated node ends with it.
+        _ => clocks.map(Clock::common_us).max().unwrap_or(0),
+    }
+}
+
+/// The end of a time limit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadline {
+    /// `u64::MAX`: never.
+    at_us: u64,
+}
+
+impl Deadline {
+    #[inline]
+    pub(super) fn after(nodes: &[Node], limit: Duration) -> Self {
+        let at_us = now_us(nodes).saturating_add(micros(limit));
+        Self { at_us }
+    }
+
+    pub(super) fn left(self, nodes: &[Node]) -> Duration {
+        match self.at_us {
+            u64::MAX => Duration::MAX,
+            at_us => Duration::from_micros(at_us.saturating_sub(now_us(nodes))),
+        }
+    }
+
+    /// Waits for a future. `Busy`: the deadline has come first. `Stopped`: all nodes have.
+    pub(super) async fn limit<T>(
+        self,
+        nodes: &[Node],
+        future: impl Future<Output = T>,
+    ) -> Result<T, ProposeError> {
+        let mut future = pin!(future);
+        // Any node that runs keeps the time. The pause of one that stops ends early.
+        for node in nodes {
+            let mut pause = node.pause(self.left(nodes));
+            let output = poll_fn(|context| match future.as_mut().poll(context) {
+                Poll::Ready(output) => Poll::Ready(Some(output)),
+                Poll::Pending => Pin::new(&mut pause).poll(context).map(|()| None),
+            });
+            match output.await {
+                Some(output) if !self.left(nodes).is_zero() => return Ok(output),
+                None if node.has_stopped() => {}
+                _ => return Err(ProposeError::Busy),
+            }
+        }
+        Err(ProposeError::Stopped)
+    }
+}

@@ -1,0 +1,77 @@
+//! The lease of a client's session, and its keep-alives at a node without room.
+
+use std::time::Duration;
+
+use ringraft_client::{LeaseError, Position};
+use test_support::proxy::Proxy;
+
+use super::*;
+use crate::api::block_on;
+use crate::api::leases::fill;
+
+const EXPIRY: Duration = Duration::from_secs(3);
+
+fn service(expiry: Option<Duration>) -> Service {
+    let limits = SessionLimits::default().with_expire_after(expiry);
+    let machine = || Sessions::new(Echo::default(), limits);
+    Service::start(1, &ServeOptions::new(), machine, |it| it)
+}
+
+/// Opens a session, and returns its id.
+fn lock(client: &Client) -> u64 {
+    count(client.propose(b"+"));
+    client.session().expect("it has one")
+}
+
+#[test]
+fn a_holder_outlasts_a_full_node_and_a_lost_one_is_warned_before_its_session_ends() {
+    let service = service(Some(EXPIRY));
+    let (node, proxy) = (&service.nodes[0], Proxy::to(service.addresses[0]));
+    let lost = Client::new([proxy.addr], &Options::new()).expect("a client");
+    let holder = service.client();
+    let sessions = [lock(&lost), lock(&holder)];
+    let (lapsing, lasting) = (lost.lease(sessions[0]), holder.lease(sessions[1]));
+    let left = lapsing.wait(DEADLINE).expect("it becomes valid");
+    assert!(left <= EXPIRY / 3 * 2, "{left:?}");
+    lasting.wait(DEADLINE).expect("it becomes valid");
+    let mut feed = node.subscribe_at(Position::at(1)).expect("a feed");
+    let load = fill(node);
+
+    let cut = async move {
+        drop(proxy);
+        std::future::pending::<()>().await;
+    };
+    assert_eq!(block_on(lapsing.while_valid(cut)), Err(LeaseError::Lapsed));
+    // Only the keep-alives of the holder let the other session expire.
+    let ended = crate::until_some("a session ends", || {
+        let batch = feed.try_next().expect("no error")?;
+        batch.items().find_map(|item| match item.event {
+            ringraft::feed::FeedEvent::SessionEnded { session } => Some(session),
+            _ => None,
+        })
+    });
+    assert_eq!((ended, lapsing.remaining()), (sessions[0], Duration::ZERO));
+    let renewals = node.applied() + 2;
+    until("it is renewed again", || node.applied() >= renewals);
+    lasting.wait(DEADLINE).expect("its session lives");
+    drop(load);
+
+    let close = async {
+        drop(holder.close().expect("it is open"));
+        std::future::pending::<()>().await;
+    };
+    assert_eq!(block_on(lasting.while_valid(close)), Err(LeaseError::Ended));
+}
+
+#[test]
+fn there_is_no_lease_without_an_expiry_or_for_another_session() {
+    let service = service(None);
+    let client = service.client();
+    let session = lock(&client);
+    let verdicts = [session, session + 1].map(|id| client.lease(id).wait(DEADLINE));
+    assert_eq!(
+        verdicts,
+        [Err(LeaseError::NoExpiry), Err(LeaseError::Ended)]
+    );
+    assert_eq!(count(client.propose(b"+")), 2);
+}
