@@ -1,35 +1,39 @@
-//! A complete embedding: a replicated sum, as a group of one in a temporary directory.
+//! A replicated counter for each name, on one node.
 
-use std::io;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use ringraft::{Batch, Consistency, Member, Node, NodeId, StateMachine};
+use ringraft::typed::{App, Context, Replica};
+use ringraft::{Consistency, Member, Node, NodeId};
 
-#[derive(Default)]
-struct Sum(i64);
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Counters(BTreeMap<String, i64>);
 
-impl StateMachine for Sum {
-    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        while let Some((entry, reply)) = batch.next() {
-            self.0 += entry.command.try_into().map_or(0, i64::from_le_bytes);
-            reply.extend_from_slice(&self.0.to_le_bytes());
-        }
-        Ok(())
+impl App for Counters {
+    type Command = (String, i64);
+    type Reply = i64;
+    type Query = String;
+    type QueryReply = Option<i64>;
+    type Event = ();
+
+    fn apply(&mut self, (name, by): (String, i64), _: &mut Context<'_, Self>) -> i64 {
+        let count = self.0.entry(name).or_default();
+        *count = count.saturating_add(by);
+        *count
     }
-    fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0.to_le_bytes());
+    fn query(&self, name: String) -> Option<i64> {
+        self.0.get(&name).copied()
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let dir = tempfile::tempdir()?;
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let (dir, name) = (tempfile::tempdir()?, String::from("visits"));
     let members = vec![Member::voter(NodeId(1), "127.0.0.1:7100")];
-    let node = Node::builder(NodeId(1), dir.path(), members).start(Sum::default())?;
-    node.wait_for_leader(Duration::from_secs(10))?;
-    // The reply comes once the command is durable on a majority, and applied.
-    let reply = node.propose(&5i64.to_le_bytes())?.wait()?;
-    let read = node.read(b"", Consistency::Linearizable)?.wait()?;
-    let sum = i64::from_le_bytes(read.bytes[..].try_into()?);
-    println!("sum {sum} at index {}", reply.index);
-    Ok(node.shutdown()?)
+    let builder = Node::builder(NodeId(1), dir.path(), members);
+    let replica = Replica::start(builder, Counters::default()).await?;
+    // On any node. The reply comes once the command is durable on a majority, and applied once.
+    replica.propose(&(name.clone(), 5)).await?;
+    let count = replica.read(&name, Consistency::Linearizable).await?;
+    println!("{name}: {:?}", count.value);
+    Ok(replica.shutdown().await?)
 }

@@ -27,6 +27,7 @@ mod members;
 mod paths;
 mod reads;
 mod snapshots;
+mod typed;
 
 #[derive(Parser)]
 #[command(about = "Measures a durable cluster in this process, as ratios within one run")]
@@ -66,6 +67,8 @@ enum Command {
     Limits(limits::Args),
     /// Measures a subscriber beside the commits, and the costs of a million timers.
     Embedding(embedding::Args),
+    /// Measures tasks through a typed replica beside a shared session on bytes, short and long.
+    Typed(typed::Args),
 }
 
 /// Options of all commands.
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
         Command::Members(args) => members::run(&args).map(|figures| (figures, args.common)),
         Command::Guards(args) => guards::run(&args).map(|figures| (figures, args.common)),
         Command::Embedding(args) => embedding::run(&args).map(|figures| (figures, args.common)),
+        Command::Typed(args) => typed::run(&args).map(|figures| (figures, args.common)),
         Command::Layouts(args) => layouts::run(&args).map(|figures| (figures, args.common)),
         Command::Limits(args) => limits::run(&args).map(|figures| (figures, args.common)),
     };

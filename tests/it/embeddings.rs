@@ -1,4 +1,4 @@
-//! The examples `store`, `auction`, `kv` and `jobs` as processes that are killed, and some of their
+//! The examples `store`, `auction` and `jobs` as processes that are killed, and some of their
 //! state machines in simulated clusters.
 
 use std::collections::HashSet;
@@ -53,7 +53,7 @@ impl Example {
     fn start(&mut self, id: usize) {
         let (name, processes) = (self.command[0], &mut self.processes);
         let [peers, listen, dir] = match name {
-            "kv" | "jobs" => ["--members", "--http", "--data"],
+            "jobs" => ["--members", "--http", "--data"],
             _ => ["--peers", "--listen", "--dir"],
         };
         let mut command = without_umask(name);
@@ -310,7 +310,7 @@ fn the_store_passes_the_simulator_and_fails_it_without_flushes() {
     assert!((0..20).any(|seed| simulated_store(false).run(seed).failure.is_some()));
 }
 
-/// The examples that serve HTTP.
+/// The example that serves HTTP.
 impl Example {
     /// Starts a client of `jobs`.
     fn start_job_client(&mut self, at: usize, args: &str) {
@@ -331,80 +331,6 @@ impl Example {
 fn agent() -> ureq::Agent {
     let config = ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(12)));
     config.build().into()
-}
-
-#[test]
-fn the_key_value_service_keeps_its_values_when_servers_are_killed() {
-    let mut service = Example::new(&["kv", "--snapshot-every", "20"]);
-    let put = |service: &Example, at: usize, key: usize| {
-        let url = format!("http://{}/keys/{key}", service.clients[at]);
-        // To put a value twice is no harm.
-        until(format_args!("server {at} stores {key}"), || {
-            agent().put(&url).send(format!("value {key}")).is_ok()
-        });
-    };
-    (0..60).for_each(|key| put(&service, key % 3, key));
-    service.processes.kill(1);
-    (60..120).for_each(|key| put(&service, 1 + key % 2, key));
-    service.kill_and_start_all();
-    for key in 0..120 {
-        until(format_args!("server 0 has {key}"), || {
-            service.get(0, &format!("keys/{key}")) == Some(format!("value {key}"))
-        });
-    }
-    let [_, here, there] = service
-        .clients
-        .each_ref()
-        .map(|http| format!("http://{http}/keys/7"));
-    until("the key is deleted", || {
-        agent().delete(&here).call().is_ok()
-    });
-    until("the key is gone", || {
-        matches!(
-            agent().get(&there).call(),
-            Err(ureq::Error::StatusCode(404))
-        )
-    });
-    for at in 0..3 {
-        let data = service.processes.path(at + 1);
-        assert!(has_snapshot(&data), "server {at} has taken no snapshot");
-    }
-}
-
-#[test]
-fn the_key_value_service_gets_a_new_command_when_all_servers_are_upgraded() {
-    let mut service = Example::new(&["kv", "--snapshot-every", "2", "--max-version", "0"]);
-    let url = format!("http://{}/keys/sky", service.clients[0]);
-    let until_all_have = |service: &Example, path: &str, text: &str| {
-        service.processes.until(text, || {
-            let has = |at| service.get(at, path).is_some_and(|it| it.contains(text));
-            (0..3).all(has).then_some(())
-        });
-    };
-    let put = || until("it is stored", || agent().put(&url).send("blue").is_ok());
-    put();
-    service.command = &["kv", "--snapshot-every", "2"];
-    for id in 1..=3 {
-        until_all_have(&service, "keys/sky", "blue");
-        put();
-        let refused = agent().post(&url).send("ish");
-        assert!(matches!(refused, Err(ureq::Error::StatusCode(501))));
-        service.processes.kill(id);
-        service.start(id);
-    }
-    until_all_have(&service, "status", " version 1");
-    (0..5).for_each(|_| put());
-    service.kill_and_start_all();
-    until("it is appended", || agent().post(&url).send("ish").is_ok());
-    until_all_have(&service, "keys/sky", "blueish");
-}
-
-fn has_snapshot(dir: &std::path::Path) -> bool {
-    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.any(|entry| {
-        let path = entry.path();
-        path.extension().is_some_and(|is| is == "snap") || path.is_dir() && has_snapshot(&path)
-    })
 }
 
 #[test]

@@ -50,7 +50,7 @@ const LAYERS: &[Layers] = &[
             "admin serve session",
             "host",
             "builder",
-            "hooks sim",
+            "hooks sim typed",
         ],
         exceptions: &[
             // The simulator's clock is a variant of the clock.

@@ -17,6 +17,8 @@ mod embeddings;
 mod guide;
 mod imports;
 mod ledger;
+#[cfg(target_os = "linux")]
+mod lock;
 mod logs;
 mod modes;
 mod mutants;

@@ -58,6 +58,7 @@ mod timers;
 mod transactions;
 mod transfer;
 mod trial;
+mod typed;
 mod user_code;
 mod versions;
 mod volume;

@@ -1,0 +1,192 @@
+//! The trait that the embedder implements, and the context of an entry.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::state_machine::{Batch, SessionEnd};
+use crate::typed::format;
+use crate::types::Index;
+
+/// The replicated state of a service, and what its commands do.
+///
+/// Every node applies the same commands in the same order. So the methods that change the state may
+/// depend only on it, on their arguments and on the [`Context`]: not on a clock, random numbers,
+/// the node's configuration, or the order of a `HashMap`. Refuse a command in its reply. A panic
+/// stops every node.
+///
+/// A snapshot is a clone of the state, which another thread serializes while commands go on. They
+/// wait only for `clone`, so keep a large state in a collection that shares its parts, such as the
+/// maps of the crate `imbl`.
+///
+/// All types are stored as MessagePack, with the names of their fields and variants. As in JSON,
+/// `Some(None)` and `Some(())` come back as `None`. A message may nest 128 levels deep, and the
+/// state 1,000. Mark a long `Vec<u8>` with `serde_bytes`, which is many times faster.
+pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
+    /// A change of the state. The log stores it, so later releases have to read it.
+    type Command: Serialize + DeserializeOwned;
+    /// The answer to a command.
+    type Reply: Serialize + DeserializeOwned;
+    /// A question that changes nothing.
+    type Query: Serialize + DeserializeOwned;
+    /// The answer to a query.
+    type QueryReply: Serialize + DeserializeOwned;
+    /// News for a [watch](super::Replica::watch); `()` if there are none.
+    type Event: Serialize + DeserializeOwned;
+
+    /// The name of the service, at most 32 bytes. No service with another name opens its directory,
+    /// or joins its group. Never change it.
+    const NAME: &'static str = "";
+
+    /// A session that the group has not heard of for this long ends, and its locks with it. Its
+    /// [lease](super::Replica::lease) lasts for two thirds of that. Leave time for an election.
+    const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// The newest version of the commands that this code applies. Raise it by one for a release
+    /// with a new command, a new field or another effect. It comes into force when all members
+    /// have it: see [`StateMachine::newest_version`](crate::StateMachine::newest_version).
+    const VERSION: u16 = 0;
+
+    /// Applies a committed command. A command that was retried arrives once.
+    fn apply(&mut self, command: Self::Command, cx: &mut Context<'_, Self>) -> Self::Reply;
+
+    /// Answers a read. Commands wait meanwhile.
+    fn query(&self, query: Self::Query) -> Self::QueryReply;
+
+    /// The [timer](Context::set_timer) with this key has fired. Default: does nothing.
+    fn on_timer(&mut self, key: u64, cx: &mut Context<'_, Self>) {
+        let _ = (key, cx);
+    }
+
+    /// A [session](Context::session) was closed or has expired: release what it holds. Default:
+    /// does nothing.
+    fn end_session(&mut self, session: u64, cx: &mut Context<'_, Self>) {
+        let _ = (session, cx);
+    }
+
+    /// The [version](Self::VERSION) that has introduced a command. Until it is in force, the
+    /// command is [rejected](super::Error::Rejected), as on the nodes that lack it. Default: 0.
+    fn version_of(command: &Self::Command) -> u16 {
+        let _ = command;
+        0
+    }
+}
+
+/// The entry that an [`App`] is applying, and its effects beside those on the state. They are the
+/// same on every node.
+pub struct Context<'a, A> {
+    entry: EntryFacts,
+    effects: &'a mut dyn Effects,
+    /// For the bytes of an event.
+    buffer: &'a mut Vec<u8>,
+    app: PhantomData<fn(A)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EntryFacts {
+    pub(super) index: Index,
+    pub(super) time_us: u64,
+    pub(super) session: Option<u64>,
+    pub(super) version: u16,
+}
+
+/// The calls that a batch and the end of a session share.
+pub(super) trait Effects {
+    fn emit(&mut self, output: &[u8]);
+    fn set_timer_after(&mut self, key: u64, delay: Duration);
+    fn cancel_timer(&mut self, key: u64) -> bool;
+}
+
+impl<'a, A: App> Context<'a, A> {
+    #[inline]
+    pub(super) fn new(
+        entry: EntryFacts,
+        effects: &'a mut dyn Effects,
+        buffer: &'a mut Vec<u8>,
+    ) -> Self {
+        Self {
+            entry,
+            effects,
+            buffer,
+            app: PhantomData,
+        }
+    }
+
+    /// The entry's position in the log. It only rises, so it serves as a fencing token.
+    pub fn index(&self) -> Index {
+        self.entry.index
+    }
+
+    /// The entry's [log time](crate::Entry::time_us), in microseconds since the Unix epoch. Use it
+    /// in place of the clock.
+    pub fn time_us(&self) -> u64 {
+        self.entry.time_us
+    }
+
+    /// The session that has proposed the command. Each [`Replica`](super::Replica) has one at a
+    /// time. `None` for a timer, for the end of a session, and for a command that a program has
+    /// framed without a session.
+    pub fn session(&self) -> Option<u64> {
+        self.entry.session
+    }
+
+    /// The [version](App::VERSION) of the commands that is in force.
+    pub fn version(&self) -> u16 {
+        self.entry.version
+    }
+
+    /// Passes an event to the [watches](super::Replica::watch) on all nodes.
+    pub fn emit(&mut self, event: &A::Event) {
+        self.buffer.clear();
+        format::put_or_mark(self.buffer, event);
+        self.effects.emit(self.buffer);
+    }
+
+    /// Has [`App::on_timer`] called after `delay`, or moves the pending timer with this key. It
+    /// fires once, late without a leader, and never early. The longest delay is five years.
+    pub fn set_timer(&mut self, key: u64, delay: Duration) {
+        self.effects.set_timer_after(key, delay);
+    }
+
+    /// Cancels a timer, and returns whether it was pending.
+    pub fn cancel_timer(&mut self, key: u64) -> bool {
+        self.effects.cancel_timer(key)
+    }
+}
+
+impl<A> fmt::Debug for Context<'_, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Context of entry {}", self.entry.index)
+    }
+}
+
+impl Effects for Batch<'_> {
+    fn emit(&mut self, output: &[u8]) {
+        self.emit(output);
+    }
+
+    fn set_timer_after(&mut self, key: u64, delay: Duration) {
+        self.set_timer_after(key, delay);
+    }
+
+    fn cancel_timer(&mut self, key: u64) -> bool {
+        self.cancel_timer(key)
+    }
+}
+
+impl Effects for SessionEnd<'_> {
+    fn emit(&mut self, output: &[u8]) {
+        self.emit(output);
+    }
+
+    fn set_timer_after(&mut self, key: u64, delay: Duration) {
+        self.set_timer_after(key, delay);
+    }
+
+    fn cancel_timer(&mut self, key: u64) -> bool {
+        self.cancel_timer(key)
+    }
+}

@@ -1,0 +1,190 @@
+//! Typed values as bytes. Logs, feeds and snapshots store them, so a change needs another version.
+//!
+//! ```text
+//! command, query, reply, event   1 │ MessagePack
+//! the request was rejected       0 │ 0
+//! the value did not serialize    0 │ 1
+//! snapshot                       "RGTYPE" │ 1 as u16 │ version in force: u16 │ MessagePack
+//! ```
+//!
+//! A struct is a map with the names of its fields, and a variant has its name. Integers of the
+//! snapshot's head are little endian. A refusal has no text, since sessions store replies, and
+//! these have to be the same in every release.
+
+use std::error::Error as _;
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::panic::catch_unwind;
+
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::typed::error::Error;
+
+/// The version of the form of a message.
+const MESSAGE: u8 = 1;
+pub(super) const REJECTED: [u8; 2] = [0, 0];
+const UNSERIALIZABLE: [u8; 2] = [0, 1];
+const SNAPSHOT: [u8; 8] = *b"RGTYPE\x01\x00";
+
+/// A message nests at most this deep, so that no command overflows the stack of every node.
+const MAX_DEPTH: usize = 128;
+/// Most requests are shorter, and need no allocation.
+const INLINE_BYTES: usize = 64;
+
+/// Returns the bytes of a command or a query, for a client in another process or for a
+/// [`TestLog`](crate::machine::TestLog).
+///
+/// # Errors
+/// [`Error::Encode`].
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    put(&mut bytes, value)?;
+    Ok(bytes)
+}
+
+/// Reads a reply, or an output of the feed.
+///
+/// # Errors
+/// [`Error::Rejected`], [`Error::Decode`].
+#[inline]
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    let [MESSAGE, value @ ..] = bytes else {
+        return Err(no_message(bytes));
+    };
+    let unreadable = |error: rmp_serde::decode::Error| Error::Decode(error.to_string());
+    // Each level takes a byte. The library counts no level for a variant, unless it is ignored.
+    if value.len() > MAX_DEPTH {
+        let mut levels = rmp_serde::Deserializer::from_read_ref(value);
+        levels.set_max_depth(MAX_DEPTH + 1);
+        <IgnoredAny as serde::Deserialize>::deserialize(&mut levels).map_err(unreadable)?;
+    }
+    rmp_serde::from_slice(value).map_err(unreadable)
+}
+
+#[cold]
+fn no_message(bytes: &[u8]) -> Error {
+    if bytes == REJECTED {
+        Error::Rejected
+    } else if bytes == UNSERIALIZABLE {
+        Error::Decode("it did not serialize".into())
+    } else {
+        Error::Decode("it is not of a typed service, or of a later release".into())
+    }
+}
+
+/// Reads a command or a query, which may be any bytes.
+#[inline]
+pub(super) fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    catch_unwind(|| decode(bytes).ok()).ok()?
+}
+
+#[inline]
+fn put<T: Serialize + ?Sized>(to: &mut impl Write, value: &T) -> Result<(), Error> {
+    to.write_all(&[MESSAGE]).expect("memory takes it");
+    rmp_serde::encode::write_named(to, value).map_err(|error| Error::Encode(error.to_string()))
+}
+
+/// Appends a reply or an event, or the mark that it does not serialize. Stopping the node instead
+/// would stop all of them.
+#[inline]
+pub(super) fn put_or_mark(to: &mut Vec<u8>, value: &impl Serialize) {
+    let before = to.len();
+    if put(to, value).is_err() {
+        to.truncate(before);
+        to.extend(UNSERIALIZABLE);
+    }
+}
+
+/// The bytes of a request.
+pub(super) enum Encoded {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    Long(Vec<u8>),
+}
+
+impl Encoded {
+    #[inline]
+    pub(super) fn of(value: &impl Serialize) -> Result<Self, Error> {
+        let (len, bytes) = (0, [0; INLINE_BYTES]);
+        let mut encoded = Self::Inline { len, bytes };
+        put(&mut encoded, value)?;
+        Ok(encoded)
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Self::Long(bytes) => bytes,
+        }
+    }
+
+    #[inline(never)]
+    fn grow(&mut self, more: &[u8]) {
+        // With room for the fields that follow a long one.
+        let mut long = Vec::with_capacity(4 * INLINE_BYTES + more.len());
+        long.extend_from_slice(self.bytes());
+        long.extend_from_slice(more);
+        *self = Self::Long(long);
+    }
+}
+
+impl Write for Encoded {
+    #[inline]
+    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
+        self.write_all(more).map(|()| more.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, more: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Inline { len, bytes } if usize::from(*len) + more.len() <= INLINE_BYTES => {
+                bytes[usize::from(*len)..][..more.len()].copy_from_slice(more);
+                *len += more.len() as u8;
+            }
+            Self::Inline { .. } => self.grow(more),
+            Self::Long(bytes) => bytes.extend_from_slice(more),
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(super) fn write_snapshot(
+    to: &mut dyn Write,
+    version: u16,
+    state: &impl Serialize,
+) -> io::Result<()> {
+    let mut to = BufWriter::new(to);
+    to.write_all(&SNAPSHOT)?;
+    to.write_all(&version.to_le_bytes())?;
+    rmp_serde::encode::write_named(&mut to, state).map_err(|error| match error {
+        rmp_serde::encode::Error::InvalidValueWrite(error) => error.into(),
+        other => io::Error::other(format!("the state does not serialize: {other}")),
+    })?;
+    to.into_inner().map(drop).map_err(|it| it.into_error())
+}
+
+/// Returns the version in force, and the state.
+pub(super) fn read_snapshot<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<(u16, T)> {
+    let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
+    let (mut from, mut head, mut version) = (BufReader::new(from), [0; 8], [0; 2]);
+    from.read_exact(&mut head)?;
+    if head != SNAPSHOT {
+        let what = "the snapshot is not of a typed service, or of a later release of ringraft";
+        return Err(invalid(what.into()));
+    }
+    from.read_exact(&mut version)?;
+    let state = rmp_serde::from_read(from).map_err(|error| {
+        match error.source().and_then(|it| it.downcast_ref::<io::Error>()) {
+            Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
+            None => invalid(format!(
+                "the snapshot does not deserialize as the state of this program: {error}; give a new field \
+                 #[serde(default)], and keep the names of the others"
+            )),
+        }
+    })?;
+    Ok((u16::from_le_bytes(version), state))
+}

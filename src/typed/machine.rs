@@ -1,0 +1,135 @@
+//! The state machine around an `App`.
+
+use std::{fmt, io};
+
+use crate::session::{SessionLimits, Sessions};
+use crate::state_machine::{Batch, CapturedState, Service, SessionEnd, StateMachine};
+use crate::typed::app::{App, Context, EntryFacts};
+use crate::typed::format;
+use crate::types::Index;
+
+/// The commands that one replica has in flight: as many as a node takes by default.
+const WINDOW: u32 = 16 << 10;
+/// Sessions end only when they expire or are closed. An eviction would give no warning to the
+/// holder of a lock.
+const SESSIONS: u32 = u32::MAX - 1;
+
+/// Returns the state machine of `app`, for a start that [`Replica::start`](super::Replica::start)
+/// does not make: of a group on a [`Host`](crate::Host), or in a simulated cluster.
+///
+/// # Panics
+/// If [`App::SESSION_TIMEOUT`] is zero.
+pub fn machine<A: App>(app: A) -> Sessions<Machine<A>> {
+    let limits = SessionLimits::DEFAULT
+        .with_sessions(SESSIONS)
+        .with_window(WINDOW)
+        .with_expire_after(A::SESSION_TIMEOUT);
+    Sessions::new(Machine::new(app), limits)
+}
+
+/// An [`App`] as a [`StateMachine`], without sessions. [`machine`] adds them.
+pub struct Machine<A> {
+    app: A,
+    /// The version of the commands that is in force.
+    version: u16,
+    /// For the bytes of an event.
+    buffer: Vec<u8>,
+}
+
+impl<A: App> Machine<A> {
+    /// For a [`TestLog`](crate::machine::TestLog), or for other [`SessionLimits`].
+    pub fn new(app: A) -> Self {
+        Self {
+            app,
+            version: 0,
+            buffer: Vec::new(),
+        }
+    }
+
+    /// The state.
+    pub fn app(&self) -> &A {
+        &self.app
+    }
+}
+
+impl<A: App> StateMachine for Machine<A> {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            let facts = EntryFacts {
+                index: entry.index,
+                time_us: entry.time_us,
+                session: entry.session,
+                version: self.version,
+            };
+            if let Some(key) = entry.timer {
+                let mut cx = Context::new(facts, batch, &mut self.buffer);
+                self.app.on_timer(key, &mut cx);
+                continue;
+            }
+            let command = format::decode_request(entry.command);
+            let Some(command) = command.filter(|it| A::version_of(it) <= self.version) else {
+                reply.extend(format::REJECTED);
+                continue;
+            };
+            let mut cx = Context::new(facts, batch, &mut self.buffer);
+            let reply = self.app.apply(command, &mut cx);
+            format::put_or_mark(batch.reply(), &reply);
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
+        match format::decode_request(query) {
+            Some(query) => format::put_or_mark(reply, &self.app.query(query)),
+            None => reply.extend(format::REJECTED),
+        }
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let (version, app) = (self.version, self.app.clone());
+        Ok(Box::new(move |to| {
+            format::write_snapshot(to, version, &app)
+        }))
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        (self.version, self.app) = format::read_snapshot(from)?;
+        Ok(())
+    }
+
+    fn service(&self) -> Service {
+        let (name, version) = (A::NAME, 0);
+        Service { name, version }
+    }
+
+    fn newest_version(&self) -> u16 {
+        A::VERSION
+    }
+
+    fn version_in_force(&self) -> u16 {
+        self.version
+    }
+
+    fn upgrade(&mut self, to: u16, _: Index) -> io::Result<()> {
+        self.version = to;
+        Ok(())
+    }
+
+    fn end_session(&mut self, end: &mut SessionEnd<'_>) {
+        let facts = EntryFacts {
+            index: end.index,
+            time_us: end.time_us,
+            session: None,
+            version: self.version,
+        };
+        let session = end.session;
+        let mut cx = Context::new(facts, end, &mut self.buffer);
+        self.app.end_session(session, &mut cx);
+    }
+}
+
+impl<A> fmt::Debug for Machine<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Machine of version {}", self.version)
+    }
+}

@@ -1,0 +1,54 @@
+//! A replicated service on serde types, for async code on any runtime. Implement [`App`], and
+//! start a [`Replica`] on each node. `docs/typed.md` is the manual.
+//!
+//! ```
+//! use ringraft::typed::{App, Context, Replica};
+//! use ringraft::{Consistency, Member, Node, NodeId};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Sum(u64);
+//!
+//! impl App for Sum {
+//!     type Command = u32;
+//!     type Reply = u64;
+//!     type Query = ();
+//!     type QueryReply = u64;
+//!     type Event = ();
+//!
+//!     fn apply(&mut self, add: u32, _: &mut Context<'_, Self>) -> u64 {
+//!         self.0 = self.0.saturating_add(add.into());
+//!         self.0
+//!     }
+//!     fn query(&self, (): ()) -> u64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! async fn run(members: Vec<Member>) -> Result<(), Box<dyn std::error::Error>> {
+//!     let builder = Node::builder(NodeId(1), "/var/lib/sum", members);
+//!     let replica = Replica::start(builder, Sum::default()).await?;
+//!     replica.propose(&5).await?; // On any node, and applied once.
+//!     let sum = replica.read(&(), Consistency::Linearizable).await?;
+//!     println!("{} at index {}", sum.value, sum.index);
+//!     Ok(replica.shutdown().await?)
+//! }
+//! ```
+//!
+//! The module uses only the public API: [`machine`] is a [`StateMachine`](crate::StateMachine)
+//! inside [`Sessions`](crate::session::Sessions), and a `Replica` is a [`Node`](crate::Node) with
+//! its [session](crate::Node::session) and its [feed](crate::feed).
+
+mod app;
+mod blocking;
+mod error;
+mod format;
+mod machine;
+mod replica;
+mod watch;
+
+pub use app::{App, Context};
+pub use error::Error;
+pub use format::{decode, encode};
+pub use machine::{Machine, machine};
+pub use replica::{Replica, Reply};
+pub use watch::{Event, Watch};

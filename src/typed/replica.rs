@@ -1,0 +1,178 @@
+//! The async handle of a typed service on one node.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::pin;
+use std::task::Poll;
+
+use serde::de::DeserializeOwned;
+
+use crate::builder::Builder;
+use crate::error::{ShutdownError, StartError};
+use crate::feed::{Position, SubscribeError};
+use crate::node::{Consistency, Node};
+use crate::session::{SessionError, SessionLease, SharedSession};
+use crate::typed::app::App;
+use crate::typed::blocking::on_thread;
+use crate::typed::error::Error;
+use crate::typed::format::{Encoded, decode};
+use crate::typed::machine::machine;
+use crate::typed::watch::Watch;
+use crate::types::Index;
+
+/// An [`App`] on one node: cheap to clone, `Send` and `Sync`. Clones share a
+/// [session](Node::session). Its futures run on any runtime.
+///
+/// A request is retried for [`Builder::proposal_timeout`]. Dropping its future gives a command up,
+/// which is then applied once or never.
+pub struct Replica<A> {
+    session: SharedSession,
+    node: Node,
+    app: PhantomData<fn(A)>,
+}
+
+/// The answer of an [`App`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reply<T> {
+    /// For a read, the last entry that it has seen. For a command, its entry, or a later one that
+    /// has repeated it.
+    pub index: Index,
+    /// The value that the state has returned.
+    pub value: T,
+}
+
+impl<T> Reply<T> {
+    /// The position at which a [watch](Replica::watch) continues the state that a read has seen.
+    pub fn position(&self) -> Position {
+        Position::at(self.index + 1)
+    }
+}
+
+impl<A: App> Replica<A> {
+    /// Starts a node, as [`Builder::start`] does, on a thread of its own. `app` is the state before
+    /// the first command, and the same on every node. Requests wait for a leader.
+    ///
+    /// # Errors
+    /// [`StartError`]: the node does not run.
+    pub async fn start(builder: Builder, app: A) -> Result<Self, StartError> {
+        let node = on_thread(move || builder.start(machine(app))).await?;
+        Ok(Self::new(node))
+    }
+
+    /// The handle for a node that was started with [`machine`]. Its requests have the
+    /// [timeout](Node::with_timeout) of `node`.
+    pub fn new(node: Node) -> Self {
+        Self {
+            session: node.session(),
+            node,
+            app: PhantomData,
+        }
+    }
+
+    /// Applies a command exactly once, on whichever node leads. The reply means that it is durable
+    /// on a majority, and applied here. Commands that are in flight together may be applied in any
+    /// order.
+    ///
+    /// # Errors
+    /// [`Error::definitely_not_applied`] tells whether it may have been applied.
+    pub fn propose<'a>(
+        &'a self,
+        command: &A::Command,
+    ) -> impl Future<Output = Result<Reply<A::Reply>, Error>> + Send + use<'a, A> {
+        let command = Encoded::of(command);
+        async move {
+            let command = command.as_ref().map_err(Error::clone)?;
+            typed(self.session.propose(command.bytes()).await)
+        }
+    }
+
+    /// Answers a query from this node's state, once that has what `consistency` requires.
+    ///
+    /// # Errors
+    /// [`Error`]. A read changes nothing, so it may always be repeated.
+    pub fn read<'a>(
+        &'a self,
+        query: &A::Query,
+        consistency: Consistency,
+    ) -> impl Future<Output = Result<Reply<A::QueryReply>, Error>> + Send + use<'a, A> {
+        let query = Encoded::of(query);
+        async move {
+            let query = query.as_ref().map_err(Error::clone)?;
+            typed(self.session.read(query.bytes(), consistency).await)
+        }
+    }
+
+    /// Follows the [events](super::Context::emit) after a position: that of [a
+    /// read](Reply::position), or a stored one of an earlier watch on any node. Waits until this
+    /// node has reached it.
+    ///
+    /// # Errors
+    /// `Watch`: after `Compacted` or `OtherHistory`, read the state and watch from that reply.
+    /// `Session`: the node has not caught up in time.
+    pub async fn watch(&self, position: Position) -> Result<Watch<A>, Error> {
+        let subscription = match self.node.subscribe_at(position) {
+            Err(SubscribeError::Future { .. }) => {
+                let caught_up = async { self.node.until_caught_up()?.await };
+                caught_up.await.map_err(SessionError::Read)?;
+                self.node.subscribe_at(position)
+            }
+            subscription => subscription,
+        };
+        Ok(Watch::new(subscription?))
+    }
+
+    /// Returns the lease of a session, for the holder of a lock. Let the reply of the grant name
+    /// the [session](super::Context::session): after a partition this replica may have another one.
+    /// The lease of any but its present session has ended.
+    pub fn lease(&self, session: u64) -> SessionLease {
+        self.session.lease(session)
+    }
+
+    /// The node, for its status, its members and a [port for clients](Node::serve).
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Closes the session, so that its locks are free at once, and shuts the node down, also for
+    /// the clones. Without a majority it does not wait, and the session expires later. Not for a
+    /// simulated node: drop its replica.
+    ///
+    /// # Errors
+    /// As [`Node::shutdown`], which it calls on a thread of its own.
+    pub async fn shutdown(&self) -> Result<(), ShutdownError> {
+        // The first poll proposes the request, and the shutdown finishes the requests in flight.
+        let mut closing = pin!(self.session.close());
+        let _ = poll_fn(|context| Poll::Ready(closing.as_mut().poll(context))).await;
+        let node = self.node.clone();
+        on_thread(move || node.shutdown()).await
+    }
+}
+
+#[inline]
+fn typed<T: DeserializeOwned>(
+    reply: Result<crate::request::token::Reply, SessionError>,
+) -> Result<Reply<T>, Error> {
+    let reply = reply?;
+    Ok(Reply {
+        index: reply.index,
+        value: decode(&reply.bytes)?,
+    })
+}
+
+impl<A> Clone for Replica<A> {
+    fn clone(&self) -> Self {
+        Self {
+            session: self.session.clone(),
+            node: self.node.clone(),
+            app: PhantomData,
+        }
+    }
+}
+
+impl<A> fmt::Debug for Replica<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Replica {{ {:?} }}", self.node)
+    }
+}
