@@ -173,8 +173,9 @@ impl<T> Engine<T> {
         self.keeper.lease(session, self.now_us()).0
     }
 
-    /// Answers the tag when the lease is renewed, lapses or ends.
-    pub(crate) fn watch_lease(&mut self, tag: T) -> Result<(), Error> {
+    /// Answers the tag when the lease is renewed, lapses or ends. Forgets the tags for which
+    /// nobody waits any more.
+    pub(crate) fn watch_lease(&mut self, tag: T, is_awaited: fn(&T) -> bool) -> Result<(), Error> {
         self.admit(&[], 0, 0)?;
         let watch = self.lease_watch.get_or_insert_with(|| {
             Box::new(LeaseWatch {
@@ -183,6 +184,10 @@ impl<T> Engine<T> {
                 due_us: 0,
             })
         });
+        if watch.waiting.len() == watch.waiting.capacity() {
+            watch.waiting.retain(is_awaited);
+            watch.waiting.reserve(watch.waiting.len());
+        }
         watch.waiting.push(tag);
         Ok(())
     }

@@ -3,7 +3,8 @@
 //! A claim shows the client's key. It makes the connection the owner of the session, and the group
 //! applies the owner's commands in their order.
 //!
-//! For a caller that wants a lease, the keeper asks for the expiry after each claim.
+//! The keeper asks for the expiry once for each session, and fits its interval to it. For a caller
+//! that wants a lease, it asks after each claim.
 //!
 //! Invariants:
 //! - The commands of a session are sent only on a connection on which a claim has succeeded, unless
@@ -32,6 +33,10 @@ pub(crate) struct Keeper {
     is_owner: bool,
     /// Set once a caller has asked for a lease.
     lease: Option<Box<Lease>>,
+    /// A claim of this session, sent at this moment, has succeeded. The expiry is asked for next.
+    claimed: Option<(u64, Moment)>,
+    /// The last session for which a node has answered that question.
+    asked_for: u64,
 }
 
 /// The call in progress.
@@ -53,8 +58,6 @@ struct Moment {
 
 #[derive(Default)]
 struct Lease {
-    /// A claim of this session, sent at this moment, has succeeded. The expiry is asked for next.
-    claimed: Option<(u64, Moment)>,
     /// The last claim for which the expiry is known.
     renewed: Option<(u64, Moment)>,
     /// As of that claim. `None`: the group has none, or its node does not tell.
@@ -83,6 +86,8 @@ impl Keeper {
             answer: None,
             is_owner: false,
             lease: None,
+            claimed: None,
+            asked_for: 0,
         }
     }
 
@@ -154,8 +159,9 @@ impl Keeper {
                 if old == 0 {
                     *session = Some(Session::new(id, window));
                 }
-                if let Some(lease) = &mut self.lease {
-                    lease.claimed = Some((id, sent));
+                let sends_keep_alives = self.interval_us < micros(Duration::MAX);
+                if self.lease.is_some() || sends_keep_alives && self.asked_for != id {
+                    self.claimed = Some((id, sent));
                 }
             }
             (Some(Calling::Claim { .. }), Answer::Ended) => {
@@ -175,8 +181,10 @@ impl Keeper {
     }
 
     fn renew(&mut self, session: u64, sent: Moment, expiry: Option<Duration>) {
-        let lease = self.lease.get_or_insert_default();
-        (lease.renewed, lease.expiry) = (Some((session, sent)), expiry);
+        self.asked_for = session;
+        if let Some(lease) = &mut self.lease {
+            (lease.renewed, lease.expiry) = (Some((session, sent)), expiry);
+        }
         if let Some(interval) = expiry.map(keep_alive_interval) {
             self.interval_us = self.interval_us.min(micros(interval));
             self.due_us = self.due_us.min(sent.us + self.interval_us);
@@ -202,7 +210,7 @@ impl Keeper {
         if self.calling.is_some() {
             return None;
         }
-        if let Some((session, sent)) = self.lease.as_mut().and_then(|it| it.claimed.take()) {
+        if let Some((session, sent)) = self.claimed.take() {
             self.calling = Some(Calling::Expiry { session, sent });
             return Some(Call::EXPIRY);
         }

@@ -9,7 +9,7 @@ use ringraft_session::LeaseError;
 
 use crate::client::Client;
 use crate::engine::Engine;
-use crate::pending::{Pending, block_on};
+use crate::pending::{Pending, Promise, block_on};
 
 /// Tells the holder of a lock that its session may end, before the group can give the lock away:
 /// also while the client is cut off, and after a pause of the process. It keeps its client open.
@@ -46,7 +46,7 @@ impl Client {
 }
 
 impl SessionLease {
-    /// The time for which the session is certain to last. Zero: it may have ended.
+    /// The time for which the session will not expire. Zero: it may have ended.
     pub fn remaining(&self) -> Duration {
         self.state().unwrap_or_default()
     }
@@ -92,7 +92,8 @@ impl SessionLease {
         context: &mut Context<'_>,
     ) -> Result<Duration, LeaseError> {
         while (change.as_mut()).is_none_or(|it| Pin::new(it).poll(context).is_ready()) {
-            let next = self.client.request(Engine::watch_lease);
+            let next = (self.client)
+                .request(|engine, promise| engine.watch_lease(promise, Promise::is_awaited));
             *change = Some(next.map_err(|_| LeaseError::Ended)?);
         }
         self.state()

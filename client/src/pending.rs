@@ -54,6 +54,11 @@ impl Promise {
         state.waker.take()
     }
 
+    /// Whether its `Pending` still exists.
+    pub(crate) fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -75,3 +75,20 @@ fn there_is_no_lease_without_an_expiry_or_for_another_session() {
     );
     assert_eq!(count(client.propose(b"+")), 2);
 }
+
+#[test]
+fn an_idle_client_without_a_lease_fits_its_keep_alives_to_the_expiry() {
+    let service = service(Some(EXPIRY));
+    let idle = service.client_with(Options::new().keep_alive(10 * DEADLINE));
+    let silent = service.client_with(Options::new().keep_alive(Duration::MAX));
+    let (kept, lost) = (lock(&idle), lock(&silent));
+    let mut feed = (service.nodes[0].subscribe_at(Position::at(1))).expect("a feed");
+    let ended = crate::until_some("a session ends", || {
+        let batch = feed.try_next().expect("no error")?;
+        batch.items().find_map(|item| match item.event {
+            ringraft::feed::FeedEvent::SessionEnded { session } => Some(session),
+            _ => None,
+        })
+    });
+    assert_eq!((ended, lock(&idle)), (lost, kept));
+}

@@ -76,6 +76,9 @@ fn next_claim(node: &mut Raw) -> (u32, Claim, usize) {
         match Call::decode(&request.body).filter(|_| request.kind == wire::CALL) {
             Some((id, Call::Claim(claim))) => return (id, claim, reads),
             Some((_, Call::Read { .. })) => reads += 1,
+            Some((id, Call::Keep { session: 0, .. })) => {
+                node.send(&answer(true, id, Outcome::Expired))
+            }
             other => assert_eq!(other, None),
         }
     }
