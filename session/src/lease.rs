@@ -26,7 +26,7 @@ pub enum LeaseError {
     /// No keep-alive was confirmed in time, so the session may end soon. It may also go on, with
     /// all that it holds: wait for the lease again, or release the locks.
     Lapsed,
-    /// The session has ended, or its client or its nodes have stopped.
+    /// The session has ended, or its client or its nodes have stopped or were removed.
     Ended,
     /// No expiry is known, so there is no lease: set
     /// [`SessionLimits::expire_after`](crate::SessionLimits::expire_after). A node of 0.1.5 does

@@ -33,9 +33,13 @@ pub struct SessionLimits {
     /// none. Default: 64 MiB.
     pub kept_bytes: u64,
     /// Evicts a session that was not used for this long, by the time in the log, at the next
-    /// command. With wrong clocks it takes between two thirds and twice as long. After an outage of
-    /// the whole cluster, the voters' wall clocks decide how long the outage was. `None`:
-    /// sessions are evicted only when the table is full. Default: `None`. Minimum: 1 µs.
+    /// command. A wrong wall clock has no effect, except after an outage of the whole cluster: then
+    /// the voters' wall clocks decide how long the outage was. `None`: sessions are evicted only
+    /// when the table is full. Default: `None`. Minimum: 1 µs.
+    ///
+    /// A node that is restarted with a shorter one lowers it by a quarter at a time, each time
+    /// after the expiry in force, so that no session ends within its lease. That takes up to four
+    /// times the old value. The other limits change with the first step.
     pub expire_after: Option<Duration>,
 }
 

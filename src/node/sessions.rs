@@ -35,7 +35,8 @@ impl Node {
         Ok(())
     }
 
-    /// Like [`propose`](Node::propose), for a `Request::Keep`. It passes the commands that wait.
+    /// Like [`propose`](Node::propose), for a `Request::Keep` or `Close`. It passes the commands
+    /// that wait.
     pub(crate) fn keep_alive(&self, request: &[u8]) -> Result<Pending, ProposeError> {
         let token = self.submit_keep_alive(EntryKind::Command, Caller::default(), request)?;
         Ok(self.pending(token))
@@ -55,6 +56,11 @@ impl Node {
     /// Whether it takes no requests, and keeps no time. A simulated node ends without a stop.
     pub(crate) fn has_stopped(&self) -> bool {
         self.inner.shared.is_stopping() || self.inner.shared.is_out()
+    }
+
+    /// Whether it has stopped or was removed, and so keeps no session alive any more.
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_stopped() || self.inner.shared.consensus.is_removed()
     }
 
     /// `SessionLimits::expire_after`, in the state that this node has applied.

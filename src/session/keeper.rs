@@ -72,7 +72,7 @@ impl Drop for Keeper {
     }
 }
 
-/// Ends with the session or the node.
+/// Ends with the session, or when the node stops or is removed.
 async fn keep(
     node: Node,
     session: u64,
@@ -87,7 +87,7 @@ async fn keep(
     .encode(&mut request);
     let nodes = slice::from_ref(&node);
     let mut in_flight: Vec<(Sending, Pending)> = Vec::new();
-    while !liveness.has_ended() && !node.has_stopped() {
+    while !liveness.has_ended() && !node.has_left() {
         let by_expiry = || node.session_expiry().map(keep_alive_interval);
         let interval = (interval.or_else(by_expiry)).unwrap_or(INTERVAL_WITHOUT_EXPIRY);
         let tick = (interval / TICKS).max(SHORTEST_TICK);
@@ -150,7 +150,10 @@ async fn close(mut nodes: Vec<Node>, session: u64, limit: Duration) -> Option<()
     let (deadline, mut pause) = (Deadline::after(&nodes, limit), FIRST_PAUSE);
     let share = limit.checked_div(nodes.len() as u32)?;
     while !deadline.left(&nodes).is_zero() {
-        let proposed = nodes.first()?.with_attempt_timeout(share).propose(&request);
+        let proposed = nodes
+            .first()?
+            .with_attempt_timeout(share)
+            .keep_alive(&request);
         match async { proposed?.await }.await {
             Ok(_) => break,
             Err(ProposeError::Stopped | ProposeError::Removed) => drop(nodes.remove(0)),

@@ -35,12 +35,17 @@ use crate::util::clock::micros;
 /// while this node is so far behind with applying. It is valid again if the session has survived.
 ///
 /// A process can be paused between any check and the next step. So give other systems a fencing
-/// token that rises with each grant, such as [`Entry::index`](crate::Entry::index), and let the
-/// state machine compare [`Entry::session`](crate::Entry::session) with the holder.
+/// token that rises with each grant, such as the [term](crate::Entry::term) and then the index of
+/// its entry; the index alone repeats after a restore. Let the state machine compare
+/// [`Entry::session`](crate::Entry::session) with the holder.
 ///
-/// The lease covers expiry. The session ends without this warning if a full table
-/// [evicts](super::SessionLimits::sessions) it, if an operator lowers `expire_after`, or if a
-/// client of the port closes it.
+/// The lease covers expiry, also while a restarted node lowers `expire_after`. The session can end
+/// within its lease if:
+///
+/// - any task of this process, or a client of the port, closes it;
+/// - a full table [evicts](super::SessionLimits::sessions) it;
+/// - a program lowers `expire_after` with a [`SetLimits`](super::Request::SetLimits) of its own;
+/// - all nodes restart with clocks that were set forward, or a backup is restored.
 #[derive(Clone, Debug)]
 pub struct SessionLease {
     liveness: Arc<Liveness>,
@@ -117,7 +122,7 @@ impl SessionLease {
         Self::new(liveness, &[])
     }
 
-    /// The time for which the session is certain to last. Zero: it may have ended. Reads the clock,
+    /// The time for which the session will not expire. Zero: it may have ended. Reads the clock,
     /// and waits for no thread.
     pub fn remaining(&self) -> Duration {
         if self.has_ended() {
@@ -182,6 +187,6 @@ impl SessionLease {
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> {
-        (self.nodes.iter()).filter(|node| !node.has_stopped())
+        (self.nodes.iter()).filter(|node| !node.has_left())
     }
 }

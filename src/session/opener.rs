@@ -41,6 +41,8 @@ struct State {
     keeper: Option<Keeper>,
     is_opening: bool,
     is_closed: bool,
+    /// The last session, until the group has confirmed that it is closed.
+    closing: Option<u64>,
     /// The number of openings that have ended, and the error of the last one.
     openings: u64,
     error: Option<SessionError>,
@@ -152,14 +154,21 @@ impl Opener {
         liveness.end();
     }
 
-    /// Ends the lease, and opens no further session. Returns the one that the group has to close.
+    /// Ends the lease, and opens no further session. Returns the one that the group has to close,
+    /// until [`on_closed`](Self::on_closed).
     pub(super) fn close(&self) -> Option<u64> {
         let mut state = self.state.lock();
         state.is_closed = true;
         self.id.store(0, Ordering::Release);
         let keeper = state.keeper.take();
+        let closing = keeper.as_ref().map(|it| it.session).or(state.closing);
+        state.closing = closing;
         drop(state);
         self.changed.notify();
-        keeper.map(|keeper| keeper.session)
+        closing
+    }
+
+    pub(super) fn on_closed(&self) {
+        self.state.lock().closing = None;
     }
 }

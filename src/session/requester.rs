@@ -38,7 +38,8 @@ pub(super) struct Requester<W> {
     pub(super) bytes: Vec<u8>,
     /// The only term in which it may be appended.
     pub(super) term: Option<Term>,
-    /// It is a keep-alive, which passes the load.
+    pub(super) longest_probe_interval: Duration,
+    /// It keeps or closes the session, and so passes the load.
     is_keep_alive: bool,
     /// An attempt on the present node that the caller has made: it has failed, or is late.
     pub(super) first_attempt: Option<Result<Pending, ProposeError>>,
@@ -121,6 +122,7 @@ impl<W: Wait> Requester<W> {
             acked_below: 1,
             bytes: Vec::new(),
             term: None,
+            longest_probe_interval: Duration::MAX,
             is_keep_alive: false,
             first_attempt: None,
             wait: W::default(),
@@ -170,7 +172,7 @@ impl<W: Wait> Requester<W> {
     /// Sends a request that is no command.
     pub(super) async fn request(&mut self, request: Request) -> Result<Reply, SessionError> {
         self.term = None;
-        self.is_keep_alive = matches!(request, Request::Keep { .. });
+        self.is_keep_alive = matches!(request, Request::Keep { .. } | Request::Close { .. });
         self.bytes.clear();
         request.encode(&mut self.bytes);
         Ok(self.retry().await?.reply)
@@ -283,7 +285,7 @@ impl<W: Wait> Requester<W> {
     ) -> Outcome {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
-        let round = probe_interval(node, self.limit);
+        let round = probe_interval(node, self.limit).min(self.longest_probe_interval);
         let (mut pending, mut wait) = match self.first_attempt.take() {
             Some(late) => (late?, Duration::ZERO),
             None => {

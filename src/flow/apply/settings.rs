@@ -6,10 +6,13 @@
 //! - A node that is started with changed settings proposes the changes as ordinary commands. The
 //!   file `settings` identifies the changes: the file has only the settings that need not be
 //!   proposed, so a change that a stop has interrupted is made again. A node that has run without
-//!   settings has no file, and proposes all its settings.
+//!   settings has no file, and proposes all its settings. An expiry of sessions takes several
+//!   commands (`expiry_steps.rs`).
 //!
 //! A list of commands is encoded as `length: u32 │ command` for each.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ringbuf::ManySender;
@@ -19,6 +22,7 @@ use storage::{Dir, Settings, SettingsFile};
 
 use crate::config::Config;
 use crate::error::{ProposeError, StartError};
+use crate::flow::apply::expiry_steps::ExpirySteps;
 use crate::flow::links::rings::{EntryKind, Proposal};
 use crate::flow::links::shared::identity::NodeIdentity;
 use crate::flow::links::shared::requests::Requests;
@@ -96,6 +100,7 @@ impl OwnSettings {
         file: SettingsFile<D>,
         propose: &ManySender<Proposal>,
         config: &Config,
+        session_expiry_us: Option<Arc<AtomicU64>>,
     ) -> Self {
         let (configured, is_missing) = (&shared.identity.settings[..], file.is_missing());
         if configured.is_empty() && is_missing {
@@ -140,8 +145,12 @@ impl OwnSettings {
                 "settings differ from those of the last start: proposing them for the whole group"
             );
             let (first, configured) = (first.clone(), configured.to_vec());
+            // The limits of `Sessions` come first in its list.
+            let steps = session_expiry_us.and_then(|it| ExpirySteps::of(changed[0], &it));
+            let others = &changed[usize::from(steps.is_some())..];
             Box::new(Change {
-                commands: changed.into_iter().rev().map(Vec::from).collect(),
+                commands: others.iter().rev().map(|it| it.to_vec()).collect(),
+                steps,
                 pending: None,
                 due_us: 0,
                 pause_us: micros(config.group.heartbeat_interval()),
@@ -186,6 +195,8 @@ impl OwnSettings {
 struct Change {
     /// The remaining commands, in reverse order.
     commands: Vec<Vec<u8>>,
+    /// They follow the commands.
+    steps: Option<ExpirySteps>,
     pending: Option<Pending>,
     /// When to look for the answer, or try again.
     due_us: u64,
@@ -208,14 +219,23 @@ impl Change {
                 self.pending = Some(pending);
                 return false;
             }
-            Some(Ok(Ok(_))) => drop(self.commands.pop()),
+            Some(Ok(Ok(_))) if !self.commands.is_empty() => drop(self.commands.pop()),
+            Some(Ok(Ok(_))) => match self.steps.as_mut().and_then(ExpirySteps::on_applied) {
+                None => self.steps = None,
+                Some(0) => {}
+                Some(pause_us) => {
+                    self.due_us = now_us.saturating_add(pause_us);
+                    return false;
+                }
+            },
             Some(Ok(Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Removed)))) => {
                 tracing::warn!(node, group, "settings not changed: {error}");
                 return true;
             }
-            Some(Ok(Err(_))) | None => {}
+            Some(Ok(Err(_))) | None => self.steps.iter_mut().for_each(ExpirySteps::on_failed),
         }
-        let Some(command) = self.commands.last() else {
+        let step = self.steps.as_ref().map(ExpirySteps::command);
+        let Some(command) = self.commands.last().or(step.as_ref()) else {
             (self.record)();
             tracing::info!(node, group, "settings changed for the whole group");
             return true;

@@ -280,3 +280,122 @@ fn a_removed_node_refuses_a_command_at_once() {
     assert_eq!(refused, Err(SessionError::Refused(ProposeError::Removed)));
     assert!(cluster.elapsed() - began < Duration::from_secs(1));
 }
+
+#[test]
+fn the_lease_of_a_removed_node_ends() {
+    let mut cluster = cluster(expiring(EXPIRY), |it| it);
+    let leader = cluster.leader();
+    let (leader, removed) = (cluster.node(leader), NodeId(leader.0 % 3 + 1));
+    let session = cluster.node(removed).session();
+    cluster.block_on(session.propose(b"x")).expect("applied");
+    cluster.run_for(Duration::from_secs(5));
+    let mut members = leader.members();
+    members.list.retain(|member| member.id != removed);
+    let change = leader.change_members(&members.list, members.index);
+    cluster.block_on(change.expect("taken")).expect("changed");
+    cluster.run_for(EXPIRY);
+    let lease = session.lease(session.id());
+    let verdict = cluster.block_on(lease.while_valid(async {}));
+    assert_eq!(verdict, Err(LeaseError::Ended));
+}
+
+#[test]
+fn a_close_that_has_failed_can_be_repeated_and_needs_no_room() {
+    let mut cluster = cluster(SessionLimits::default(), |node| node.max_pending(64));
+    let first = cluster.leader();
+    let (node, other) = (cluster.node(first), cluster.node(NodeId(first.0 % 3 + 1)));
+    let session = node.session();
+    let reply = cluster.block_on(session.propose(b"x")).expect("applied");
+    let end = ringraft::feed::FeedEvent::SessionEnded {
+        session: session.id(),
+    };
+    cluster.disconnect(first);
+    for _ in 0..2 {
+        cluster
+            .block_on(session.close())
+            .expect_err("it is cut off");
+    }
+    cluster.reconnect(first);
+    cluster.run_for(Duration::from_secs(5));
+    let _load = fill(&node);
+    cluster.block_on(session.close()).expect("closed");
+    cluster.run_for(Duration::from_secs(1));
+    let feed = other.subscribe_at(ringraft::feed::Position::at(reply.index));
+    let mut feed = feed.expect("it has the entry");
+    while !(cluster
+        .block_on(feed.next_batch())
+        .expect("a batch")
+        .items())
+    .any(|it| it.event == end)
+    {}
+}
+
+#[test]
+fn a_future_that_misses_its_failure_holds_its_number_for_seconds_whatever_the_limit() {
+    let mut cluster = cluster(SessionLimits::default().with_window(1), |it| {
+        it.max_pending(64)
+    });
+    let leader = cluster.leader();
+    let node = cluster.node(leader);
+    let session = node.with_timeout(Duration::MAX).session();
+    cluster.block_on(session.propose(b"x")).expect("applied");
+    let full = node.with_timeout(Duration::from_millis(100));
+    let load = Vec::from_iter(std::iter::from_fn(|| full.until_applied(1 << 40).ok()));
+    let refused = begin(session.propose(b"x"));
+    load.into_iter().for_each(|it| drop(cluster.block_on(it)));
+    let began = cluster.elapsed();
+    let next = cluster.block_on(session.propose(b"x")).expect("applied");
+    assert!(cluster.elapsed() - began < Duration::from_secs(4));
+    let repeated = cluster.block_on(refused).expect("it was never applied");
+    assert_eq!([number(&next), number(&repeated)], [2, 3]);
+}
+
+#[test]
+fn a_lowered_expiry_ends_no_session_within_its_lease() {
+    let is_lowered = Arc::new(AtomicBool::new(false));
+    let machine = {
+        let is_lowered = is_lowered.clone();
+        move || {
+            let divisor = if is_lowered.load(Ordering::Relaxed) {
+                6
+            } else {
+                1
+            };
+            Sessions::new(Tally::default(), expiring(2 * EXPIRY / divisor))
+        }
+    };
+    // The holder is cut off before the first step, or between later ones.
+    for delay in [0, 11, 20].map(Duration::from_secs) {
+        is_lowered.store(false, Ordering::Relaxed);
+        let mut cluster = TestCluster::new(1, 3, machine.clone());
+        let holder = cluster.node(NodeId(1)).session();
+        let reply = cluster.block_on(holder.propose(b"x")).expect("applied");
+        let (session, lease) = (holder.id(), holder.lease(holder.id()));
+        cluster.run_for(EXPIRY);
+        is_lowered.store(true, Ordering::Relaxed);
+        for id in [NodeId(2), NodeId(3)] {
+            cluster.kill(id);
+            cluster.restart(id);
+        }
+        let waiter = cluster.node(NodeId(2)).session();
+        cluster.block_on(waiter.propose(b"x")).expect("applied");
+        cluster.run_for(delay);
+        cluster.disconnect(NodeId(1));
+        assert!(lease.remaining() > EXPIRY / 3);
+        let after = ringraft::feed::Position::at(reply.index);
+        let mut feed = cluster.node(NodeId(2)).subscribe_at(after).expect("a feed");
+        let end = ringraft::feed::FeedEvent::SessionEnded { session };
+        while !(cluster
+            .block_on(feed.next_batch())
+            .expect("a batch")
+            .items())
+        .any(|it| it.event == end)
+        {}
+        assert_eq!(lease.remaining(), Duration::ZERO);
+
+        cluster.run_for(9 * EXPIRY);
+        cluster.block_on(waiter.propose(b"x")).expect("applied");
+        let left = waiter.lease(waiter.id()).remaining();
+        assert!(!left.is_zero() && left <= EXPIRY / 3 * 2 / 3, "{left:?}");
+    }
+}

@@ -3,6 +3,7 @@
 //! A keep-alive has to outlast the load, so it must not queue behind it. It passes the propose ring
 //! in this queue, may use the reserve of the request table (`request/slots.rs`), and is appended or
 //! forwarded although the leader is overloaded (`consensus/proposals.rs`).
+//! The request that closes a session of this process takes the same way, to free its locks at once.
 
 use crossbeam_queue::ArrayQueue;
 use once_cell::race::OnceBox;
