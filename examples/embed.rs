@@ -6,34 +6,41 @@ use ringraft::typed::{App, Context, Replica};
 use ringraft::{Consistency, Member, Node, NodeId};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counters(BTreeMap<String, i64>);
+struct Counters {
+    counts: BTreeMap<String, i64>,
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Command {
+    Add { name: String, by: i64 },
+}
 
 impl App for Counters {
-    type Command = (String, i64);
+    type Command = Command;
     type Reply = i64;
     type Query = String;
     type QueryReply = Option<i64>;
     type Event = ();
 
-    fn apply(&mut self, (name, by): (String, i64), _: &mut Context<'_, Self>) -> i64 {
-        let count = self.0.entry(name).or_default();
+    fn apply(&mut self, Command::Add { name, by }: Command, _: &mut Context<'_, Self>) -> i64 {
+        let count = self.counts.entry(name).or_default();
         *count = count.saturating_add(by);
         *count
     }
     fn query(&self, name: String) -> Option<i64> {
-        self.0.get(&name).copied()
+        self.counts.get(&name).copied()
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (dir, name) = (tempfile::tempdir()?, String::from("visits"));
+    let (dir, name, query) = (tempfile::tempdir()?, "visits".into(), "visits".into());
     let members = vec![Member::voter(NodeId(1), "127.0.0.1:7100")];
     let builder = Node::builder(NodeId(1), dir.path(), members);
     let replica = Replica::start(builder, Counters::default()).await?;
     // On any node. The reply comes once the command is durable on a majority, and applied once.
-    replica.propose(&(name.clone(), 5)).await?;
-    let count = replica.read(&name, Consistency::Linearizable).await?;
-    println!("{name}: {:?}", count.value);
+    replica.propose(&Command::Add { name, by: 5 }).await?;
+    let count = replica.read(&query, Consistency::Linearizable).await?;
+    println!("visits: {:?}", count.value);
     Ok(replica.shutdown().await?)
 }

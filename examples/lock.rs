@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::Parser;
@@ -33,15 +34,17 @@ pub(crate) struct Lock {
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     session: u64,
+    /// Tells apart the tasks of a process, which share their session.
+    owner: u64,
     /// The fencing token. Each holder has a higher one than those before it.
-    token: u64,
+    token: u128,
 }
 
 /// Neither does harm twice, so a command with an unknown outcome can be repeated.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
-    Acquire,
-    Release(Ticket),
+    Acquire { owner: u64 },
+    Release { ticket: Ticket },
 }
 
 impl App for Lock {
@@ -58,14 +61,26 @@ impl App for Lock {
     const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
     fn apply(&mut self, command: Command, cx: &mut Context<'_, Self>) -> Option<Ticket> {
-        let (session, token) = (cx.session()?, cx.index());
-        let own = |queue: &VecDeque<Ticket>| queue.iter().copied().find(|it| it.session == session);
-        self.change(cx, |queue| match command {
-            Command::Acquire if own(queue).is_none() => queue.push_back(Ticket { session, token }),
-            Command::Acquire => {}
-            Command::Release(ticket) => queue.retain(|other| *other != ticket),
-        });
-        own(&self.queue)
+        let (session, token) = (cx.session()?, cx.fencing_token());
+        match command {
+            Command::Acquire { owner } => {
+                let is_own = |it: &&Ticket| (it.session, it.owner) == (session, owner);
+                if let Some(ticket) = self.queue.iter().find(is_own) {
+                    return Some(*ticket);
+                }
+                let ticket = Ticket {
+                    session,
+                    owner,
+                    token,
+                };
+                self.change(cx, |queue| queue.push_back(ticket));
+                Some(ticket)
+            }
+            Command::Release { ticket } => {
+                self.change(cx, |queue| queue.retain(|other| *other != ticket));
+                None
+            }
+        }
     }
 
     fn query(&self, (): ()) -> Option<Ticket> {
@@ -94,10 +109,12 @@ impl Lock {
 /// the lock may be lost. Ends with the node.
 pub(crate) async fn take_turns(
     replica: &Replica<Lock>,
-    work: impl AsyncFn(u64),
+    work: impl AsyncFn(u128),
 ) -> Result<Infallible, Error> {
+    static OWNERS: AtomicU64 = AtomicU64::new(0);
+    let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
     loop {
-        let ticket = propose(replica, Command::Acquire).await?;
+        let ticket = propose(replica, Command::Acquire { owner }).await?;
         let ticket = ticket.expect("a replica proposes in a session");
         let lease = replica.lease(ticket.session);
         let turn = lease.while_valid(async {
@@ -111,7 +128,7 @@ pub(crate) async fn take_turns(
             Err(lost) => println!("token {}: {lost}", ticket.token),
         }
         // After a lapse the session may still have the ticket.
-        propose(replica, Command::Release(ticket)).await?;
+        propose(replica, Command::Release { ticket }).await?;
     }
 }
 
@@ -185,7 +202,7 @@ mod tests {
     const FAULT: Duration = Duration::from_secs(8);
 
     /// The time, the node and the token of each step that a holder has made.
-    type Steps = Rc<RefCell<Vec<(Duration, NodeId, u64)>>>;
+    type Steps = Rc<RefCell<Vec<(Duration, NodeId, u128)>>>;
 
     /// A holder works until its lease lapses.
     fn contend(cluster: &mut TestCluster, id: NodeId, steps: &Steps) {
@@ -205,7 +222,7 @@ mod tests {
     }
 
     /// Lets time pass until a holder is at work.
-    fn holder(cluster: &mut TestCluster, steps: &Steps) -> (NodeId, u64) {
+    fn holder(cluster: &mut TestCluster, steps: &Steps) -> (NodeId, u128) {
         let (time, count) = (cluster.time(), steps.borrow().len());
         cluster.block_on(async {
             while steps.borrow().len() == count {
@@ -216,7 +233,7 @@ mod tests {
         (id, token)
     }
 
-    fn run(seed: u64) -> Vec<(Duration, NodeId, u64)> {
+    fn run(seed: u64) -> Vec<(Duration, NodeId, u128)> {
         let start = || machine(Lock::default());
         let mut cluster = TestCluster::configured(seed, 3, start, |node| node.max_pending(64));
         let steps = Steps::default();

@@ -118,7 +118,7 @@ fn measure(dir: &Path, args: &Args, figures: &mut Figures) -> Fallible<()> {
         let sides = Arc::new(Sides {
             replica: Replica::new(of_types.leader().clone()),
             session: of_bytes.leader().session(),
-            bytes: typed::encode(&command)?,
+            bytes: typed::encode_command::<Tally>(&command)?,
             command,
             text,
         });

@@ -449,6 +449,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         let (
             Entry {
                 index,
+                term,
                 time_us,
                 timer,
                 ..
@@ -461,6 +462,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
             machine.end_session(&mut SessionEnd {
                 session,
                 index,
+                term,
                 time_us,
                 batch: self.outer,
                 firing: &mut firing,

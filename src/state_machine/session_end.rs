@@ -7,7 +7,7 @@ use storage::feed::Note;
 
 use crate::state_machine::batch::Lend;
 use crate::state_machine::timers::{self, TimerError};
-use crate::types::Index;
+use crate::types::{Index, Term};
 
 /// A session that has ended: see [`StateMachine::end_session`](crate::StateMachine::end_session).
 pub struct SessionEnd<'a> {
@@ -15,6 +15,8 @@ pub struct SessionEnd<'a> {
     pub session: u64,
     /// The entry at which it ends.
     pub index: Index,
+    /// The term of that entry.
+    pub term: Term,
     /// The log time of that entry.
     pub time_us: u64,
     pub(crate) batch: &'a mut dyn Lend,

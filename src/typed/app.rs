@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::state_machine::{Batch, SessionEnd};
 use crate::typed::format;
-use crate::types::Index;
+use crate::types::{Index, Term};
 
 /// The replicated state of a service, and what its commands do.
 ///
@@ -22,9 +22,10 @@ use crate::types::Index;
 /// wait only for `clone`, so keep a large state in a collection that shares its parts, such as the
 /// maps of the crate `imbl`.
 ///
-/// All types are stored as MessagePack, with the names of their fields and variants. As in JSON,
-/// `Some(None)` and `Some(())` come back as `None`. A message may nest 128 levels deep, and the
-/// state 1,000. Mark a long `Vec<u8>` with `serde_bytes`, which is many times faster.
+/// All types are stored as MessagePack, with the names of their fields and variants. A tuple or a
+/// newtype has no names, and can never grow: make the state a struct, and the command an enum. As
+/// in JSON, `Some(None)` and `Some(())` come back as `None`. A message may nest 128 levels deep.
+/// Mark a long `Vec<u8>` with `serde_bytes`, which is many times faster.
 pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change of the state. The log stores it, so later releases have to read it.
     type Command: Serialize + DeserializeOwned;
@@ -43,6 +44,7 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// A session that the group has not heard of for this long ends, and its locks with it. Its
     /// [lease](super::Replica::lease) lasts for two thirds of that. Leave time for an election.
+    /// A shorter one comes into force [in steps](crate::session::SessionLimits::expire_after).
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// The newest version of the commands that this code applies. Raise it by one for a release
@@ -67,8 +69,9 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
         let _ = (session, cx);
     }
 
-    /// The [version](Self::VERSION) that has introduced a command. Until it is in force, the
-    /// command is [rejected](super::Error::Rejected), as on the nodes that lack it. Default: 0.
+    /// The [version](Self::VERSION) that has introduced a command, or the newest field that it
+    /// uses. The command carries it, and all nodes [reject](super::Error::Rejected) the command
+    /// until that version is in force. Default: 0.
     fn version_of(command: &Self::Command) -> u16 {
         let _ = command;
         0
@@ -88,6 +91,7 @@ pub struct Context<'a, A> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryFacts {
     pub(super) index: Index,
+    pub(super) term: Term,
     pub(super) time_us: u64,
     pub(super) session: Option<u64>,
     pub(super) version: u16,
@@ -115,9 +119,15 @@ impl<'a, A: App> Context<'a, A> {
         }
     }
 
-    /// The entry's position in the log. It only rises, so it serves as a fencing token.
+    /// The entry's position in the log. Indexes repeat after a restore from a backup.
     pub fn index(&self) -> Index {
         self.entry.index
+    }
+
+    /// A number that rises from entry to entry, also across a [restore](crate::Builder::restore):
+    /// the term in the upper 64 bits, and the index in the lower ones.
+    pub fn fencing_token(&self) -> u128 {
+        (u128::from(self.entry.term) << 64) | u128::from(self.entry.index)
     }
 
     /// The entry's [log time](crate::Entry::time_us), in microseconds since the Unix epoch. Use it

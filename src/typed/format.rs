@@ -1,15 +1,21 @@
 //! Typed values as bytes. Logs, feeds and snapshots store them, so a change needs another version.
 //!
 //! ```text
-//! command, query, reply, event   1 │ MessagePack
+//! query, reply, event            1 │ MessagePack
+//! command                        2 │ version: u16 │ MessagePack
+//! sealed command                 3 │ version: u16 │ MessagePack │ CRC-32C of all before it
 //! the request was rejected       0 │ 0
 //! the value did not serialize    0 │ 1
 //! snapshot                       "RGTYPE" │ 1 as u16 │ version in force: u16 │ MessagePack
 //! ```
 //!
-//! A struct is a map with the names of its fields, and a variant has its name. Integers of the
-//! snapshot's head are little endian. A refusal has no text, since sessions store replies, and
-//! these have to be the same in every release.
+//! A struct is a map with the names of its fields, and a variant has its name. Integers outside
+//! MessagePack are little endian. A refusal has no text, since sessions store replies, and these
+//! have to be the same in every release.
+//!
+//! A command carries its version, because a node with older types would ignore a new field. A
+//! replica *seals* a command that it has decoded itself. If such a command does not decode later,
+//! the types have changed. The checksum keeps malformed bytes from passing for a sealed command.
 
 use std::error::Error as _;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -18,10 +24,13 @@ use std::panic::catch_unwind;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use crate::typed::app::App;
 use crate::typed::error::Error;
 
-/// The version of the form of a message.
+/// The forms of a message.
 const MESSAGE: u8 = 1;
+const COMMAND: u8 = 2;
+const SEALED_COMMAND: u8 = 3;
 pub(super) const REJECTED: [u8; 2] = [0, 0];
 const UNSERIALIZABLE: [u8; 2] = [0, 1];
 const SNAPSHOT: [u8; 8] = *b"RGTYPE\x01\x00";
@@ -31,14 +40,30 @@ const MAX_DEPTH: usize = 128;
 /// Most requests are shorter, and need no allocation.
 const INLINE_BYTES: usize = 64;
 
-/// Returns the bytes of a command or a query, for a client in another process or for a
+/// Returns the bytes of a command, for a client in another process or for a
 /// [`TestLog`](crate::machine::TestLog).
 ///
 /// # Errors
 /// [`Error::Encode`].
-pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
+pub fn encode_command<A: App>(command: &A::Command) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    put(&mut bytes, value)?;
+    put(&mut bytes, &head_of::<A>(COMMAND, command), command)?;
+    Ok(bytes)
+}
+
+#[inline]
+fn head_of<A: App>(form: u8, command: &A::Command) -> [u8; 3] {
+    let [low, high] = A::version_of(command).to_le_bytes();
+    [form, low, high]
+}
+
+/// Returns the bytes of a query, for a client in another process.
+///
+/// # Errors
+/// [`Error::Encode`].
+pub fn encode_query<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    put(&mut bytes, &[MESSAGE], value)?;
     Ok(bytes)
 }
 
@@ -51,7 +76,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let [MESSAGE, value @ ..] = bytes else {
         return Err(no_message(bytes));
     };
-    let unreadable = |error: rmp_serde::decode::Error| Error::Decode(error.to_string());
+    decode_value(value).map_err(Error::Decode)
+}
+
+#[inline]
+fn decode_value<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
+    let unreadable = |error: rmp_serde::decode::Error| error.to_string();
     // Each level takes a byte. The library counts no level for a variant, unless it is ignored.
     if value.len() > MAX_DEPTH {
         let mut levels = rmp_serde::Deserializer::from_read_ref(value);
@@ -72,15 +102,52 @@ fn no_message(bytes: &[u8]) -> Error {
     }
 }
 
-/// Reads a command or a query, which may be any bytes.
+/// Why the bytes of an entry are not applied.
+pub(super) enum Refusal {
+    /// The version of the command is not in force.
+    TooNew,
+    /// As far as anybody knows, they were never a command.
+    Malformed(String),
+    /// A sealed command does not decode any more.
+    TypeChanged(String),
+}
+
+/// Reads a command, which may be any bytes.
 #[inline]
-pub(super) fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub(super) fn decode_command<T: DeserializeOwned>(
+    bytes: &[u8],
+    version_in_force: u16,
+) -> Result<T, Refusal> {
+    let (version, value, seal) = match *bytes {
+        [COMMAND, low, high, ref value @ ..] => ([low, high], value, None),
+        [SEALED_COMMAND, low, high, ref value @ .., a, b, c, d] => {
+            ([low, high], value, Some(u32::from_le_bytes([a, b, c, d])))
+        }
+        _ => return Err(Refusal::Malformed("it is no typed command".into())),
+    };
+    if u16::from_le_bytes(version) > version_in_force {
+        return Err(Refusal::TooNew);
+    }
+    let command = catch_unwind(|| decode_value(value));
+    let command = command.unwrap_or_else(|_| Err("its type has panicked".into()));
+    command.map_err(|why| {
+        if seal.is_some_and(|seal| seal == crc32c::crc32c(&bytes[..bytes.len() - 4])) {
+            Refusal::TypeChanged(why)
+        } else {
+            Refusal::Malformed(why)
+        }
+    })
+}
+
+/// Reads a query, which may be any bytes.
+#[inline]
+pub(super) fn decode_query<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     catch_unwind(|| decode(bytes).ok()).ok()?
 }
 
 #[inline]
-fn put<T: Serialize + ?Sized>(to: &mut impl Write, value: &T) -> Result<(), Error> {
-    to.write_all(&[MESSAGE]).expect("memory takes it");
+fn put<T: Serialize + ?Sized>(to: &mut impl Write, head: &[u8], value: &T) -> Result<(), Error> {
+    to.write_all(head).expect("memory takes it");
     rmp_serde::encode::write_named(to, value).map_err(|error| Error::Encode(error.to_string()))
 }
 
@@ -89,7 +156,7 @@ fn put<T: Serialize + ?Sized>(to: &mut impl Write, value: &T) -> Result<(), Erro
 #[inline]
 pub(super) fn put_or_mark(to: &mut Vec<u8>, value: &impl Serialize) {
     let before = to.len();
-    if put(to, value).is_err() {
+    if put(to, &[MESSAGE], value).is_err() {
         to.truncate(before);
         to.extend(UNSERIALIZABLE);
     }
@@ -103,10 +170,25 @@ pub(super) enum Encoded {
 
 impl Encoded {
     #[inline]
-    pub(super) fn of(value: &impl Serialize) -> Result<Self, Error> {
+    pub(super) fn query(query: &impl Serialize) -> Result<Self, Error> {
+        Self::of(&[MESSAGE], query)
+    }
+
+    /// `Rejected`: the command does not decode.
+    #[inline]
+    pub(super) fn sealed_command<A: App>(command: &A::Command) -> Result<Self, Error> {
+        let mut encoded = Self::of(&head_of::<A>(SEALED_COMMAND, command), command)?;
+        let seal = crc32c::crc32c(encoded.bytes()).to_le_bytes();
+        encoded.write_all(&seal).expect("memory takes it");
+        decode_command::<A::Command>(encoded.bytes(), u16::MAX).map_err(|_| Error::Rejected)?;
+        Ok(encoded)
+    }
+
+    #[inline]
+    fn of(head: &[u8], value: &impl Serialize) -> Result<Self, Error> {
         let (len, bytes) = (0, [0; INLINE_BYTES]);
         let mut encoded = Self::Inline { len, bytes };
-        put(&mut encoded, value)?;
+        put(&mut encoded, head, value)?;
         Ok(encoded)
     }
 
@@ -177,7 +259,10 @@ pub(super) fn read_snapshot<T: DeserializeOwned>(from: &mut dyn Read) -> io::Res
         return Err(invalid(what.into()));
     }
     from.read_exact(&mut version)?;
-    let state = rmp_serde::from_read(from).map_err(|error| {
+    let mut state = rmp_serde::Deserializer::new(from);
+    // The writer has no limit, and a snapshot that it has written has to open.
+    state.set_max_depth(u16::MAX.into());
+    let state = T::deserialize(&mut state).map_err(|error| {
         match error.source().and_then(|it| it.downcast_ref::<io::Error>()) {
             Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
             None => invalid(format!(

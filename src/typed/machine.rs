@@ -5,7 +5,7 @@ use std::{fmt, io};
 use crate::session::{SessionLimits, Sessions};
 use crate::state_machine::{Batch, CapturedState, Service, SessionEnd, StateMachine};
 use crate::typed::app::{App, Context, EntryFacts};
-use crate::typed::format;
+use crate::typed::format::{self, Refusal};
 use crate::types::Index;
 
 /// The commands that one replica has in flight: as many as a node takes by default.
@@ -34,6 +34,8 @@ pub struct Machine<A> {
     version: u16,
     /// For the bytes of an event.
     buffer: Vec<u8>,
+    /// The commands that did not decode, since this node started.
+    malformed: u64,
 }
 
 impl<A: App> Machine<A> {
@@ -43,12 +45,37 @@ impl<A: App> Machine<A> {
             app,
             version: 0,
             buffer: Vec::new(),
+            malformed: 0,
         }
     }
 
     /// The state.
     pub fn app(&self) -> &A {
         &self.app
+    }
+
+    /// Fails for a command that was valid once: to go on without it would lose a write.
+    #[cold]
+    fn refuse(&mut self, index: Index, refusal: Refusal) -> io::Result<()> {
+        match refusal {
+            Refusal::TooNew => {}
+            Refusal::Malformed(why) => {
+                self.malformed += 1;
+                let count = self.malformed;
+                if count <= 8 || count.is_power_of_two() {
+                    tracing::warn!(index, count, "typed command rejected: {why}");
+                }
+            }
+            Refusal::TypeChanged(why) => {
+                let what = format!(
+                    "entry {index} has a command that its proposer could read, and this program cannot: {why}; \
+                     run a program that reads it: keep the names of variants and fields, give a new field \
+                     #[serde(default)], and a new command a new version"
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -57,6 +84,7 @@ impl<A: App> StateMachine for Machine<A> {
         while let Some((entry, reply)) = batch.next() {
             let facts = EntryFacts {
                 index: entry.index,
+                term: entry.term,
                 time_us: entry.time_us,
                 session: entry.session,
                 version: self.version,
@@ -66,10 +94,13 @@ impl<A: App> StateMachine for Machine<A> {
                 self.app.on_timer(key, &mut cx);
                 continue;
             }
-            let command = format::decode_request(entry.command);
-            let Some(command) = command.filter(|it| A::version_of(it) <= self.version) else {
-                reply.extend(format::REJECTED);
-                continue;
+            let command = match format::decode_command(entry.command, self.version) {
+                Ok(command) => command,
+                Err(refusal) => {
+                    self.refuse(entry.index, refusal)?;
+                    reply.extend(format::REJECTED);
+                    continue;
+                }
             };
             let mut cx = Context::new(facts, batch, &mut self.buffer);
             let reply = self.app.apply(command, &mut cx);
@@ -79,7 +110,7 @@ impl<A: App> StateMachine for Machine<A> {
     }
 
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
-        match format::decode_request(query) {
+        match format::decode_query(query) {
             Some(query) => format::put_or_mark(reply, &self.app.query(query)),
             None => reply.extend(format::REJECTED),
         }
@@ -118,6 +149,7 @@ impl<A: App> StateMachine for Machine<A> {
     fn end_session(&mut self, end: &mut SessionEnd<'_>) {
         let facts = EntryFacts {
             index: end.index,
+            term: end.term,
             time_us: end.time_us,
             session: None,
             version: self.version,

@@ -6,7 +6,9 @@
 //! use ringraft::{Consistency, Member, Node, NodeId};
 //!
 //! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-//! struct Sum(u64);
+//! struct Sum {
+//!     total: u64,
+//! }
 //!
 //! impl App for Sum {
 //!     type Command = u32;
@@ -16,11 +18,11 @@
 //!     type Event = ();
 //!
 //!     fn apply(&mut self, add: u32, _: &mut Context<'_, Self>) -> u64 {
-//!         self.0 = self.0.saturating_add(add.into());
-//!         self.0
+//!         self.total = self.total.saturating_add(add.into());
+//!         self.total
 //!     }
 //!     fn query(&self, (): ()) -> u64 {
-//!         self.0
+//!         self.total
 //!     }
 //! }
 //!
@@ -48,7 +50,7 @@ mod watch;
 
 pub use app::{App, Context};
 pub use error::Error;
-pub use format::{decode, encode};
+pub use format::{decode, encode_command, encode_query};
 pub use machine::{Machine, machine};
 pub use replica::{Replica, Reply};
 pub use watch::{Event, Watch};

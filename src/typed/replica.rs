@@ -81,7 +81,7 @@ impl<A: App> Replica<A> {
         &'a self,
         command: &A::Command,
     ) -> impl Future<Output = Result<Reply<A::Reply>, Error>> + Send + use<'a, A> {
-        let command = Encoded::of(command);
+        let command = Encoded::sealed_command::<A>(command);
         async move {
             let command = command.as_ref().map_err(Error::clone)?;
             typed(self.session.propose(command.bytes()).await)
@@ -97,7 +97,7 @@ impl<A: App> Replica<A> {
         query: &A::Query,
         consistency: Consistency,
     ) -> impl Future<Output = Result<Reply<A::QueryReply>, Error>> + Send + use<'a, A> {
-        let query = Encoded::of(query);
+        let query = Encoded::query(query);
         async move {
             let query = query.as_ref().map_err(Error::clone)?;
             typed(self.session.read(query.bytes(), consistency).await)
@@ -136,8 +136,8 @@ impl<A: App> Replica<A> {
     }
 
     /// Closes the session, so that its locks are free at once, and shuts the node down, also for
-    /// the clones. Without a majority it does not wait, and the session expires later. Not for a
-    /// simulated node: drop its replica.
+    /// the clones: stop their work under a lease first. Without a majority it does not wait, and
+    /// the session expires later. Not for a simulated node: drop its replica.
     ///
     /// # Errors
     /// As [`Node::shutdown`], which it calls on a thread of its own.

@@ -25,7 +25,7 @@ mod example;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Step {
     at_ns: u128,
-    token: u64,
+    token: u128,
     host: usize,
 }
 
@@ -171,6 +171,33 @@ fn the_processes_of_the_example_take_turns_and_end_in_order() {
     for id in 1..=3 {
         processes.signal(id, Signal::INT);
         assert!(processes.until_exit(id).success());
+    }
+}
+
+#[test]
+fn two_tasks_of_one_replica_take_turns() {
+    let start = || ringraft::typed::machine(example::Lock::default());
+    let mut cluster = ringraft::sim::TestCluster::new(1, 3, start);
+    let replica = Replica::new(cluster.node(NodeId(1)));
+    let steps = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
+    for task in 0..2 {
+        let (replica, time, steps) = (replica.clone(), cluster.time(), steps.clone());
+        let work = async move |token| {
+            steps.borrow_mut().push((task, token));
+            time.sleep(Duration::from_millis(100)).await;
+            steps.borrow_mut().push((task, token));
+        };
+        cluster.spawn(async move { example::take_turns(&replica, work).await });
+    }
+    cluster.run_for(Duration::from_secs(4));
+    let steps = steps.take();
+    let (turns, _) = steps.as_chunks::<2>();
+    assert!(
+        turns.len() > 4 && turns.iter().all(|[begin, end]| begin == end),
+        "{steps:?}"
+    );
+    for [[before, _], [after, _]] in turns.array_windows() {
+        assert!(before.0 != after.0 && before.1 < after.1, "{steps:?}");
     }
 }
 

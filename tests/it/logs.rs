@@ -89,12 +89,13 @@ fn log_lines() -> Vec<LogLine> {
 }
 
 /// Code that runs for any node of the process.
-const WITHOUT_NODE: [&str; 6] = [
+const WITHOUT_NODE: [&str; 7] = [
     "net/src/local.rs",
     "net/src/event_loop.rs",
     "net/src/waker.rs",
     "src/util/panic.rs",
     "src/session/table.rs",
+    "src/typed/machine.rs",
     "storage/src/warnings.rs", // The path of the file tells the node and the group.
 ];
 

@@ -33,6 +33,8 @@ enum Order {
     },
     Alarm(Duration),
     Twice(Box<Order>),
+    /// Emits the fencing token.
+    Fence,
     /// Of version 1.
     Clear,
 }
@@ -56,6 +58,7 @@ impl App for Shop {
             }
             Order::Alarm(delay) => cx.set_timer(ALARM, delay),
             Order::Twice(_) => {}
+            Order::Fence => cx.emit(&cx.fencing_token().to_string()),
             Order::Clear => self.stock.clear(),
         }
         0
@@ -82,6 +85,10 @@ impl App for Shop {
 fn add(count: i64) -> Order {
     let item = "tea".into();
     Order::Add { item, count }
+}
+
+fn encode(order: &Order) -> Vec<u8> {
+    typed::encode_command::<Shop>(order).expect("encoded")
 }
 
 fn cluster(seed: u64, options: impl FnOnce(Builder) -> Builder) -> TestCluster {
@@ -156,14 +163,26 @@ fn a_watch_follows_a_read_resumes_on_a_node_that_lags_and_has_timers() {
 fn a_request_that_does_not_decode_is_rejected_and_stops_no_node() {
     let mut cluster = cluster(1, |it| it);
     let (shop, session) = (replica(&cluster, 1), cluster.node(NodeId(2)).session());
-    let twice = typed::encode(&Order::Twice(Box::new(Order::Clear))).expect("encoded");
-    let level = &twice[1..twice.len() - b" Clear".len()];
-    let nested = [&[1], &level.repeat(100_000)[..], b"\xa5Clear"].concat();
-    let whole = typed::encode(&add(1)).expect("encoded");
-    let other_type = typed::encode(&(1, 2)).expect("encoded");
-    let other_format = [&[2], &whole[1..]].concat();
+    let twice = encode(&Order::Twice(Box::new(Order::Clear)));
+    let level = &twice[3..twice.len() - b" Clear".len()];
+    let nested = [&twice[..3], &level.repeat(100_000)[..], b"\xa5Clear"].concat();
+    let whole = encode(&add(1));
+    let other_type = [&whole[..3], b"\x92\x01\x02"].concat();
+    let other_format = [&[4], &whole[1..]].concat();
+    let nested_query = [&[1], &nested[3..]].concat();
+    let false_seal = [&[3], &other_type[1..], &[0; 4]].concat();
+    let without_version = typed::encode_query(&add(1)).expect("encoded");
     let cut = &whole[..whole.len() - 1];
-    for bytes in [&[][..], cut, &other_type, &other_format, &nested] {
+    for bytes in [
+        &[][..],
+        cut,
+        &other_type,
+        &other_format,
+        &nested,
+        &nested_query,
+        &false_seal,
+        &without_version,
+    ] {
         let command = cluster.block_on(session.propose(bytes));
         let query = cluster.block_on(session.read(bytes, Consistency::Stale));
         for reply in [command, query] {
@@ -171,6 +190,11 @@ fn a_request_that_does_not_decode_is_rejected_and_stops_no_node() {
             assert_eq!(reply, Err(Error::Rejected));
         }
     }
+    let too_deep = (0..200).fold(add(1), |order, _| Order::Twice(Box::new(order)));
+    assert_eq!(
+        cluster.block_on(shop.propose(&too_deep)),
+        Err(Error::Rejected)
+    );
     let long = Order::Add {
         item: "x".repeat(500_000),
         count: 4,
@@ -194,9 +218,9 @@ fn a_new_command_is_rejected_until_its_version_is_in_force() {
 
 #[test]
 fn the_stored_forms_stay_as_they_are() {
-    let command = b"\x01\x81\xa3Add\x82\xa4item\xa3tea\xa5count\x05";
+    let command = b"\x02\x00\x00\x81\xa3Add\x82\xa4item\xa3tea\xa5count\x05";
     let snapshot = b"RGTYPE\x01\x00\x00\x00\x82\xa5stock\x81\xa3tea\x05\xa4gate\xc0";
-    assert_eq!(typed::encode(&add(5)).expect("encoded"), command);
+    assert_eq!(encode(&add(5)), command);
     let mut shop = typed::Machine::new(Shop::default());
     let replies = TestLog::default().apply(&mut shop, [&command[..], b""]);
     assert_eq!(replies.expect("applied"), [[1, 5], [0, 0]]);
@@ -242,4 +266,133 @@ fn writes_go_on_during_a_snapshot_and_a_shutdown_closes_the_session() {
     });
     let events = block_on(events).expect("no panic");
     assert_eq!(events, Ok((Some(2), "left".into())));
+}
+
+/// The shop with the commands of another release.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct OtherShop {}
+
+#[derive(Serialize, Deserialize)]
+enum OtherOrder {
+    /// With a field of version 1.
+    Add {
+        item: String,
+        count: i64,
+        price: u32,
+    },
+}
+
+impl App for OtherShop {
+    type Command = OtherOrder;
+    type Reply = i64;
+    type Query = ();
+    type QueryReply = ();
+    type Event = ();
+
+    const VERSION: u16 = 1;
+
+    fn apply(&mut self, _: OtherOrder, _: &mut typed::Context<'_, Self>) -> i64 {
+        0
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn version_of(_: &OtherOrder) -> u16 {
+        1
+    }
+}
+
+#[test]
+fn a_node_that_lacks_a_new_field_rejects_the_command_too() {
+    let (item, count, price) = ("tea".into(), 1, 2);
+    let order = OtherOrder::Add { item, count, price };
+    let mut cluster = cluster(1, |node| node.max_version(0));
+    let newer = Replica::<OtherShop>::new(cluster.node(NodeId(1)));
+    assert_eq!(
+        cluster.block_on(newer.propose(&order)),
+        Err(Error::Rejected)
+    );
+}
+
+#[test]
+fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
+    let places = Places::new();
+    let shop = block_on(Replica::start(places.sole_founder(), Shop::default())).expect("started");
+    let index = block_on(shop.propose(&add(5))).expect("applied").index;
+    let log = tempfile::tempdir().expect("a directory");
+    // Before the snapshot of a shutdown.
+    super::copy_dir(&places.data_dir(0), &log.path().join("data"));
+    block_on(shop.shutdown()).expect("it ends");
+    drop(shop);
+    std::fs::remove_dir_all(places.data_dir(0)).expect("removed");
+    super::copy_dir(&log.path().join("data"), &places.data_dir(0));
+
+    let fault = match block_on(Replica::start(places.sole_founder(), OtherShop {})) {
+        Ok(other) => {
+            block_on(other.read(&(), Consistency::Linearizable)).expect_err("it has stopped");
+            block_on(other.shutdown()).expect_err("a fault").to_string()
+        }
+        Err(error) => error.to_string(),
+    };
+    assert!(
+        fault.contains(&format!("entry {index} has")) && fault.contains("`price`"),
+        "{fault}"
+    );
+    let shop = block_on(Replica::start(places.sole_founder(), Shop::default())).expect("started");
+    let stock = block_on(shop.read(&"tea".into(), Consistency::Linearizable));
+    assert_eq!(stock.expect("answered").value, Some(5));
+}
+
+#[test]
+fn a_fencing_token_rises_across_a_restore() {
+    let fence = |shop: &Replica<Shop>| {
+        let index = block_on(shop.propose(&Order::Fence))
+            .expect("applied")
+            .index;
+        let mut watch = block_on(shop.watch(Position::at(index))).expect("a watch");
+        let token = block_on(watch.next()).expect("an event").value;
+        (index, token.parse::<u128>().expect("a number"))
+    };
+    let (old, new) = (Places::new(), Places::new());
+    let shop = block_on(Replica::start(old.sole_founder(), Shop::default())).expect("started");
+    let first = fence(&shop);
+    let mut backup = tempfile::NamedTempFile::new().expect("a file");
+    shop.node().export_snapshot(&mut backup).expect("exported");
+    let last = [(); 20].map(|()| fence(&shop))[19];
+    block_on(shop.shutdown()).expect("it ends");
+
+    new.sole_founder().restore(backup.path()).expect("restored");
+    let shop = block_on(Replica::start(new.sole_founder(), Shop::default())).expect("started");
+    let restored = fence(&shop);
+    assert!(restored.0 < last.0, "the indexes repeat");
+    assert!(first.1 < last.1 && last.1 < restored.1);
+}
+
+#[test]
+fn a_deep_state_is_restored() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Chain {
+        next: Option<Box<Chain>>,
+    }
+    impl App for Chain {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type QueryReply = ();
+        type Event = ();
+
+        fn apply(&mut self, (): (), _: &mut typed::Context<'_, Self>) {}
+        fn query(&self, (): ()) {}
+    }
+    let round_trip = || {
+        let chain = (0..1100).fold(Chain::default(), |it, _| Chain {
+            next: Some(it.into()),
+        });
+        let (mut machine, mut written) = (typed::Machine::new(chain), Vec::new());
+        machine.snapshot()?(&mut written)?;
+        machine.restore(&mut &written[..])
+    };
+    let thread = std::thread::Builder::new().stack_size(64 << 20);
+    let outcome = thread.spawn(round_trip).expect("a thread").join();
+    outcome.expect("no panic").expect("restored");
 }
