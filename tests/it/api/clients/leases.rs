@@ -92,3 +92,25 @@ fn an_idle_client_without_a_lease_fits_its_keep_alives_to_the_expiry() {
     });
     assert_eq!((ended, lock(&idle)), (lost, kept));
 }
+
+#[test]
+fn a_client_forgets_the_callers_that_no_longer_wait_for_a_lease() {
+    use std::sync::Arc;
+    use std::task::{Context, Wake, Waker};
+
+    struct Task;
+    #[allow(clippy::manual_noop_waker)] // The test counts its references.
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {}
+    }
+
+    // Without a session nothing changes, so no caller is ever woken.
+    let service = service(None);
+    let (lease, task) = (service.client().lease(1), Arc::new(Task));
+    let waker = Waker::from(task.clone());
+    for _ in 0..1000 {
+        let work = std::pin::pin!(lease.while_valid(async {}));
+        assert!(work.poll(&mut Context::from_waker(&waker)).is_ready());
+    }
+    assert!(Arc::strong_count(&task) < 20);
+}
