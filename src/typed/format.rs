@@ -24,7 +24,6 @@ use std::panic::catch_unwind;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::typed::app::App;
 use crate::typed::error::Error;
 
 /// The forms of a message.
@@ -40,20 +39,15 @@ const MAX_DEPTH: usize = 128;
 /// Most requests are shorter, and need no allocation.
 const INLINE_BYTES: usize = 64;
 
-/// Returns the bytes of a command, for a client in another process or for a
-/// [`TestLog`](crate::machine::TestLog).
-///
-/// # Errors
-/// [`Error::Encode`].
-pub fn encode_command<A: App>(command: &A::Command) -> Result<Vec<u8>, Error> {
+pub(super) fn unsealed_command(version: u16, command: &impl Serialize) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    put(&mut bytes, &head_of::<A>(COMMAND, command), command)?;
+    put(&mut bytes, &head_of(COMMAND, version), command)?;
     Ok(bytes)
 }
 
 #[inline]
-fn head_of<A: App>(form: u8, command: &A::Command) -> [u8; 3] {
-    let [low, high] = A::version_of(command).to_le_bytes();
+fn head_of(form: u8, version: u16) -> [u8; 3] {
+    let [low, high] = version.to_le_bytes();
     [form, low, high]
 }
 
@@ -176,11 +170,14 @@ impl Encoded {
 
     /// `Rejected`: the command does not decode.
     #[inline]
-    pub(super) fn sealed_command<A: App>(command: &A::Command) -> Result<Self, Error> {
-        let mut encoded = Self::of(&head_of::<A>(SEALED_COMMAND, command), command)?;
+    pub(super) fn sealed_command<T: Serialize + DeserializeOwned>(
+        version: u16,
+        command: &T,
+    ) -> Result<Self, Error> {
+        let mut encoded = Self::of(&head_of(SEALED_COMMAND, version), command)?;
         let seal = crc32c::crc32c(encoded.bytes()).to_le_bytes();
         encoded.write_all(&seal).expect("memory takes it");
-        decode_command::<A::Command>(encoded.bytes(), u16::MAX).map_err(|_| Error::Rejected)?;
+        decode_command::<T>(encoded.bytes(), u16::MAX).map_err(|_| Error::Rejected)?;
         Ok(encoded)
     }
 

@@ -5,6 +5,7 @@ use std::{fmt, io};
 use crate::session::{SessionLimits, Sessions};
 use crate::state_machine::{Batch, CapturedState, Service, SessionEnd, StateMachine};
 use crate::typed::app::{App, Context, EntryFacts};
+use crate::typed::error::Error;
 use crate::typed::format::{self, Refusal};
 use crate::types::Index;
 
@@ -25,6 +26,15 @@ pub fn machine<A: App>(app: A) -> Sessions<Machine<A>> {
         .with_window(WINDOW)
         .with_expire_after(A::SESSION_TIMEOUT);
     Sessions::new(Machine::new(app), limits)
+}
+
+/// Returns the bytes of a command, for a client in another process or for a
+/// [`TestLog`](crate::machine::TestLog).
+///
+/// # Errors
+/// [`Error::Encode`].
+pub fn encode_command<A: App>(command: &A::Command) -> Result<Vec<u8>, Error> {
+    format::unsealed_command(A::version_of(command), command)
 }
 
 /// An [`App`] as a [`StateMachine`], without sessions. [`machine`] adds them.

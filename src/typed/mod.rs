@@ -50,7 +50,7 @@ mod watch;
 
 pub use app::{App, Context};
 pub use error::Error;
-pub use format::{decode, encode_command, encode_query};
-pub use machine::{Machine, machine};
+pub use format::{decode, encode_query};
+pub use machine::{Machine, encode_command, machine};
 pub use replica::{Replica, Reply};
 pub use watch::{Event, Watch};

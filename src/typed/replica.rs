@@ -81,7 +81,7 @@ impl<A: App> Replica<A> {
         &'a self,
         command: &A::Command,
     ) -> impl Future<Output = Result<Reply<A::Reply>, Error>> + Send + use<'a, A> {
-        let command = Encoded::sealed_command::<A>(command);
+        let command = Encoded::sealed_command(A::version_of(command), command);
         async move {
             let command = command.as_ref().map_err(Error::clone)?;
             typed(self.session.propose(command.bytes()).await)
