@@ -3,10 +3,10 @@
 //!
 //! | | stage | task |
 //! |---|---|---|
-//! | 1 | `consensus` | ingest: makes batches of the proposals, and feeds the core |
-//! | 2 | `append` | log append: writes and flushes the batches |
-//! | 3 | `network` | replicator: sends the entries, and receives the acknowledgements |
-//! | 4 | `apply` | state machine: applies the committed entries |
+//! | 1 | `consensus` | makes batches of the proposals, and feeds the core |
+//! | 2 | `append` | writes and flushes the batches |
+//! | 3 | `network` | sends the entries, and receives the acknowledgements |
+//! | 4 | `apply` | passes the committed entries to the state machine |
 //!
 //! `side` has the stages beside an entry's path. No stage imports another: the stages meet in
 //! `links`. `tests/it/imports.rs` has the order of these layers.

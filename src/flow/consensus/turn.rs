@@ -1,11 +1,11 @@
 //! A turn of the consensus stage: the steps on a command's path, which run in every turn. All other
 //! work is in `duties.rs`.
 //!
-//! | step of a command | here | then |
+//! | stage | its step here | then |
 //! |---|---|---|
-//! | ingest | `take_proposals`, `take_bulk_messages` | the core gives the batch its indexes |
+//! | consensus | `take_proposals`, `take_bulk_messages` | the core gives the batch its indexes |
 //! | append | `take_durable_writes` | `flow/append/mod.rs` has written and flushed the batch |
-//! | replicate | `take_small_messages` | `flow/network` has sent the batch, and received the acknowledgements |
+//! | network | `take_small_messages` | `flow/network` has sent the batch, and received the acknowledgements |
 //! | apply | `publish_commit`, after either of the last two | `flow/apply` reads the committed entries |
 //!
 //! A turn finishes old commands before it ingests new ones, and bounds each step. So heartbeats
@@ -25,7 +25,7 @@ impl Consensus {
             let reads = self.take_reads(now_us);
             work += self.take_durable_writes(now_us);
             work += self.take_transfer_events(now_us);
-            // Ingest: the next batch goes to the append and network stages.
+            // The next batch goes to the append and network stages.
             work += self.admit_batch(now_us);
             work += self.take_bulk_messages(now_us);
             let proposals = self.take_proposals(now_us);

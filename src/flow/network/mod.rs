@@ -1,4 +1,4 @@
-//! The network stage, which is the replicator. `turn.rs` has a group's turn, and `dispatch.rs`
+//! The network stage replicates the log. `turn.rs` has a group's turn, and `dispatch.rs`
 //! passes what arrives to the part that handles it. Each part of [`Network`] owns its state:
 //!
 //! | part | file | task |
