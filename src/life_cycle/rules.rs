@@ -206,9 +206,9 @@ fn replaces_partner(known: &Known, peer: &Directory) -> bool {
 }
 
 /// A node that has moved counts once its move is committed, so by a majority without it. Each
-/// quorum with its old machine then has a voter that refuses that machine. A log that lacks the
-/// peer's seat is behind, so the peer's own log decides. Otherwise a copy would get this node's
-/// vote.
+/// quorum with its old machine then has a voter that refuses that machine. In a pair this node is
+/// that voter, as soon as its log has the move. A log that lacks the peer's seat is behind, so the
+/// peer's own log decides. Otherwise a copy would get this node's vote.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let is_held = known.seat == Seat::Held(peer.incarnation);
@@ -216,7 +216,8 @@ fn is_in_place(known: &Known, peer: &Directory) -> bool {
     if place.address == 0 {
         true
     } else if place.has_moved() {
-        is_held && is_at_seat && !known.is_moving || replaces_partner(known, peer)
+        let is_recorded = known.is_pair || !known.is_moving;
+        is_held && is_at_seat && is_recorded || replaces_partner(known, peer)
     } else {
         !is_held || is_at_seat
     }
@@ -610,6 +611,14 @@ mod tests {
             ("being moved", Some(new), true, false, (new, 0), false),
             ("moved", Some(new), false, false, (new, 0), true),
             ("a copy in a pair", Some(old), false, true, (new, 0), false),
+            (
+                "being moved in a pair",
+                Some(new),
+                true,
+                true,
+                (new, 0),
+                true,
+            ),
             ("left behind", Some(new), true, true, (old, old), false),
         ] {
             let known = Known {

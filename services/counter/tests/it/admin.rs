@@ -327,22 +327,21 @@ fn servers_follow_their_list_and_only_members_answer() {
 
 #[test]
 fn a_node_that_has_moved_by_the_lists_alone_is_found() {
-    let mut cluster = Cluster::prepare(4);
-    let before = cluster.list_of(&[1, 2, 3]);
-    (1..=3).for_each(|id| cluster.start_with(id, &before));
+    let mut cluster = Cluster::prepare(3);
+    let before = cluster.list_of(&[1, 2]);
+    (1..=2).for_each(|id| cluster.start_with(id, &before));
     assert_eq!(cluster.incr(1, "a"), 1);
-    let [old, new] = [2, 4].map(|id| format!("127.0.0.1:{}", cluster.raft_port(id)));
-    for id in [1, 3, 2] {
+    // A voter would be refused at its new address, since it may be a copy.
+    done(&cluster, 1, "transfer 1");
+    done(&cluster, 1, "demote 2");
+    let [old, new] = [2, 3].map(|id| format!("127.0.0.1:{}", cluster.raft_port(id)));
+    for id in [1, 2] {
         cluster.terminate(id);
         cluster.start_with(id, &before.replace(&old, &new));
-        cluster.until_answers(id);
     }
-    assert_eq!(cluster.incr(1, "a"), 2);
-    // The status is not sound before the move, so a complaint follows the JSON.
-    let (_, text) = admin(&cluster, 1, "--json status");
-    let mut values = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
-    let status = values.next().and_then(Result::ok).expect("JSON");
-    assert_eq!(status["hosts"][1]["node"], 2, "{text}");
+    assert_eq!(cluster.incr(2, "a"), 2);
+    let status = json(&cluster, 1, "status");
+    assert_eq!(status["hosts"][1]["node"], 2, "{status}");
     assert!(!top(&cluster, 1).contains(&old));
     let shown = done(&cluster, 1, "members");
     assert!(
@@ -354,7 +353,4 @@ fn a_node_that_has_moved_by_the_lists_alone_is_found() {
         !shown.contains(&old) && !shown.contains("not in the log"),
         "{shown}"
     );
-    done(&cluster, 1, "wait --member 2");
-    done(&cluster, 1, "transfer 2");
-    assert_eq!(cluster.incr(2, "a"), 3);
 }
