@@ -123,7 +123,7 @@ impl Census {
         let is_stranger = |node: &u32| !members.contains_key(node) && !leaving.contains(node);
         if let Some(host) = silent.iter().find(|(node, _)| is_stranger(node)) {
             return Some(format!(
-                "{} does not answer, and may have further groups. Start it; if it has left for good, run `--all remove {}`",
+                "{} does not answer, and may have further groups. Start it, unless it was given up as lost; if it has left for good, run `--all remove {}`",
                 name(host),
                 host.0
             ));

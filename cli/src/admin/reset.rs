@@ -265,7 +265,10 @@ fn print_plan(
         out.wrapped(&line)?;
     }
     if jobs.is_empty() {
-        return out.line("no group that is left has lost its majority");
+        return out.wrapped(&format!(
+            "no group that is left has lost its majority with {} alone",
+            out::nodes(lost)
+        ));
     }
     out.wrapped(&format!(
         "Later entries are LOST, also acknowledged ones, and commands that were never acknowledged may take effect. If {} \

@@ -1,6 +1,7 @@
 //! Finds out where the replicas are, and which hosts can take them: the input of the planner.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -437,7 +438,7 @@ fn wait_for_host(
                 was_starting = Instant::now();
                 AdminError::TimedOut(format!("node {node} is still opening its groups"))
             }
-            Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {
+            Err(error) if matches!(error.kind(), Unsupported | InvalidInput) => {
                 return Err(AdminError::Refused(format!("{addr}: {error}")));
             }
             Err(error) => {
@@ -456,7 +457,7 @@ fn wait_for_host(
 fn silent(node: u32, why: &str) -> AdminError {
     AdminError::TimedOut(format!(
         "node {node} does not answer ({why}). Start it, or move its replicas away with --drain {node}; a host without \
-         replicas can be left out of --add"
+         replicas can be left out of --add. A new host needs the address of its raft port"
     ))
 }
 
@@ -479,7 +480,9 @@ fn why_pinned(survey: &Survey, group: u32) -> Option<&'static str> {
         return Some(why);
     }
     let Some(leader) = settled_leader(survey, group) else {
-        return Some("no leader, or a change of the members is in progress");
+        return Some(
+            "no leader, or a change of the members is in progress. If a majority is lost for good, see docs/scaling.md#lose-two-hosts",
+        );
     };
     let is_foreign = |report: &GroupReport| report.last > 0 && report.founding != leader.founding;
     let has_two = survey.group(group).any(|(_, report)| is_foreign(report));
