@@ -23,7 +23,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr rost\n");
 /// A longer file is damaged, and is not read into memory.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
-/// The version and the content. `None` without a file, or with one from the time when another cluster had the directory.
+/// The version and the content. `None` without a file, or with one from the time when another
+/// cluster had the directory.
 pub(crate) fn read<D: Dir>(
     dir: &D,
     cluster_id: u64,
