@@ -192,7 +192,7 @@ fn take_census(
 ) -> Result<Census, AdminError> {
     let mut census = Census::new(retry::all_groups(hosts)?);
     let deadline = Instant::now() + timeout;
-    if is_first && include_named(hosts, &census, wishes, deadline)? {
+    if include_named(hosts, &census, wishes, deadline, is_first)? {
         census = Census::new(retry::all_groups(hosts)?);
     }
     // A busy host may miss any one survey, also the one after a wait.
@@ -215,17 +215,19 @@ fn take_census(
     Ok(census)
 }
 
-/// Checks the hosts of `--add`, and lets the surveys ask them and the removed hosts of `--drain`:
-/// these may run, and still have files to delete. Returns whether there is any.
+/// Checks the hosts of `--add` in the first round, and lets the surveys ask them and the removed
+/// hosts of `--drain`. These may run, and still have files to delete, also if another command has
+/// removed them since the last round. Returns whether there is any.
 fn include_named(
     hosts: &mut Hosts,
     census: &Census,
     wishes: &ReplicaArgs,
     deadline: Instant,
+    is_first: bool,
 ) -> Result<bool, AdminError> {
     let survey = &census.survey;
     let mut addrs = Vec::new();
-    for new in &wishes.add {
+    for new in wishes.add.iter().filter(|_| is_first) {
         let host = wait_for_host(hosts, new.id.0, &new.addr, deadline)?;
         addresses::check_host(hosts, census, &host, &new.addr, false)?;
         addrs.push(new.addr.as_str());
