@@ -338,14 +338,15 @@ impl Multiplexer {
 
     fn publish_lags(&self, groups: &mut impl OpenGroups) {
         let own = Id(self.presence.node().into());
-        if !self.lags.set(self.heartbeats.lags(own)) {
+        let lags = self.heartbeats.lags(own).map(Arc::new);
+        if !self.lags.set(lags.as_ref()) {
             return;
         }
-        let slow = self.heartbeats.lags(own).map_or(Vec::new(), |it| it.slow);
+        let is_slow = |id| lags.as_ref().is_some_and(|it| it.slow.contains(&id));
         for group in groups.ids() {
             let leader = groups.with(group, |network| network.shared.leader());
             let leader = leader.flatten().map(|node| Id(node.0.into()));
-            if leader.is_some_and(|id| id == own || slow.contains(&id)) {
+            if leader.is_some_and(|id| id == own || is_slow(id)) {
                 deliver(groups, group, LinkEvent::SlowHosts);
             }
         }

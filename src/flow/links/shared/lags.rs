@@ -31,18 +31,18 @@ pub(crate) struct PublishedLags {
 
 impl PublishedLags {
     /// Returns whether other hosts are slow than before.
-    pub(crate) fn set(&self, lags: Option<Lags>) -> bool {
-        fn slow(lags: Option<&Lags>) -> &[Id] {
+    pub(crate) fn set(&self, lags: Option<&Arc<Lags>>) -> bool {
+        fn slow(lags: Option<&Arc<Lags>>) -> &[Id] {
             lags.map_or(&[], |lags| &lags.slow)
         }
-        let Some(known) = self.try_get().filter(|it| it.as_deref() != lags.as_ref()) else {
+        let Some(known) = self.try_get().filter(|it| it.as_ref() != lags) else {
             return false;
         };
         let Ok(mut published) = self.lags.try_write() else {
             return false;
         };
-        let has_new_verdict = slow(known.as_deref()) != slow(lags.as_ref());
-        *published = lags.map(Arc::new);
+        let has_new_verdict = slow(known.as_ref()) != slow(lags);
+        *published = lags.cloned();
         drop(published);
         self.version.fetch_add(1, Ordering::Release);
         has_new_verdict
