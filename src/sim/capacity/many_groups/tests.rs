@@ -74,3 +74,8 @@ fn a_snapshot_is_sent_once_after_the_leader_has_given_up() {
 fn an_idle_group_does_not_wait_for_the_turns_of_its_starved_leader() {
     passes(4_102_298, &["SlowHost(Cpu)", "leads 0 of 120 groups"]);
 }
+
+#[test]
+fn a_host_below_the_threshold_may_win_an_election() {
+    passes(4_102_749, &["BarelySlowHost", "it has been slow: false"]);
+}
