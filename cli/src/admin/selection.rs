@@ -50,12 +50,13 @@ pub(super) fn check_leaving(census: &Census, command: &Command) -> Result<(), Ad
     let Some(old) = change_of(command).and_then(|(change, _)| change.leaving()) else {
         return Ok(());
     };
-    // A single group of 0.1.5 reports no former member. A host of 0.1.5 has them in its roster.
+    // A single group of 0.1.5 reports no former member. The new node's vote has to show that a
+    // replacement is repeated.
     let remembers = |host: &HostReport| host.roster.is_some() || !host.known_nodes.is_empty();
-    if census.survey.hosts.values().any(remembers) {
-        census.check_known(old.0)?;
+    if matches!(command, Command::Replace { .. }) && !census.survey.hosts.values().any(remembers) {
+        return Ok(());
     }
-    Ok(())
+    census.check_known(old.0)
 }
 
 /// Whether a command that finds `node` to be no member has done its work before. Only the roster
@@ -79,6 +80,14 @@ pub(super) fn select<'a>(
     groups.retain(|group, part| concerns(command, *group, part));
     if let Command::Replace { old, new } = command {
         check_replacement(&groups, *old, new.id)?;
+        let shows_a_place = |(&group, part): (&u32, &&Survey)| {
+            census::members(part, group).iter().any(|it| it.id == *old)
+                || census::voters(part, group).any(|it| it.id == new.id)
+        };
+        // The new node is a mere learner, and nothing shows that it has taken a place.
+        if !groups.iter().any(shows_a_place) && !is_repeated(census, command, *old) {
+            groups.clear();
+        }
     }
     // A removal that is repeated finds nothing left to do. For others, the id is mistyped.
     let may_be_done = census.groups.is_empty() || matches!(command, Command::Remove(_));
@@ -158,4 +167,23 @@ pub(super) fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
 pub(crate) fn settled_leader(survey: &Survey, group: u32) -> Option<&GroupReport> {
     let (_, report) = survey.leader(group)?;
     (!report.members.changing && report.members.index <= report.committed).then_some(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::{Expected, OneNode};
+
+    #[test]
+    fn an_unknown_node_is_not_removed_from_nodes_that_report_no_former_members() {
+        let mut survey = Survey::default();
+        let mut host = HostReport::default();
+        host.node = 1;
+        survey.hosts.insert(1, host);
+        let census = Census::new(survey);
+        let expected = Expected { index: None };
+        let remove = |id| check_leaving(&census, &Command::Remove(OneNode { id, expected }));
+        assert!(remove(1).is_ok());
+        assert!(remove(33).is_err_and(|it| it.to_string().contains("is unknown")));
+    }
 }

@@ -242,7 +242,10 @@ fn a_removal_from_a_single_group_can_be_repeated_and_a_mistyped_one_fails() {
     let (voter, addr, _) = &nodes[1];
     // This learner has not taken the place of the removed voter.
     admin(peer, &format!("demote {voter}"), 0);
-    admin(peer, &format!("replace {id} {voter} {addr}"), 1);
+    for groups in ["--all", "--group 0"] {
+        let output = admin(peer, &format!("{groups} replace {id} {voter} {addr}"), 1);
+        assert!(output.contains("is not a member"), "{output}");
+    }
     admin(peer, &format!("promote {voter}"), 0);
     for line in [
         "--all remove 33".into(),
