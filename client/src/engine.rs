@@ -121,7 +121,7 @@ impl<T> Engine<T> {
             .timeout(self.options.connection_timeout);
         let cluster = self.finder.cluster.clone();
         let mut engine = Self::with(vec![address.into()], &options, way, cluster, self.epoch);
-        engine.finder.first = self.finder.first;
+        engine.finder.keep_to_group_of(&self.finder);
         engine.is_pinned = true;
         engine
     }

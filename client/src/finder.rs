@@ -150,6 +150,11 @@ impl Finder {
         }
     }
 
+    /// Refuses the nodes that `other` would refuse for their group, generation or history.
+    pub(crate) fn keep_to_group_of(&mut self, other: &Self) {
+        (self.first, self.descent) = (other.first, other.descent);
+    }
+
     pub(crate) fn address(&self, index: usize) -> Option<&str> {
         Some(&self.addresses.get(index)?.name)
     }
@@ -342,8 +347,12 @@ impl Finder {
             generation,
             origin,
         };
+        // An empty node proves nothing, so it must not keep the client from further hosts.
+        if status.uid == 0 && origin == 0 {
+            return Ok(());
+        }
         // This spares each turn the lock.
-        if self.descent == Some(descent) || status.uid == 0 && origin == 0 {
+        if self.descent == Some(descent) {
             (self.has_met_cluster, self.is_last_resort) = (true, false);
             return Ok(());
         }
@@ -503,5 +512,54 @@ pub(crate) fn parse(addresses: impl IntoIterator<Item: ToString>) -> io::Result<
             refuse("a client needs the address of at least one node".into())
         }
         None => Ok(addresses),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::LEADER;
+
+    fn status(group: u32, anchor: u32, origin: u32) -> Status {
+        Status {
+            group,
+            uid: ClusterUid::new(anchor, 1234).0,
+            origin,
+            ..LEADER
+        }
+    }
+
+    /// Whether a client that has used group 0 takes group 7 from hosts with another anchor, in the
+    /// second round. Each round also meets the `other` node.
+    fn takes_further_hosts_beside(other: Status) -> bool {
+        let cluster = OwnCluster::default();
+        let finder = |group| {
+            let (addresses, way) = (vec!["localhost:1".into()], Way::Streams(group));
+            Finder::new(addresses, &Options::new(), way, cluster.clone())
+        };
+        assert!(finder(0).check(&status(0, 0, 5), false).is_ok());
+        let (mut finder, leader) = (finder(7), status(7, 7, 6));
+        assert!(finder.check(&leader, false).is_err());
+        assert!(finder.check(&other, false).is_ok());
+        finder.next_address(0);
+        assert!(finder.check(&other, false).is_ok());
+        finder.check(&leader, false).is_ok()
+    }
+
+    #[test]
+    fn an_empty_host_keeps_no_client_from_further_hosts() {
+        assert!(takes_further_hosts_beside(Status {
+            group: 7,
+            role: Role::Leaderless,
+            ..LEADER
+        }));
+    }
+
+    #[test]
+    fn a_group_that_the_first_hosts_are_founding_is_not_taken_from_others() {
+        assert!(!takes_further_hosts_beside(Status {
+            role: Role::Leaderless,
+            ..status(7, 0, 0)
+        }));
     }
 }

@@ -473,6 +473,8 @@ fn the_client_of_a_single_group_does_not_go_to_a_restored_copy() {
     original.nodes[0].shutdown().expect("it stops");
     client.set_addresses([port.local_addr()]).expect("valid");
     assert_other_cluster(outcome(client.read(b"", Consistency::Linearizable)));
+    // A hold, like a detour of the feed, has a connection of its own.
+    assert_other_cluster(client.release_hold("reader"));
     let client = Client::new([port.local_addr()], &Options::new()).expect("a client");
     assert_eq!(add(&client), 2);
 }
