@@ -41,8 +41,9 @@ pub struct TlsFiles {
     /// The certificates of the authorities whose certificates are accepted.
     pub authorities: PathBuf,
     /// If set, a certificate is accepted only from the node that it names: `node-3.CLUSTER` among
-    /// its alternative names (DNS) for node 3, and `admin.CLUSTER` for a client. `None`: any
-    /// certificate of the authorities is accepted from any node.
+    /// its alternative names (DNS) for node 3, and `admin.CLUSTER` for an administrator. A client
+    /// of the port for clients needs no name. `None`: any certificate of the authorities is
+    /// accepted from any node.
     pub cluster: Option<String>,
 }
 

@@ -127,7 +127,8 @@ impl MemberChange {
     }
 
     /// The next list of members on the way from `members`, those in force. `None`: the change is
-    /// complete. `has_begun`: an earlier step of this change was made.
+    /// complete. `has_begun`: an earlier step of this change was made. Call it only while the
+    /// voters are not changing: until then, the members that leave are listed as voters too.
     ///
     /// # Errors
     /// [`MemberChangeError`]: the change does not fit the members.
@@ -161,8 +162,8 @@ impl MemberChange {
                     return Err(MemberChangeError::NotMember { node: *old });
                 }
                 if let (false, Some(replaced)) = (is_new, replaced) {
-                    // One change gives the vote and removes the old node, so this is no state of an
-                    // interrupted replacement.
+                    // One change gives the vote and removes the old node, so an interrupted
+                    // replacement does not settle in this state.
                     if found.votes && replaced.votes {
                         let (old, new) = (*old, new.id);
                         return Err(MemberChangeError::BothVote { old, new });

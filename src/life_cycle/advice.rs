@@ -72,8 +72,8 @@ pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
 /// A node has connected with a new directory, and already asks for the seat of its lost one.
 pub(crate) fn new_directory(refusal: &dyn Display) -> String {
     format!(
-        "{refusal}, which asks for the seat. That needs a leader: start the voters that are down. If its volume is not mounted, \
-         mount it. See {EMPTY}"
+        "{refusal}, which asks for the seat. A leader gives it; if there is none, start the voters that are down. If its volume \
+         is not mounted, mount it. See {EMPTY}"
     )
 }
 
@@ -134,7 +134,9 @@ pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
     } else {
         ""
     };
-    format!("the group has others{why}. Correct the list. If it is right, run `{set}`. See {LIST}")
+    format!(
+        "the group has others{why}. Correct the list. If it is right, run `{set}`, with the cluster's key or certificates if it has any. See {LIST}"
+    )
 }
 
 impl Deployment {

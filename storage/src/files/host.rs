@@ -86,7 +86,7 @@ impl HostIdentity {
             *advice = match self.cluster_name.as_str() {
                 "" => format!(
                     "the directory is from a cluster without a name, which cannot get one later: start the node without a name, or \
-                     with the name \"{:#x}\"",
+                     with the name \"{:#x}\". If it was just restored, empty it, and restore again with the name (--cluster)",
                     self.cluster_id
                 ),
                 name => format!("the directory is from the cluster {name:?}; {CHECK_DIRECTORY}"),
