@@ -205,11 +205,12 @@ impl Core {
         }
     }
 
-    /// A voter that lacks committed entries waits for a leader to send the entries, and no leader
-    /// would if the voter was removed. So the voter asks for pre-votes all the same, and counts
-    /// none: the members answer a former member with `Removed`.
+    /// A voter that lacks committed entries, or has missed the founding, waits for a leader to send
+    /// the entries, and no leader would if the voter was removed. So the voter asks for pre-votes
+    /// all the same, and counts none: the members answer a former member with `Removed`.
     fn ask_whether_removed(&mut self) {
-        if self.lacks_committed() && self.role() == Role::Follower && !self.is_healing() {
+        let awaits_leader = self.lacks_committed() || self.has_missed_founding();
+        if awaits_leader && self.role() == Role::Follower && !self.is_healing() {
             self.request_votes(true);
         }
     }
@@ -263,6 +264,11 @@ impl Core {
         granted: bool,
         sizes: &impl EntrySizes,
     ) {
+        // A later term would end the wait, and the node could found a second group.
+        if self.has_missed_founding() && self.follows() {
+            self.unrecord_received();
+            return;
+        }
         let is_expected = match self.role() {
             Role::PreCandidate => {
                 pre && (!granted && term <= self.term() || term == self.term() + 1)

@@ -125,6 +125,11 @@ impl Core {
         self.config.founds_with_all && id != self.id() && self.is_voter(id) && is_missing
     }
 
+    /// Whether the group has begun without this node.
+    pub(super) fn has_missed_founding(&self) -> bool {
+        self.is_untried() && self.peers.iter().any(|it| it.has_history)
+    }
+
     /// Whether the group cannot begin until this voter has connected as a new node.
     pub(crate) fn awaits_founder(&self, id: Id) -> bool {
         self.is_untried() && !self.is_excluded() && self.awaits_founder_since(id, self.now_us)

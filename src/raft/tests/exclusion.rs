@@ -311,3 +311,33 @@ fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
     receive(&mut core, 5, 2, heartbeat(1));
     assert!(core.has_live_leader(), "its heartbeats are signs of life");
 }
+
+#[test]
+fn a_founder_that_was_removed_before_its_first_entry_is_told() {
+    let asks = |core: &mut Core| {
+        core.tick(10_000_000, &NoSizes);
+        !sent(core, 10_000_000).is_empty()
+    };
+    let mut core = started(initial(0, false), true);
+    core.peer_up(1, Id(2), &NoSizes);
+    assert!(!asks(&mut core), "it waits in silence for a founding");
+
+    let mut core = started(initial(0, false), true);
+    core.set_has_history(Id(2), true);
+    (2..=3).for_each(|id| core.peer_up(1, Id(id), &NoSizes));
+    assert!(asks(&mut core));
+    // No answer ends its wait: neither a member's term, nor the grant of an empty peer.
+    for (from, term, granted) in [(2, 2, false), (3, 1, true)] {
+        let pre = true;
+        let reply = Message::VoteReply { term, pre, granted };
+        receive(&mut core, 10_000_000, from, reply);
+        assert_eq!((core.role(), core.term()), (Role::Follower, 0));
+    }
+    let removed = Message::Removed {
+        term: 2,
+        index: 9,
+        index_term: 2,
+    };
+    receive(&mut core, 10_000_000, 2, removed);
+    assert_eq!(core.role(), Role::Learner);
+}
