@@ -21,6 +21,7 @@
 //! | an empty node beside has joined the site's group through a reused address, and its own cluster serves and refuses it | empties its directory |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
+//! | there is no leader, and half of the voters or more have new addresses | resets the members on the node with the most recent log |
 
 use std::time::Duration;
 
@@ -65,7 +66,8 @@ impl Site<'_> {
                 || self.reset_outdated_members()?
                 || self.refound_beside()?
                 || self.rejoin_beside()?
-                || self.empty_strays(&[])?;
+                || self.empty_strays(&[])?
+                || self.reset_after_moves()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
@@ -381,6 +383,21 @@ impl Site<'_> {
         } else {
             Ok(false)
         }
+    }
+
+    /// Nobody can commit the moves if half of the voters or more have new addresses.
+    fn reset_after_moves(&mut self) -> Applied {
+        let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
+            return Ok(false);
+        };
+        let members = &self.servers[at].dir.members;
+        let voters = members.members().iter().filter(|it| it.voter);
+        let has_moved = |it: &&storage::Member| self.has_moved(it.id as usize - 1, members);
+        if 2 * voters.clone().filter(has_moved).count() < voters.count() {
+            return Ok(false);
+        }
+        self.remedy("remedy: half of the voters have moved", &[at]);
+        self.reset_on(at, history)
     }
 
     pub(super) fn reset_on(&mut self, at: usize, history: usize) -> Applied {

@@ -47,6 +47,13 @@ fn the_checks_after_a_rollback_follow_every_node() {
     assert!(counts.of("operator: a node moves") > 0);
 }
 
+/// Both voters move while the third one is being removed.
+#[test]
+fn a_group_whose_voters_have_all_moved_is_repaired() {
+    let counts = passes(159_602_364).counts;
+    assert!(counts.of("remedy: half of the voters have moved") > 0);
+}
+
 #[test]
 fn the_same_seed_is_the_same_run() {
     let traced = run_traced(&options(1), &mut |_| ());
