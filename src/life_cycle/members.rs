@@ -4,7 +4,7 @@
 //! The consensus stage publishes the membership in force here. The network stage dials these
 //! members, and the status shows them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 
 use storage::lock::RwLock;
@@ -19,51 +19,37 @@ use crate::raft::{self, Id};
 #[derive(Debug)]
 pub(crate) struct PublishedMembers {
     /// Readers do not wait for each other, so no stage waits for a thread that takes the status.
-    latest: RwLock<Arc<Membership>>,
-    /// `latest` gives a member a new address, and is not known to be committed. It changes only
-    /// under the lock of `latest`.
-    is_moving: AtomicBool,
+    latest: RwLock<InForce>,
     /// Rises with each publication.
     version: AtomicU64,
 }
 
+#[derive(Clone, Debug)]
+pub(crate) struct InForce {
+    pub(crate) members: Arc<Membership>,
+    /// The members whose new addresses are not known to be committed.
+    pub(crate) moving: Box<[u64]>,
+}
+
 impl PublishedMembers {
-    pub(crate) fn new(membership: Arc<Membership>) -> Self {
+    pub(crate) fn new(members: Arc<Membership>) -> Self {
+        let moving = Box::default();
         Self {
-            latest: RwLock::new(membership),
-            is_moving: AtomicBool::new(false),
+            latest: RwLock::new(InForce { members, moving }),
             version: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn get(&self) -> Arc<Membership> {
-        self.read().clone()
+        self.read().members.clone()
     }
 
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Arc<Membership>> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, InForce> {
         self.latest.read_stable()
     }
 
-    /// The members, and whether they have a move that is not known to be committed.
-    pub(crate) fn get_with_move(&self) -> (Arc<Membership>, bool) {
-        let latest = self.read();
-        (latest.clone(), self.is_moving())
-    }
-
-    pub(crate) fn is_moving(&self) -> bool {
-        self.is_moving.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn publish(
-        &self,
-        _: &ConsensusWriter,
-        membership: Arc<Membership>,
-        is_moving: bool,
-    ) {
-        let mut latest = self.latest.write();
-        *latest = membership;
-        self.is_moving.store(is_moving, Ordering::Relaxed);
-        drop(latest);
+    pub(crate) fn publish(&self, _: &ConsensusWriter, in_force: InForce) {
+        *self.latest.write() = in_force;
         self.version.fetch_add(1, Ordering::Release);
     }
 

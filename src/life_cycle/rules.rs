@@ -154,8 +154,8 @@ pub(crate) struct Known {
     pub(crate) is_pair: bool,
     /// The address of the seat, if a leader has seen its holder announce that very one.
     pub(crate) address: Option<u32>,
-    /// The members in force give the peer or another member a new address, and are not known to be
-    /// committed.
+    /// The members in force give the peer a new address, and are not known to be committed. The
+    /// move of another member does not matter: its commit may need this peer.
     pub(crate) is_moving: bool,
 }
 

@@ -41,6 +41,7 @@ pub fn fingerprint(world: &World) -> u64 {
     let slots = |log: &Log| {
         ids.iter().fold(addresses(&log.addresses), |all, &id| {
             all << 8
+                | u64::from(log.moving >> id & 1) << 7
                 | match log.slots[id as usize] {
                     Slot::Held(holder) => 8 + names[holder as usize],
                     slot => kind(slot),

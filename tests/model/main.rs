@@ -11,6 +11,7 @@
 //!   id.
 //! - A restored group does not stop for a leftover without a leader.
 //! - A leader has been deposed, and does not know it.
+//! - A move is committed, and no running node knows it. So a commit reaches its quorum at once.
 //! - Promise 5 holds once the nodes have judged, and only a leader's own meetings count. The only
 //!   voter yields to a group that serves, and to a listed node that was reset from the same parent.
 //!

@@ -412,6 +412,7 @@ fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
     if !commits {
         world.count_fault();
     } else if log.is_seated() {
+        log.moving = 0;
         world.disks[leader].knows_seats = true;
         world.commit(log);
     }
@@ -461,6 +462,7 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
         Entry::Name(at) | Entry::Address(at) => {
             let disk = &world.disks[at];
             node.log.slots[disk.id as usize] = Slot::Held(disk.origin);
+            node.log.moving = Set::from(!node.log.locates(disk)) << disk.id;
             node.log.addresses[disk.id as usize] = disk.address;
             world.note_holders(&node.log);
         }

@@ -47,7 +47,6 @@ impl Rules {
         }
         let (id, slot) = (other.id as usize, node.slot_of(other));
         let logged = (slot != Slot::None).then_some(node.log.addresses[id]);
-        let committed = world.committed(node.log.number);
         let known = Known {
             seat: slot.seat(),
             met: node.met[id].map_or(0, incarnation),
@@ -57,7 +56,7 @@ impl Rules {
             address: logged
                 .filter(|_| matches!(slot, Slot::Held(_)))
                 .map(checksum),
-            is_moving: committed.is_some_and(|it| it.log.addresses != node.log.addresses),
+            is_moving: node.log.moving & 1 << id != 0,
         };
         let directory = Directory {
             incarnation: incarnation(other.origin),

@@ -64,6 +64,8 @@ pub struct Log {
     pub number: u64,
     pub slots: [Slot; MAX_NODES],
     pub addresses: [Address; MAX_NODES],
+    /// The ids that the last entry moves, until the holder of this log learns of its commit.
+    pub moving: Set,
     /// The commands of clients.
     pub commands: Set,
     /// The log has a server's own command, and none of a client.
@@ -160,6 +162,7 @@ impl Log {
         number: 0,
         slots: [Slot::None; MAX_NODES],
         addresses: [Address::Home; MAX_NODES],
+        moving: 0,
         commands: 0,
         has_housekeeping: false,
         is_full: false,

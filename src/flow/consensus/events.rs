@@ -166,7 +166,7 @@ impl Engine {
         let own = u64::from(self.shared.identity.id.0);
         let is_member = membership.members().iter().any(|member| member.id == own);
         self.events.members = membership.index;
-        if self.shared.report.members.is_moving() {
+        if !self.shared.report.members.read().moving.is_empty() {
             self.publish_members();
             self.share_members();
             self.network.wake(); // The moved member may count now.

@@ -12,7 +12,7 @@ use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::{ApplyEvent, Proposal};
 use crate::life_cycle::controller::Event;
-use crate::life_cycle::members::{ids_of, open_seats, with_roles};
+use crate::life_cycle::members::{InForce, ids_of, open_seats, with_roles};
 use crate::raft::{self, ChangeRefused, Id};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -127,19 +127,22 @@ impl Engine {
 
     /// Passes the members in force to the other stages.
     pub(super) fn share_members(&self) {
+        let (members, moving) = (self.membership(), self.moving());
         let published = &self.shared.report.members;
-        published.publish(&self.writer, self.membership(), self.is_moving());
+        published.publish(&self.writer, InForce { members, moving });
     }
 
-    /// Whether a member has another address than in the last members that are known to be
-    /// committed.
-    pub(super) fn is_moving(&self) -> bool {
-        let at = self.members.count_upto(self.core.highest_commit_ever());
-        let committed = &self.members.list[at.saturating_sub(1)];
-        self.membership().members().iter().any(|member| {
+    /// The members that have another address than in the last members that are known to be
+    /// committed. Those before the members in force are, since a leader makes one change at a time.
+    pub(super) fn moving(&self) -> Box<[u64]> {
+        let current = self.membership();
+        let known = (self.core.highest_commit_ever()).max(current.index.saturating_sub(1));
+        let committed = &self.members.list[self.members.count_upto(known).saturating_sub(1)];
+        let moving = current.members().iter().filter(|member| {
             let before = committed.member(member.id);
             before.is_some_and(|it| it.address != member.address)
-        })
+        });
+        moving.map(|member| member.id).collect()
     }
 
     /// Takes the request to change the members.

@@ -316,11 +316,11 @@ impl Admission {
         self.shared.report.refusals.clear_former(has_left);
     }
 
-    /// Returns the members in force, and tells `peers` whether they have an uncommitted move.
+    /// Returns the members in force, and tells `peers` which of them have an uncommitted move.
     fn members_for_peers(&mut self) -> Arc<Membership> {
-        let (members, is_moving) = self.shared.report.members.get_with_move();
-        self.peers.is_moving = is_moving;
-        members
+        let in_force = self.shared.report.members.read();
+        self.peers.moving.clone_from(&in_force.moving);
+        in_force.members.clone()
     }
 
     /// Decides whether a peer that has connected is heard.
@@ -481,7 +481,7 @@ impl Admission {
 
     /// Whether the peer's seat names this directory, or the peer has connected with it before.
     pub(crate) fn has_recorded_directory(&self, peer: u64, incarnation: u64) -> bool {
-        let seat = seat_of(&self.shared.report.members.read(), peer);
+        let seat = seat_of(&self.shared.report.members.read().members, peer);
         incarnation != 0 && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
     }
 

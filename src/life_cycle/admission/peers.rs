@@ -69,8 +69,8 @@ pub(super) struct Peers {
     /// The lines of this node's list that the members do not have: the id, and the checksum of the
     /// address.
     listed: Box<[(u64, u32)]>,
-    /// [`Known::is_moving`], for the members that the caller passes.
-    pub(super) is_moving: bool,
+    /// The peers for which [`Known::is_moving`] holds, among the members that the caller passes.
+    pub(super) moving: Box<[u64]>,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
@@ -98,7 +98,7 @@ impl Peers {
         Self {
             peers: known.into_iter().map(peer).collect(),
             listed: Box::default(),
-            is_moving: false,
+            moving: Box::default(),
             exclusion: None,
             own,
             history,
@@ -142,7 +142,7 @@ impl Peers {
             is_restored: seat == Seat::Founder && is_restored(members),
             is_pair: votes && voter.is_some() && voters.count() == 2,
             address: voter.filter(|it| it.has_confirmed_address()).map(address),
-            is_moving: self.is_moving,
+            is_moving: self.moving.contains(&peer.id),
         };
         rules::admit(&known, &peer.directory)
     }

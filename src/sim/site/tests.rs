@@ -300,6 +300,28 @@ fn a_moved_node_does_not_commit_its_own_move() -> CheckResult {
     site.settle(false, true).map(drop)
 }
 
+/// The second move needs the first mover, which does not have its own move yet.
+#[test]
+fn a_moved_node_that_lags_counts_during_the_next_move() -> CheckResult {
+    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.run_for(2_000_000)?;
+    let leads = |at: &usize| site.status(*at).is_some_and(|it| it.role == Role::Leader);
+    let leader = (0..3).find(leads).expect("one leads");
+    for at in [(leader + 1) % 3, (leader + 2) % 3] {
+        let (node, addr) = (site.servers[at].id, format!("moved:{}", at + 1));
+        site.stop(at)?;
+        site.servers[at].address.clone_from(&addr);
+        site.administer(None, &MemberChange::Move { node, addr })?;
+    }
+    let status = site.status(leader).expect("it runs");
+    assert_eq!(status.members.list, site.wanted_list());
+    assert!(status.applied < status.members.index);
+    site.cut_power(leader)?;
+    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
+    site.settle(true, true).map(drop)
+}
+
 #[test]
 fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
