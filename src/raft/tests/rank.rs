@@ -177,6 +177,19 @@ fn a_better_voter_that_only_seems_to_be_there_costs_two_timeouts() {
 }
 
 #[test]
+fn a_better_voter_that_is_down_delays_no_election() {
+    for seed in 0..20 {
+        let mut cluster = seeded(&[1000, 900, 1, 0, 0], seed);
+        run_until(&mut cluster, |cluster| cluster.committed.last() == 1);
+        run(&mut cluster, 1);
+        stop(&mut cluster, 2);
+        stop(&mut cluster, 1);
+        let timeouts = run_until(&mut cluster, |cluster| cluster.leader().is_some());
+        assert_eq!((cluster.leader(), timeouts), (Some(3), 0), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_member_that_was_added_later_counts_as_down_until_it_connects() {
     let mut cluster = Cluster::new(voters(&[10, 10, 10]), &[4], config());
     (1..=3).for_each(|id| cluster.peer_down(id, 4));
