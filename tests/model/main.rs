@@ -17,7 +17,7 @@
 //!
 //! Not modelled: terms and log matching, cluster names, wrong or unconfirmed addresses, a second
 //! move of one node, a copy without a client's command, the choice between two connections with one
-//! id, earlier releases, the removal of members and the promotion of learners.
+//! id, earlier releases, the removal of members, the promotion of learners, and joint entries.
 
 mod fingerprint;
 #[allow(dead_code)]

@@ -157,20 +157,17 @@ impl Engine {
         if self.core.membership().0 <= reported || commit <= reported {
             return;
         }
-        let mut latest_first = self.members.between(reported + 1, commit).rev();
-        let latest = latest_first.find(|membership| !membership.joint).cloned();
-        drop(latest_first);
+        let committed = || self.members.between(reported + 1, commit);
+        let latest = committed().rfind(|membership| !membership.joint).cloned();
+        if committed().next().is_some() {
+            self.share_committed_moves();
+        }
         let Some(membership) = latest else {
             return;
         };
         let own = u64::from(self.shared.identity.id.0);
         let is_member = membership.members().iter().any(|member| member.id == own);
         self.events.members = membership.index;
-        if !self.shared.report.members.read().moving.is_empty() {
-            self.publish_members();
-            self.share_members();
-            self.network.wake(); // The moved member may count now.
-        }
         self.notify(Event::MembersCommitted);
         if public_index(&membership) > 0 {
             self.events.record(Record::MembersCommitted(membership));

@@ -133,16 +133,28 @@ impl Engine {
     }
 
     /// The members that have another address than in the last members that are known to be
-    /// committed. Those before the members in force are, since a leader makes one change at a time.
+    /// committed. A leader makes one change at a time, so a later entry proves that too, except for
+    /// joint members: these may be taken back.
     pub(super) fn moving(&self) -> Box<[u64]> {
-        let current = self.membership();
-        let known = (self.core.highest_commit_ever()).max(current.index.saturating_sub(1));
-        let committed = &self.members.list[self.members.count_upto(known).saturating_sub(1)];
+        let (current, commit) = (self.membership(), self.core.highest_commit_ever());
+        let is_committed =
+            |it: &&Arc<Membership>| it.index <= commit || it.index < current.index && !it.joint;
+        let known = &self.members.list;
+        let committed = known.iter().rfind(is_committed).unwrap_or(&known[0]);
         let moving = current.members().iter().filter(|member| {
             let before = committed.member(member.id);
             before.is_some_and(|it| it.address != member.address)
         });
         moving.map(|member| member.id).collect()
+    }
+
+    /// Lets the members count whose moves have been committed since the last publication.
+    pub(super) fn share_committed_moves(&mut self) {
+        if !self.shared.report.members.read().moving.is_empty() {
+            self.publish_members();
+            self.share_members();
+            self.network.wake();
+        }
     }
 
     /// Takes the request to change the members.

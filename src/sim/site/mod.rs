@@ -23,6 +23,8 @@ mod histories;
 mod ledger;
 mod leftovers;
 mod meetings;
+#[cfg(test)]
+mod move_tests;
 mod moves;
 mod raft;
 mod remedies;

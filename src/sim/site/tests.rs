@@ -2,7 +2,6 @@
 
 use storage::simulated::memory::Fault;
 
-use crate::admin::member_change::MemberChange;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
@@ -24,7 +23,7 @@ fn passes(seed: u64) -> Report {
 }
 
 /// A site with such a plan, and with three wanted servers that have not started yet.
-fn site_of_three(fits: impl Fn(&Plan) -> bool) -> Site<'static> {
+pub(super) fn site_of_three(fits: impl Fn(&Plan) -> bool) -> Site<'static> {
     let mut sites = (0..100).map(|seed| Site::new(&options(seed), None));
     let site = sites.find(|site| fits(&site.plan));
     let mut site = site.expect("many plans are such");
@@ -274,54 +273,6 @@ fn a_copy_forms_no_majority_with_a_member_that_lists_its_address() -> CheckResul
 }
 
 /// The leader alone has the move, so the third member would still elect the old machine.
-#[test]
-fn a_moved_node_does_not_commit_its_own_move() -> CheckResult {
-    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
-    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-    site.run_for(2_000_000)?;
-    let leads = |at: &usize| site.status(*at).is_some_and(|it| it.role == Role::Leader);
-    let leader = (0..3).find(leads).expect("one leads");
-    let (mover, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    site.stop(mover)?;
-    site.servers[mover].address = "moved:1".into();
-    site.restart_all(&[mover], &site.wanted_list())?;
-    site.run_for(1_000_000)?;
-    site.network.state().partition(1 << third);
-    let (node, addr) = (site.servers[mover].id, "moved:1".into());
-    site.administer(None, &MemberChange::Move { node, addr })?;
-    let status = site.status(leader).expect("it runs");
-    assert_eq!(
-        status.members.list,
-        site.wanted_list(),
-        "the move is in its log"
-    );
-    assert!(status.applied < status.members.index);
-    site.network.state().partition(0);
-    site.settle(false, true).map(drop)
-}
-
-/// The second move needs the first mover, which does not have its own move yet.
-#[test]
-fn a_moved_node_that_lags_counts_during_the_next_move() -> CheckResult {
-    let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
-    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-    site.run_for(2_000_000)?;
-    let leads = |at: &usize| site.status(*at).is_some_and(|it| it.role == Role::Leader);
-    let leader = (0..3).find(leads).expect("one leads");
-    for at in [(leader + 1) % 3, (leader + 2) % 3] {
-        let (node, addr) = (site.servers[at].id, format!("moved:{}", at + 1));
-        site.stop(at)?;
-        site.servers[at].address.clone_from(&addr);
-        site.administer(None, &MemberChange::Move { node, addr })?;
-    }
-    let status = site.status(leader).expect("it runs");
-    assert_eq!(status.members.list, site.wanted_list());
-    assert!(status.applied < status.members.index);
-    site.cut_power(leader)?;
-    site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-    site.settle(true, true).map(drop)
-}
-
 #[test]
 fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
