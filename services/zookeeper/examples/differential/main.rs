@@ -10,8 +10,8 @@
 //!
 //! Two differences are accepted for a node that the client may not read, so their requests are left
 //! out. Debian's ZooKeeper 3.8.0 answers `exists`, which this server refuses as 3.8.4 and 3.9.2 do.
-//! And here `setWatches` always reports such a node as changed. The zxid in the reply to
-//! `setWatches` differs on purpose, and is not compared.
+//! And here `setWatches` always reports such a node as changed or created, where 3.9.6 is silent.
+//! The zxid in the reply to `setWatches` differs on purpose, and is not compared.
 
 mod replies;
 mod requests;
@@ -259,9 +259,10 @@ impl<'a> Server<'a> {
                 EXISTS if !self.args.theirs_is_3_9 => vec![body.next_text()],
                 SET_WATCHES => {
                     body.next_long();
-                    let [of_data, _, of_children] = [(); 3]
+                    let [of_data, mut of_existence, of_children] = [(); 3]
                         .map(|()| Vec::from_iter((0..body.next_int()).map(|_| body.next_text())));
-                    [of_data, of_children].concat()
+                    of_existence.retain(|_| self.args.theirs_is_3_9);
+                    [of_data, of_existence, of_children].concat()
                 }
                 _ => Vec::new(),
             };
