@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::names::{Lookup, MIN_LOOKUP_INTERVAL, PeerAddress, Resolver};
+use crate::names::{Lookup, PeerAddress, Resolver};
 
 /// A name that led to the address of a connection so recently is not looked up again.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
@@ -163,9 +163,10 @@ impl Machines {
         if is_confirming {
             return None;
         }
+        // An earlier lookup may have missed a container that has just started.
         let mut is_final = true;
         for Machine { address, .. } in self.all.values_mut() {
-            is_final &= is_current(address, MIN_LOOKUP_INTERVAL);
+            is_final &= is_current(address, Duration::ZERO);
         }
         is_final.then_some(false)
     }
@@ -189,6 +190,7 @@ mod tests {
     use test_support::wait::until_some;
 
     use super::*;
+    use crate::names::MIN_LOOKUP_INTERVAL;
 
     /// From this address of the documentation's range to another one. Nothing is sent there.
     fn from(last: u8) -> (IpAddr, IpAddr) {
@@ -239,6 +241,26 @@ mod tests {
         let later = start + 2 * CONFIRMATION_LIFETIME;
         assert!(!at(&list, 1, later), "another pod has the former address");
         assert!(at(&list, 2, later));
+    }
+
+    /// The peer on a new pod has dialed before its name led there, and a tool on that pod follows.
+    #[test]
+    fn a_lookup_from_before_a_connection_refuses_nobody() {
+        let address = Arc::new(Mutex::new(SocketAddr::new(from(1).0, 1)));
+        let present = address.clone();
+        let list = Allowlist::new(Resolver::new(move |_| Ok(vec![*present.lock().unwrap()])));
+        list.set_peers(["pod:1"].into_iter());
+        let start = Instant::now();
+        assert!(!at(&list, 2, start));
+
+        address.lock().unwrap().set_ip(from(2).0);
+        let (since, now) = (start + MIN_LOOKUP_INTERVAL / 2, start + MIN_LOOKUP_INTERVAL);
+        assert_eq!(list.contains(from(2), since, since), None);
+        assert!(until_some("the lookup ends", || list.contains(
+            from(2),
+            since,
+            now
+        )));
     }
 
     #[test]
