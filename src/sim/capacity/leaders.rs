@@ -261,6 +261,8 @@ impl Testbed<'_> {
             self.check_led_by(SLOW_HOST_YIELDS, &others, RELIEF_US)?;
         }
         self.run_for(2 * RELIEF_US)?;
+        let (host, group) = (slow, 0);
+        let was_found_slow = self.node(Replica { host, group }).status().is_host_slow;
         self.servers[slow].disk.flush_us = flush_us;
         self.servers[slow].cpu_period_us = None;
         self.run_server(slow)?;
@@ -274,12 +276,14 @@ impl Testbed<'_> {
             // A node whose last write has stalled is not fit for that reason.
             let is_shunned = cause == Cause::StateMachines
                 && nodes.iter().filter(|at| testbed.leads(**at)).any(shuns);
-            let host = slow;
-            !status(Replica { host, group: 0 }).is_host_slow && !is_shunned
+            !status(Replica { host, group }).is_host_slow && !is_shunned
         })?;
         let facts = format!("n{id} and the leaders know of its recovery: {has_ended}");
         self.require(VERDICT_ENDS, has_ended, facts)?;
-        self.add_load(&others[..1], WRITE, Pace::Burst { requests: 1 });
+        // The end of a verdict reaches idle groups. Otherwise they need a command.
+        if !was_found_slow {
+            self.add_load(&others[..1], WRITE, Pace::Burst { requests: 1 });
+        }
         self.check_best_stays(priorities, RETURN_US + FAIL_BACK_US, &before, 3)?;
         self.run_for(10 * REPEAT_TIMEOUTS[0] * ELECTION_US)
     }
