@@ -188,12 +188,16 @@ fn too_many_groups() {
     let host = start_host(temp.path());
     assert_eq!(getrlimit(Resource::Nofile).current, Some(200));
     // Closed connections free low numbers, which say nothing about the higher ones.
-    let mut taken = take_all_descriptors();
-    taken.drain(..3);
-    let refused = group(&host, 0).start(Echo);
+    let refused = std::thread::scope(|scope| {
+        let mut taken = take_all_descriptors();
+        taken.drain(..3);
+        // A start that is not refused waits for a descriptor.
+        let start = scope.spawn(|| group(&host, 0).start(Echo));
+        until("the start ends", || start.is_finished());
+        start.join().expect("no panic")
+    });
     let refused = refused.expect_err("only three descriptors are free");
     assert!(refused.to_string().contains("cannot open"), "{refused}");
-    drop(taken);
 
     let mut nodes = open_groups(&host, 33);
     keep_busy(&nodes);
