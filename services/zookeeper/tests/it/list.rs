@@ -306,6 +306,8 @@ fn a_line_that_leads_to_another_ensemble_changes_neither() {
         site.start(&[1, 2], &[1, 2]);
         assert_eq!(site.client(1).create("/kept", 0).expect("a reply"), 0);
     }
+    // If it dialed in first, nobody would dial the wrong address.
+    site.servers.kill(2);
     let right = std::mem::replace(&mut site.peer_ports[2], other.peer_ports[2]);
     site.start(&[1], &[1, 2]);
     let wrong = format!("127.0.0.1:{}", site.peer_ports[2]);
@@ -316,7 +318,7 @@ fn a_line_that_leads_to_another_ensemble_changes_neither() {
     let log = || Some(site.servers.processes.log()).filter(is_named);
     site.servers.until("the refusal is logged", log);
     site.peer_ports[2] = right;
-    site.start(&[1], &[1, 2]);
+    site.start(&[1, 2], &[1, 2]);
     site.until_ensemble(&[1, 2]);
     other.until_ensemble(&[1, 2]);
 }
