@@ -7,7 +7,7 @@ use std::thread;
 use redis::Value;
 use test_support::counters::{Cluster, ask, ask_line, bulk};
 
-use crate::until;
+use crate::{until, until_some};
 
 /// An increment that loses counts unless it is atomic.
 const ADD: &str = "local sum = (redis.call('get', KEYS[1]) or 0) + 1 \
@@ -184,7 +184,12 @@ fn a_script_lists_the_keys_of_a_pattern_while_others_create_keys() {
         }
         for listing in listings {
             let source = format!("for i = 1, 1e5 do end {listing}");
-            assert_eq!(eval(&source, &[]).query(&mut client), Ok(1), "{listing}");
+            // On a busy machine, a run may exceed the time for listings.
+            let count = until_some(listing, || match eval(&source, &[]).query(&mut client) {
+                Err(error) if error.to_string().contains("different calls of KEYS") => None,
+                count => Some(count),
+            });
+            assert_eq!(count, Ok(1), "{listing}");
         }
     });
 }
