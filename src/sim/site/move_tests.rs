@@ -1,6 +1,7 @@
 //! When a node counts at its new address.
 
 use crate::admin::member_change::MemberChange;
+use crate::node::Node;
 use crate::sim::Violation;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
@@ -8,7 +9,7 @@ use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
 use crate::sim::site::tests::site_of_three;
 use crate::sim::site::{ELECTION_US, Site};
 use crate::status::Role;
-use crate::{Member, Node};
+use crate::types::Member;
 
 /// A site of three, and its servers with the leader first.
 fn started() -> Result<(Site<'static>, [usize; 3]), Violation> {
