@@ -152,7 +152,8 @@ pub(crate) struct Known {
     pub(crate) is_restored: bool,
     /// The node and the peer are the only voters.
     pub(crate) is_pair: bool,
-    /// The address of the seat, if a leader has seen its holder announce that very one.
+    /// The address of the seat, if a leader has seen its holder announce that very one; or that of
+    /// a learner without a seat.
     pub(crate) address: Option<u32>,
     /// The members in force give the peer a new address, and are not known to be committed. The
     /// move of another member does not matter: its commit may need this peer.
@@ -208,7 +209,8 @@ fn replaces_partner(known: &Known, peer: &Directory) -> bool {
 /// A node that has moved counts once its move is committed, so by a majority without it. Each
 /// quorum with its old machine then has a voter that refuses that machine. In a pair this node is
 /// that voter, as soon as its log has the move. A log that lacks the peer's seat is behind, so the
-/// peer's own log decides. Otherwise a copy would get this node's vote.
+/// peer's own log decides. Otherwise a copy would get this node's vote. But if it has the peer as a
+/// learner at the new address, the peer is behind: it has lost its seat, and does not know.
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let is_held = known.seat == Seat::Held(peer.incarnation);
@@ -217,7 +219,8 @@ fn is_in_place(known: &Known, peer: &Directory) -> bool {
         true
     } else if place.has_moved() {
         let is_recorded = known.is_pair || !known.is_moving;
-        is_held && is_at_seat && is_recorded || replaces_partner(known, peer)
+        let is_learner = known.seat == Seat::None && known.address.is_some();
+        (is_held || is_learner) && is_at_seat && is_recorded || replaces_partner(known, peer)
     } else {
         !is_held || is_at_seat
     }
@@ -597,6 +600,26 @@ mod tests {
             assert_eq!(admit(&known, &at(10, 10)), Admission::Admitted);
             assert_eq!(admit(&known, &at(20, 0)), Admission::Elsewhere);
         }
+    }
+
+    #[test]
+    fn a_former_voter_that_has_moved_is_a_learner_only_at_its_recorded_address() {
+        let known = Known {
+            seat: Seat::None,
+            met: 7,
+            has_members: true,
+            is_restored: false,
+            is_pair: false,
+            address: Some(20),
+            is_moving: false,
+        };
+        let at = |address| Directory {
+            incarnation: 7,
+            place: Place { address, seat: 0 },
+            ..Directory::default()
+        };
+        assert_eq!(admit(&known, &at(20)), Admission::Admitted);
+        assert_eq!(admit(&known, &at(30)), Admission::Elsewhere);
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Rules {
             is_restored: node.log.is_restored,
             is_pair: slot.votes() && node.slot_of(node).votes() && node.log.voter_count() == 2,
             address: logged
-                .filter(|_| matches!(slot, Slot::Held(_)))
+                .filter(|_| matches!(slot, Slot::Held(_) | Slot::Learner))
                 .map(checksum),
             is_moving: node.log.moving & 1 << id != 0,
         };

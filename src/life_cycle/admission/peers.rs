@@ -135,13 +135,19 @@ impl Peers {
         let seat = seat_of(members, peer.id);
         let address = |member: &Member| address_number(&member.address);
         let votes = members.member(self.own.into()).is_some_and(|it| it.voter);
+        let learner = members
+            .member(peer.id)
+            .filter(|it| !it.voter && !it.outgoing);
+        let located = voter
+            .filter(|it| it.has_confirmed_address())
+            .or(learner.filter(|_| seat == Seat::None));
         let known = Known {
             seat,
             met: peer.incarnation,
             has_members: !members.members().is_empty(),
             is_restored: seat == Seat::Founder && is_restored(members),
             is_pair: votes && voter.is_some() && voters.count() == 2,
-            address: voter.filter(|it| it.has_confirmed_address()).map(address),
+            address: located.map(address),
             is_moving: self.moving.contains(&peer.id),
         };
         rules::admit(&known, &peer.directory)

@@ -392,7 +392,10 @@ impl Site<'_> {
         };
         let members = &self.servers[at].dir.members;
         let voters = members.members().iter().filter(|it| it.voter);
-        let has_moved = |it: &&storage::Member| self.has_moved(it.id as usize - 1, members);
+        // That log may have a move which is not committed.
+        let both = [members, &self.histories[history].committed];
+        let has_moved =
+            |it: &&storage::Member| both.iter().any(|of| self.has_moved(it.id as usize - 1, of));
         if 2 * voters.clone().filter(has_moved).count() < voters.count() {
             return Ok(false);
         }

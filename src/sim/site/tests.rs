@@ -46,6 +46,20 @@ fn the_checks_after_a_rollback_follow_every_node() {
     assert!(counts.of("operator: a node moves") > 0);
 }
 
+/// A second voter moves before the move of the first was asked for.
+#[test]
+fn a_group_with_an_uncommitted_move_and_an_unrecorded_one_is_repaired() {
+    let counts = passes(1_400_003_285).counts;
+    assert!(counts.of("remedy: half of the voters have moved") > 0);
+}
+
+/// It was removed while it was down, and has its old directory.
+#[test]
+fn a_former_voter_can_be_added_at_a_new_address() {
+    let counts = passes(1_400_000_226).counts;
+    assert_eq!(counts.of("remedy: members set"), 1);
+}
+
 /// Both voters move while the third one is being removed.
 #[test]
 fn a_group_whose_voters_have_all_moved_is_repaired() {
