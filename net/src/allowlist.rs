@@ -9,12 +9,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::names::{Lookup, PeerAddress, Resolver};
+use crate::names::{Lookup, MIN_LOOKUP_INTERVAL, PeerAddress, Resolver};
 
 /// A name that led to the address of a connection so recently is not looked up again.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a connection waits for lookups. After that, the previous addresses of a name count.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it waits before a refusal. The lookup for that may have to wait for its turn.
+const REFUSAL_TIMEOUT: Duration = MIN_LOOKUP_INTERVAL.saturating_add(LOOKUP_TIMEOUT);
 /// How long a machine stays after its last member has left, so that a tool on it can see the end
 /// of the change that has removed the member.
 const FORMER_MEMBER_LIFETIME: Duration = Duration::from_secs(60);
@@ -136,15 +138,14 @@ impl Machines {
 
     fn contains(&mut self, ip: IpAddr, since: Instant, now: Instant) -> Option<bool> {
         self.all.retain(|_, machine| machine.counts(now));
-        let is_late = now >= since + LOOKUP_TIMEOUT;
         let resolver = &self.resolver;
         // Whether the addresses are from a lookup that began at most `age` before the connection.
-        let is_current = |address: &mut PeerAddress, age| {
+        let is_current = |address: &mut PeerAddress, age, timeout| {
             let is_current = address.is_resolved_since(since.checked_sub(age).unwrap_or(since));
             if !is_current {
                 address.start_lookup(resolver, None, now);
             }
-            is_current || is_late
+            is_current || now >= since + timeout
         };
         // A name that led there is confirmed first, so that a member causes no other lookup.
         let mut is_confirming = false;
@@ -154,7 +155,7 @@ impl Machines {
                 address.forget();
             }
             if address.has_ip(ip) {
-                if is_current(address, CONFIRMATION_LIFETIME) {
+                if is_current(address, CONFIRMATION_LIFETIME, LOOKUP_TIMEOUT) {
                     return Some(true);
                 }
                 is_confirming = true;
@@ -166,7 +167,7 @@ impl Machines {
         // An earlier lookup may have missed a container that has just started.
         let mut is_final = true;
         for Machine { address, .. } in self.all.values_mut() {
-            is_final &= is_current(address, Duration::ZERO);
+            is_final &= is_current(address, Duration::ZERO, REFUSAL_TIMEOUT);
         }
         is_final.then_some(false)
     }
@@ -190,7 +191,6 @@ mod tests {
     use test_support::wait::until_some;
 
     use super::*;
-    use crate::names::MIN_LOOKUP_INTERVAL;
 
     /// From this address of the documentation's range to another one. Nothing is sent there.
     fn from(last: u8) -> (IpAddr, IpAddr) {
@@ -254,7 +254,8 @@ mod tests {
         assert!(!at(&list, 2, start));
 
         address.lock().unwrap().set_ip(from(2).0);
-        let (since, now) = (start + MIN_LOOKUP_INTERVAL / 2, start + MIN_LOOKUP_INTERVAL);
+        let since = start + Duration::from_millis(1);
+        let now = since + MIN_LOOKUP_INTERVAL;
         assert_eq!(list.contains(from(2), since, since), None);
         assert!(until_some("the lookup ends", || list.contains(
             from(2),
@@ -289,7 +290,7 @@ mod tests {
         let now = Instant::now();
         assert!(at(&list, 1, now));
         assert_eq!(list.contains(from(2), now, now), None);
-        let late = now + LOOKUP_TIMEOUT;
+        let late = now + REFUSAL_TIMEOUT;
         assert_eq!(list.contains(from(2), now, late), Some(false));
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn is_refusal_of_client(why: &str) -> bool {
     why.contains(NO_MEMBER)
 }
 
-/// Why the next request of this client is refused; `None` if it is not. May block for a second.
+/// Why the next request of this client is refused; `None` if it is not. May block for two seconds.
 pub(super) fn refusal(
     node: NodeId,
     client: &net::Client,
