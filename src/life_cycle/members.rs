@@ -101,6 +101,17 @@ pub(crate) fn seat_of(members: &Membership, id: u64) -> Seat {
     }
 }
 
+/// Whether a change in progress has ended with the voters from before the change.
+pub(crate) fn is_taken_back(before: &Membership, after: &Membership) -> bool {
+    let voters = after.members().iter().filter(|one| one.voter);
+    let outgoing = before.members().iter().filter(|one| one.outgoing);
+    let voted_before = |id| outgoing.clone().any(|one| one.id == id);
+    before.joint
+        && !after.forced
+        && voters.clone().count() == outgoing.clone().count()
+        && voters.map(|one| one.id).all(voted_before)
+}
+
 /// The ids of the members whose votes do not count yet.
 pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = u64> {
     let ids = members.members().iter().map(|member| member.id);

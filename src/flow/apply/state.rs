@@ -28,6 +28,7 @@ use crate::flow::links::gap::Gap;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::watermarks::Watermarks;
 use crate::flow::links::writers::ApplyWriter;
+use crate::life_cycle::members::is_taken_back;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
@@ -393,17 +394,6 @@ pub(crate) fn stamp_in(reader: &Reader, index: Index) -> Option<EntryStamp> {
     let slice = reader.slice(index, index, u64::MAX)?;
     let header = slice.records().next()?.header;
     Some(EntryStamp::of(&header))
-}
-
-/// Whether a change in progress has ended with the voters from before the change.
-fn is_taken_back(before: &Membership, after: &Membership) -> bool {
-    let voters = after.members().iter().filter(|one| one.voter);
-    let outgoing = before.members().iter().filter(|one| one.outgoing);
-    let voted_before = |id| outgoing.clone().any(|one| one.id == id);
-    before.joint
-        && !after.forced
-        && voters.clone().count() == outgoing.clone().count()
-        && voters.map(|one| one.id).all(voted_before)
 }
 
 /// The machine, in the parts of a turn that run only while this stage has the machine.

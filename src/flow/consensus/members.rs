@@ -12,7 +12,7 @@ use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::{ApplyEvent, Proposal};
 use crate::life_cycle::controller::Event;
-use crate::life_cycle::members::{InForce, ids_of, open_seats, with_roles};
+use crate::life_cycle::members::{InForce, ids_of, is_taken_back, open_seats, with_roles};
 use crate::raft::{self, ChangeRefused, Id};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -133,12 +133,12 @@ impl Engine {
     }
 
     /// The members that have another address than in the last members that are known to be
-    /// committed. A leader makes one change at a time, so a later entry proves that too, except for
-    /// joint members: these may be taken back.
+    /// committed. A leader makes one change at a time, so a later entry proves that too, unless it
+    /// takes the change back.
     pub(super) fn moving(&self) -> Box<[u64]> {
         let (current, commit) = (self.membership(), self.core.highest_commit_ever());
-        let is_committed =
-            |it: &&Arc<Membership>| it.index <= commit || it.index < current.index && !it.joint;
+        let is_proven = |it: &Membership| it.index < current.index && !is_taken_back(it, &current);
+        let is_committed = |it: &&Arc<Membership>| it.index <= commit || is_proven(it);
         let known = &self.members.list;
         let committed = known.iter().rfind(is_committed).unwrap_or(&known[0]);
         let moving = current.members().iter().filter(|member| {

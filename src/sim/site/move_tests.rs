@@ -110,6 +110,25 @@ fn a_moved_node_does_not_commit_a_change_that_is_taken_back() -> CheckResult {
     Ok(())
 }
 
+/// The leader's stored commit index is before the joint entry.
+#[test]
+fn the_end_of_a_change_proves_its_move_after_a_restart() -> CheckResult {
+    let (mut site, [leader, mover, third]) = started()?;
+    relocate(&mut site, mover)?;
+    move_and_demote(&mut site, leader, mover);
+    site.run_for(ELECTION_US / 3)?;
+    site.stop(third)?;
+    site.cut_power(leader)?;
+    site.restart_all(&[leader], &site.wanted_list())?;
+    site.run_for(2_000_000)?;
+    let process = site.servers[leader].process();
+    let in_force = process.shared.report.members.read().clone();
+    assert!(!in_force.members.joint);
+    assert!(process.core().highest_commit_ever() < in_force.members.index - 1);
+    assert!(in_force.moving.is_empty());
+    Ok(())
+}
+
 /// The leader's disk hangs before the entry that ends the change, so only its heartbeats go on.
 #[test]
 fn a_moved_node_counts_once_its_joint_entry_is_committed() -> CheckResult {
