@@ -210,7 +210,8 @@ fn replaces_partner(known: &Known, peer: &Directory) -> bool {
 /// quorum with its old machine then has a voter that refuses that machine. In a pair this node is
 /// that voter, as soon as its log has the move. A log that lacks the peer's seat is behind, so the
 /// peer's own log decides. Otherwise a copy would get this node's vote. But if it has the peer as a
-/// learner at the new address, the peer is behind: it has lost its seat, and does not know.
+/// learner at the new address, the peer may have lost its seat without knowing it. It is admitted,
+/// and gets no vote (`admission/frames.rs`).
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
     let is_held = known.seat == Seat::Held(peer.incarnation);

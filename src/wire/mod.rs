@@ -22,7 +22,7 @@ use crate::wire::ready::{READY, ReadyMessage};
 use crate::wire::time::{TIME, TimeMessage};
 use crate::wire::transfer::TransferMessage;
 
-const VOTE: u8 = 1;
+pub(crate) const VOTE: u8 = 1;
 const VOTE_REPLY: u8 = 2;
 const APPEND: u8 = 3;
 const APPEND_REPLY: u8 = 4;

@@ -3,7 +3,6 @@
 use crate::config::group::drawn_number;
 use crate::life_cycle::admission::Admission;
 use crate::life_cycle::rules::History;
-use crate::raft::Message;
 use crate::wire;
 
 impl Admission {
@@ -32,7 +31,10 @@ impl Admission {
             }
             return false;
         }
-        counts || !needs_seat(kind, head, self.has_moved(peer))
+        if kind == wire::VOTE && self.may_be_copy(peer) {
+            return false;
+        }
+        counts || !is_promise(kind, head)
     }
 
     /// Whether the histories let this node take appends and heartbeats of this leader.
@@ -56,20 +58,21 @@ impl Admission {
         self.peers.history.is_tentative
     }
 
-    /// Whether the peer does not count because it has left its seat's address.
-    fn has_moved(&self, peer: u64) -> bool {
-        self.peers.is_elsewhere(peer) && self.peers.directory(peer).place.has_moved()
+    /// Whether the peer has left its seat's address, and this log does not have it as a voter at
+    /// the new one. A learner is admitted all the same, but it may have got a seat since.
+    fn may_be_copy(&self, peer: u64) -> bool {
+        let members = self.shared.report.members.get();
+        let is_learner = (members.member(peer)).is_some_and(|it| !it.voter && !it.outgoing);
+        self.peers.directory(peer).place.has_moved()
+            && (is_learner || self.peers.is_elsewhere(peer))
     }
 }
 
-/// Whether the frame counts towards a quorum, or asks for a vote for a directory that `has_moved`
-/// from its seat. A digest is heard from any directory: a node that has diverged may have other
-/// members.
-fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
+/// Whether the frame counts towards a quorum. A digest is heard from any directory: a node that has
+/// diverged may have other members.
+fn is_promise(kind: u8, head: &[u8]) -> bool {
     match wire::decode(kind, head) {
-        Ok(wire::Frame::Message { message, .. }) => {
-            message.is_promise() || has_moved && matches!(message, Message::Vote { .. })
-        }
+        Ok(wire::Frame::Message { message, .. }) => message.is_promise(),
         _ => false,
     }
 }
@@ -90,6 +93,6 @@ mod tests {
             asks: false,
         });
         assert!(wire::decode(wire::digest::DIGEST, head.as_ref()).is_ok());
-        assert!(!needs_seat(wire::digest::DIGEST, head.as_ref(), true));
+        assert!(!is_promise(wire::digest::DIGEST, head.as_ref()));
     }
 }

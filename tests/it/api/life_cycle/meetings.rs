@@ -117,6 +117,31 @@ fn a_copy_gives_a_pair_no_majority() {
 }
 
 #[test]
+fn a_voter_that_has_missed_a_promotion_elects_no_copy() {
+    let mut site = Site::three(false);
+    site.start(4, "1 2 3 4");
+    site.change(&MemberChange::Add(site.list("4").remove(0)));
+    site.change(&MemberChange::Demote(NodeId(4)));
+    until("node 3 has node 4 as a learner", || {
+        let members = site.status(3).members;
+        !members.changing && members == site.status(site.leader()).members
+    });
+    site.stop(3);
+    site.change(&MemberChange::Promote(NodeId(4)));
+    site.change(&MemberChange::Remove(NodeId(2)));
+    site.stop(2);
+    site.until_members("1 3 4");
+    site.stop(1);
+    site.stop(4);
+
+    site.new_address(4);
+    site.start_all("3 4", "1 3 4");
+    assert_has_no_majority(site.node(4));
+    site.start(1, "1 3 4");
+    commit_at_least_once(site.node(1), b"second");
+}
+
+#[test]
 fn an_edited_list_moves_a_node_although_a_new_one_is_absent() {
     let mut site = Site::three(true);
     site.stop(3);
