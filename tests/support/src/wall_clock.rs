@@ -2,12 +2,16 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use crate::skip::skip;
 
 pub struct WallClock {
     library: PathBuf,
     file: PathBuf,
+    /// How far the test's own clock is ahead of the kernel's. The long proof moves it by a
+    /// preloaded library, which libfaketime replaces in the server.
+    own_seconds: i64,
 }
 
 impl WallClock {
@@ -20,7 +24,15 @@ impl WallClock {
             skip("libfaketime is not installed");
             return None;
         };
-        let clock = Self { library, file };
+        // The time of a file is the kernel's.
+        let created = fs::File::create(&file).and_then(|it| it.metadata()?.modified());
+        let ahead = SystemTime::now().duration_since(created.expect("created"));
+        let own_seconds = ahead.unwrap_or_default().as_secs() as i64;
+        let clock = Self {
+            library,
+            file,
+            own_seconds,
+        };
         clock.set(seconds);
         Some(clock)
     }
@@ -28,7 +40,7 @@ impl WallClock {
     /// Sets the clock ahead by these seconds. A server notices that within two seconds.
     pub fn set(&self, seconds: i64) {
         let new = self.file.with_extension("new");
-        fs::write(&new, format!("{seconds:+}\n")).expect("written");
+        fs::write(&new, format!("{:+}\n", self.own_seconds + seconds)).expect("written");
         fs::rename(new, &self.file).expect("renamed");
     }
 
