@@ -63,6 +63,7 @@ const OWN: usize = 6;
 /// The servers of the neighbouring cluster, with the ids 1 and up too.
 const BESIDE: usize = 3;
 const ELECTION_US: u64 = 150_000;
+const MAX_SLOW_START_US: u64 = 1_500_000;
 /// `HostConfig::connection_timeout`
 const STALL_US: u64 = 600_000;
 const DAY_US: i64 = 86_400_000_000;

@@ -12,7 +12,7 @@ use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::server::Directory;
-use crate::sim::site::{BESIDE, ELECTION_US, OWN, Site, show};
+use crate::sim::site::{BESIDE, ELECTION_US, MAX_SLOW_START_US, OWN, Site, show};
 use crate::sim::world::trace;
 use crate::status::Role;
 use crate::types::{Member, NodeId};
@@ -318,7 +318,16 @@ impl Site<'_> {
                 }
             }
         }
-        self.restart_all(&order, &list)?;
+        let staying = order.iter().take_while(|at| before.contains(at)).count();
+        let (first, rest) = order.split_at(staying);
+        self.restart_all(first, &list)?;
+        // An empty majority that does not wait for all voters would found a cluster during a slow
+        // start.
+        let may_found = !self.plan.config.group.found_with_all && 2 * rest.len() > next.len();
+        if is_proper && may_found && first.iter().any(|at| self.status(*at).is_none()) {
+            self.run_for(MAX_SLOW_START_US)?;
+        }
+        self.restart_all(rest, &list)?;
         Ok(is_proper)
     }
 

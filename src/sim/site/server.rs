@@ -22,8 +22,8 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::node::task::{ALL_TASKS, Task};
 use crate::sim::node::{Process, ProcessConfig, StartFailure, disk};
-use crate::sim::site::Site;
 use crate::sim::site::ledger::{Ledger, State, States};
+use crate::sim::site::{MAX_SLOW_START_US, Site};
 use crate::sim::world::trace;
 use crate::state_machine::StateMachine;
 use crate::types::{Member, NodeId};
@@ -256,7 +256,7 @@ impl Site<'_> {
             self.network
                 .state()
                 .listen(at, id, &server.address, cluster);
-            server.start_us = self.now_us + self.rng.below(1_500_000);
+            server.start_us = self.now_us + self.rng.below(MAX_SLOW_START_US);
             return Ok(());
         }
         if !self.is_calm && !self.servers[at].is_armed {

@@ -53,6 +53,13 @@ fn a_group_with_an_uncommitted_move_and_an_unrecorded_one_is_repaired() {
     assert!(counts.of("remedy: half of the voters have moved") > 0);
 }
 
+/// The only voter takes long to start, and the two new nodes would not wait for it.
+#[test]
+fn the_operator_starts_an_empty_majority_after_the_node_with_the_data() {
+    let counts = passes(368_310_161).counts;
+    assert_eq!(counts.of("path: second history founded"), 0);
+}
+
 /// It was removed while it was down, and has its old directory.
 #[test]
 fn a_former_voter_can_be_added_at_a_new_address() {
