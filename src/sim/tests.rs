@@ -45,6 +45,18 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
+fn the_operator_repairs_a_yielded_member_and_a_wiped_founder_in_time() {
+    for (seed, remedy) in [
+        (1_837_617_213, "operator: resumed after an empty reset"),
+        (1_451_061_280, "operator: wiped founder rejoined"),
+    ] {
+        let report = run(&Options::new(seed));
+        assert_eq!(report.failure, None, "seed {seed}");
+        assert!(report.counts.of(remedy) > 0, "seed {seed}");
+    }
+}
+
+#[test]
 fn tracing_does_not_change_a_run() {
     let mut lines = [Vec::new(), Vec::new()];
     for lines in &mut lines {

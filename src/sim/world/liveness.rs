@@ -82,7 +82,9 @@ impl World<'_> {
         };
         self.counts.add("operator: wiped founder rejoined");
         self.restart_at_once(wiped.host)?;
-        self.wipe(wiped, true)
+        self.wipe(wiped, true)?;
+        // A wipe delays the start like any fault.
+        self.restart_at_once(wiped.host)
     }
 
     /// An empty node that has met a member from before a reset first stays with that one. The
@@ -103,16 +105,16 @@ impl World<'_> {
     }
 
     /// A node that was reset before it had the seats has founded a new history, which yields to a
-    /// former member's data until a client writes. The operator stops the former members and
-    /// resumes the excluded node, as `docs/operating.md` says, and the group has to serve then.
+    /// former member's data until a client writes. So does a member that has joined after any
+    /// reset. The operator stops the former members and resumes the excluded node, as
+    /// `docs/operating.md` says, and the group has to serve then.
     fn resume_after_empty_reset(&mut self, group: usize) -> CheckResult {
         let operator = self.groups[group].operator.as_ref();
-        if !operator.is_some_and(|it| it.has_reset_empty_node) {
-            return Ok(());
-        }
+        let was_empty = operator.is_some_and(|it| it.has_reset_empty_node);
         let Some(excluded) = self.find(group, |_, node| {
             let process = node.process.as_ref().filter(|_| !node.is_left_behind);
             process.is_some_and(|it| it.node.status().excluded.is_some())
+                && (was_empty || node.joins())
                 && has_yielded_as_unwritten(node)
         }) else {
             return Ok(());

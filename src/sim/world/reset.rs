@@ -135,7 +135,7 @@ impl World<'_> {
         if entry.is_some_and(|entry| entry <= committed) {
             self.counts.add("operator: members reset");
             self.operator(group).survivor = None;
-            self.let_one_return(at);
+            self.let_one_return(group);
             return Ok(());
         }
         if !self.runs(at) {
@@ -278,12 +278,9 @@ impl World<'_> {
     }
 
     /// A node from before the reset returns with its directory. Several could elect a leader among
-    /// themselves. A group without a client's command may yield to it (promise 5), which the erring
-    /// operator tests.
-    fn let_one_return(&mut self, survivor: Replica) {
-        let (group, hosts) = (survivor.group, self.hosts.len() as u64);
-        let process = self.nodes[survivor].process.as_ref();
-        let is_unwritten = process.is_some_and(|it| !it.shared.life_cycle.flags().is_written);
+    /// themselves.
+    fn let_one_return(&mut self, group: usize) {
+        let hosts = self.hosts.len() as u64;
         let rng = &mut self.operator(group).rng;
         let (host, returns) = (rng.below(hosts) as usize, rng.chance(700_000));
         let at = Replica { group, host };
@@ -292,7 +289,7 @@ impl World<'_> {
         let has_returned = |node: &SimNode| node.is_left_behind && !node.retired;
         let is_alone = !self.nodes.of_group(group).any(has_returned);
         let node = &mut self.nodes[at];
-        if returns && !is_unwritten && is_alone && node.is_left_behind && is_sound(node) {
+        if returns && is_alone && node.is_left_behind && is_sound(node) {
             node.retired = false;
             node.start_us = self.now_us + 1;
             trace!(self, at => "returns with its directory from before the reset");
