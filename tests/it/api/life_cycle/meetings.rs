@@ -33,6 +33,8 @@ fn until_refusal(node: &Node, says: &str) {
 }
 
 fn assert_has_no_majority(node: &Node) {
+    // A proposal fails at once before any election.
+    let _ = node.wait_for_leader(Duration::from_secs(1));
     let node = node.with_timeout(Duration::from_secs(1));
     assert!(
         node.propose(b"without a majority")
