@@ -178,9 +178,9 @@ impl Host {
         self.logs[group] = outcome.ok();
     }
 
-    /// Adds a round that no model needs, since damage passes for a torn write until a later round
+    /// Adds a batch that no model needs, since damage passes for a torn write until a later batch
     /// vouches.
-    fn add_round(&self) -> Result<(), StorageError> {
+    fn add_batch(&self) -> Result<(), StorageError> {
         let (mut log, mut model) = (self.open(GROUPS)?, Model::default());
         for _ in 0..2 {
             model.append(&mut log, &mut Input::new(&[]))?;
@@ -202,7 +202,7 @@ pub(super) fn check(data: &[u8]) {
         let random = Loss::Random(input.byte().into());
         let loss = input.one_of(&[Loss::All, Loss::Nothing, random]);
         if input.flag() && from_logs == 1 && !host.has_fault {
-            host.add_round().expect("no I/O error");
+            host.add_batch().expect("no I/O error");
             return check_damaged(host.memory.power_cut(loss), &mut models, &mut input);
         }
         let left = host.memory.power_cut(loss);
@@ -255,10 +255,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
             seeds.push([&scenario[..], &[0, 0, 1, 0, damage, 8, 0x20]].concat());
         }
     }
-    // Flushes are held, so that rounds overlap when the power fails.
+    // Flushes are held, so that batches overlap when the power fails.
     let commits = (0..6).flat_map(|group| [group, 0, 7, 0, 2]);
-    let rounds = (0..6).flat_map(|at| [at / 3, 2, 1, 0, 0, 2, at / 3, 0, 1]);
-    let scenario: Vec<u8> = [0, 18].into_iter().chain(commits).chain(rounds).collect();
+    let batches = (0..6).flat_map(|at| [at / 3, 2, 1, 0, 0, 2, at / 3, 0, 1]);
+    let scenario: Vec<u8> = [0, 18].into_iter().chain(commits).chain(batches).collect();
     seeds.extend((0..4).map(|loss| [&scenario[..], &[loss, 2, 0]].concat()));
     seeds
 }

@@ -1,6 +1,6 @@
 //! The journal of a simulated host: the product's, with steps at the times that the seed draws.
 //!
-//! Four things advance beside the stages: the submission of a round, the journal's thread, the
+//! Four things advance beside the stages: the submission of a batch, the journal's thread, the
 //! write-back, and the direct writes in flight, which end in any order.
 
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl SimJournal {
         ends.chain(self.due_us).fold(u64::MAX, u64::min)
     }
 
-    /// A log has started a flush. Others may join its round before that is submitted.
+    /// A log has started a flush. Others may join its batch before that is submitted.
     pub(crate) fn submit_soon(&mut self, now_us: u64) {
         self.is_idle = false;
         self.has_unsubmitted = true;
@@ -251,7 +251,7 @@ impl SimJournal {
         }
     }
 
-    /// After a failed flush the journal takes no further round, so no group can acknowledge
+    /// After a failed flush the journal takes no further batch, so no group can acknowledge
     /// anything through it.
     fn check_error_is_final(&mut self) -> CheckResult {
         if self.disk.failed_flushes() == self.failed_before {

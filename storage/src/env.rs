@@ -116,7 +116,7 @@ impl Env {
     }
 
     /// Takes the flushes that have completed, and calls [`Options::on_complete`] of their logs,
-    /// once for each flush. Begins the next round of the journal, if one was submitted meanwhile.
+    /// once for each flush. Begins the next batch of the journal, if one was submitted meanwhile.
     /// Never waits, and makes no system call if there are none.
     ///
     /// [`Options::on_complete`]: crate::Options::on_complete
@@ -127,7 +127,7 @@ impl Env {
     /// Whether a flush may be running whose end [`Env::reap`] has to find, for a thread that does
     /// not wait for [`Env::completion_fd`].
     pub fn is_flushing(&self) -> bool {
-        // In this order: a round that is due becomes a request in the ring.
+        // In this order: a batch that is due becomes a request in the ring.
         self.journal.is_writing_directly() || self.flusher.is_flushing()
     }
 

@@ -1,7 +1,7 @@
 //! The estimate of the time of a flush, from which pacing and overlap derive their intervals.
 //!
 //! Interval, linger and pause share one estimate for each group, which the append stage keeps. The
-//! overlap rule applies the same estimator to the rounds that run alone. The rule for a quick disk
+//! overlap rule applies the same estimator to the batches that run alone. The rule for a quick disk
 //! looks only at the last flush.
 
 /// Follows the median of the flushes that it is given.

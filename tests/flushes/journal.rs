@@ -37,7 +37,7 @@ impl Logs {
         logs
     }
 
-    /// Appends a record to each log, and flushes them in one round.
+    /// Appends a record to each log, and flushes them in one batch.
     fn commit(&mut self, bytes: usize) {
         for log in &mut self.logs {
             let (index, mut record) = (log.last() + 1, Vec::new());
@@ -69,7 +69,7 @@ fn write_back_and_close_overlap() {
 }
 
 #[test]
-fn flushes_beside_a_round_overlap() {
+fn flushes_beside_a_batch_overlap() {
     let (_turn, dir) = (exclusive(), tempfile::tempdir().expect("a directory"));
     let (dir, mut logs) = (dir.path(), Logs::open(dir.path()));
     overlapping(

@@ -79,7 +79,7 @@ pub(crate) struct Process {
     pub(crate) reader: Reader,
     pub(crate) clock: NodeClock,
     pub(crate) answers: Answers,
-    /// When the current flush completes; `None` if there is none, or if it is a round of a host's
+    /// When the current flush completes; `None` if there is none, or if it is a batch of a host's
     /// journal.
     pub(crate) flush_done_us: Option<u64>,
     pub(crate) committed: u64,

@@ -1,5 +1,5 @@
 //! Decides which way a flush of a log takes: through the journal, or by the log's own files.
-//! `decide` is a pure function; `gather.rs` collects the facts, and carries the decision out.
+//! `decide` is a pure function; `enqueue.rs` collects the facts, and carries the decision out.
 //!
 //! Invariants:
 //! - The journal takes new files only while it is in use, and only from a log with the flag "needs
@@ -17,7 +17,7 @@ pub(super) struct Facts {
     pub(super) is_many: bool,
     /// Many logs have flushed at the same time lately, or do so now.
     pub(super) is_shared: bool,
-    /// The flush does not exceed the share of one log in a round. Few logs have at least the limit
+    /// The flush does not exceed the share of one log in a batch. Few logs have at least the limit
     /// of a short flush.
     pub(super) is_small: bool,
     /// The log's flushes are short on the whole, and direct writes are possible.
@@ -37,11 +37,11 @@ pub(super) enum Route {
     Own,
     /// The log flushes its own files, and sets its flag, so that it can use the journal next.
     OwnWithFlag,
-    /// All files are copied into a round, as far as that has room.
+    /// All files are copied into a batch, as far as that has room.
     Journal,
-    /// The files with entries are copied into a round, and the other files are flushed beside it.
+    /// The files with entries are copied into a batch, and the other files are flushed beside it.
     KnownFiles,
-    /// All files are flushed beside a round, which makes the journal forget their entries.
+    /// All files are flushed beside a batch, which makes the journal forget their entries.
     Leave,
 }
 

@@ -12,7 +12,7 @@
 //!
 //! Invariants:
 //! - An epoch is recorded as live after the header of its journal is durable, and before the first
-//!   round is written.
+//!   batch is written.
 //! - It is recorded as ended after all its entries are written back, and before the header says so.
 //! - The record only advances, so of two intact copies the later one counts. It is written in
 //!   place, which needs no free space.

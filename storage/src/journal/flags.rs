@@ -98,12 +98,12 @@ impl<D: Dir> Inner<D> {
             return Ok(()); // The journal takes no flush without the flag.
         };
         self.release_all(dir)?;
-        let gathered = self.gathered();
-        if !gathered.live.files_in(dir).is_empty() {
+        let state = self.lock_state();
+        if !state.live.files_in(dir).is_empty() {
             return Ok(()); // The log has flushed again meanwhile.
         }
         is_set.store(false, Ordering::Relaxed);
-        drop(gathered);
+        drop(state);
         self.clear_flag(&folder)
     }
 

@@ -1,53 +1,53 @@
-//! The direct rounds in flight. The disk ends the writes in any order, but the rounds leave in the
-//! order of the journal: a replay stops at the first round that is missing.
+//! The direct batches in flight. The disk ends the writes in any order, but the batches leave in
+//! the order of the journal: a replay stops at the first batch that is missing.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::journal::batch::Batch;
 use crate::journal::limit::Limit;
-use crate::journal::overlap::{MAX_ROUNDS, Overlap};
-use crate::journal::round::Round;
+use crate::journal::overlap::{MAX_BATCHES, Overlap};
 
-/// The state of a round's write.
+/// The state of a batch's write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FlightState {
     Running,
     /// The journal's thread has to repeat the write.
     Incomplete,
-    /// The round is durable, unless the journal has failed.
+    /// The batch is durable, unless the journal has failed.
     Ended {
         is_direct: bool,
     },
 }
 
 struct Flight<F> {
-    round: Round<F>,
-    /// The writer and the buffer of the round, as an index.
+    batch: Batch<F>,
+    /// The writer and the buffer of the batch, as an index.
     slot: usize,
     state: FlightState,
     /// `None` on a medium without a clock.
     began: Option<Instant>,
-    /// No other round was in flight when this round began.
+    /// No other batch was in flight when this batch began.
     is_lone: bool,
 }
 
 pub(super) struct Flights<F> {
     /// Oldest first.
     queue: VecDeque<Flight<F>>,
-    /// The memory of rounds that were reported.
-    spare: Vec<Round<F>>,
+    /// The memory of batches that were reported.
+    spare: Vec<Batch<F>>,
     overlap: Overlap,
     /// Direct writes are possible, as far as is known.
     takes_direct: bool,
-    /// Writes have ended since the last attempt to begin a round.
+    /// Writes have ended since the last attempt to begin a batch.
     has_ended_writes: bool,
 }
 
 impl<F> Flights<F> {
     pub(super) fn new() -> Self {
         Self {
-            queue: VecDeque::with_capacity(MAX_ROUNDS),
-            spare: Vec::with_capacity(MAX_ROUNDS),
+            queue: VecDeque::with_capacity(MAX_BATCHES),
+            spare: Vec::with_capacity(MAX_BATCHES),
             overlap: Overlap::default(),
             takes_direct: false,
             has_ended_writes: false,
@@ -67,7 +67,7 @@ impl<F> Flights<F> {
         self.takes_direct && self.overlap.gains()
     }
 
-    pub(super) fn spare(&mut self) -> &mut Vec<Round<F>> {
+    pub(super) fn spare(&mut self) -> &mut Vec<Batch<F>> {
         &mut self.spare
     }
 
@@ -75,8 +75,8 @@ impl<F> Flights<F> {
         std::mem::take(&mut self.has_ended_writes)
     }
 
-    pub(super) fn oldest(&self) -> Option<&Round<F>> {
-        self.queue.front().map(|flight| &flight.round)
+    pub(super) fn oldest(&self) -> Option<&Batch<F>> {
+        self.queue.front().map(|flight| &flight.batch)
     }
 
     /// The slots whose writes run, oldest first.
@@ -85,15 +85,15 @@ impl<F> Flights<F> {
         self.queue.iter().filter(is_running).map(|it| it.slot)
     }
 
-    /// Whether rounds are in flight, and a further round may begin.
+    /// Whether batches are in flight, and a further batch may begin.
     pub(super) fn has_room(&self) -> bool {
         let is_sound = |flight: &Flight<F>| flight.state != FlightState::Incomplete;
-        (1..MAX_ROUNDS).contains(&self.queue.len())
+        (1..MAX_BATCHES).contains(&self.queue.len())
             && self.overlap.gains()
             && self.queue.iter().all(is_sound)
     }
 
-    /// The slot for a round that begins now. `None` if no round may begin.
+    /// The slot for a batch that begins now. `None` if no batch may begin.
     pub(super) fn free_slot(&self, now: Option<Instant>) -> Option<usize> {
         if let Some(newest) = self.queue.back() {
             let is_early = |(now, began)| now < began + self.overlap.spacing();
@@ -101,18 +101,18 @@ impl<F> Flights<F> {
                 return None;
             }
         }
-        (0..MAX_ROUNDS).find(|slot| self.queue.iter().all(|flight| flight.slot != *slot))
+        (0..MAX_BATCHES).find(|slot| self.queue.iter().all(|flight| flight.slot != *slot))
     }
 
-    pub(super) fn begin(&mut self, round: Round<F>, slot: usize, now: Option<Instant>) {
-        if let Some(Flight { round: newest, .. }) = self.queue.back() {
-            assert_eq!(round.file, newest.file, "rounds of two files overlap");
+    pub(super) fn begin(&mut self, batch: Batch<F>, slot: usize, now: Option<Instant>) {
+        if let Some(Flight { batch: newest, .. }) = self.queue.back() {
+            assert_eq!(batch.file, newest.file, "batches of two files overlap");
             let end = newest.offset + newest.bytes.len() as u64;
-            assert!(end <= round.offset, "a round at {} of {end}", round.offset);
+            assert!(end <= batch.offset, "a batch at {} of {end}", batch.offset);
         }
-        assert!(round.has_only_writes(), "a direct round needs the thread");
+        assert!(batch.has_only_writes(), "a direct batch needs the thread");
         self.queue.push_back(Flight {
-            round,
+            batch,
             slot,
             state: FlightState::Running,
             began: now,
@@ -136,23 +136,23 @@ impl<F> Flights<F> {
         if let Some((began, now)) = flight.began.take().zip(now) {
             let took = now - began;
             self.overlap.count(took, flight.is_lone);
-            limit.count_round(flight.round.bytes.len() as u64, took);
+            limit.count_batch(flight.batch.bytes.len() as u64, took);
         }
     }
 
-    /// Takes the oldest round if it has ended, and tells whether its direct write was enough.
-    pub(super) fn take_ended(&mut self) -> Option<(Round<F>, bool)> {
+    /// Takes the oldest batch if it has ended, and tells whether its direct write was enough.
+    pub(super) fn take_ended(&mut self) -> Option<(Batch<F>, bool)> {
         let FlightState::Ended { is_direct } = self.queue.front()?.state else {
             return None;
         };
-        Some((self.queue.pop_front()?.round, is_direct))
+        Some((self.queue.pop_front()?.batch, is_direct))
     }
 
-    /// Slot and offset of the oldest round, if its write has to be repeated. The page cache may
-    /// write the neighbouring rounds too, so the repetition waits for all direct writes.
+    /// Slot and offset of the oldest batch, if its write has to be repeated. The page cache may
+    /// write the neighbouring batches too, so the repetition waits for all direct writes.
     pub(super) fn to_repeat(&self) -> Option<(usize, u64)> {
         let oldest = self.queue.front()?;
         let is_due = oldest.state == FlightState::Incomplete && self.running().next().is_none();
-        is_due.then_some((oldest.slot, oldest.round.offset))
+        is_due.then_some((oldest.slot, oldest.batch.offset))
     }
 }

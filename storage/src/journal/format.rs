@@ -2,22 +2,22 @@
 //!
 //! ```text
 //!  journal-0: 0        4096                          journal-1 is the same without a header
-//!             ├ header ┼ round ┼ round ┼ … old bytes ┤
+//!             ├ header ┼ batch ┼ batch ┼ … old bytes ┤
 //!  header:    0       8        12        14      16     24          32      40       44
 //!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┼ directory ┼ epoch ┼ crc32c ┤     version 1 ends at 24
-//!  round:     0       8        12    16      24          32      36           40
+//!  batch:     0       8        12    16      24          32      36           40
 //!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ unreported ┼ entry ┼ entry ┼ …
 //!  entry:     0     4          6      8                  16            24
 //!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ incarnation ┼ name ┼ bytes ┤
 //! ```
 //!
-//! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries
+//! A batch begins at a multiple of 4096, so that writing it never touches the one before. Entries
 //! are numbered in the order in which they are written; `first` is the number of the first one.
 //! Entries below `live_from` are not needed any more. The `unreported` entries before `first` were
-//! still in flight when the round was written. Before version 3 there were none.
+//! still in flight when the batch was written. Before version 3 there were none.
 //!
 //! The salt is a random number that never leaves the journal. Entries have the commands of clients,
-//! and without the salt a command could pass for a round.
+//! and without the salt a command could pass for a batch.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ use crate::record::{u16_at, u32_at, u64_at};
 /// The files, which take turns.
 pub(super) const NAMES: [&str; 2] = ["journal-0", "journal-1"];
 
-/// Offset of the first round, and the multiple at which each one begins.
+/// Offset of the first batch, and the multiple at which each one begins.
 pub(super) const STEP: u64 = 4096;
 
 /// Length of a header of version 1. Later ones begin with the same fields, so that a build that
@@ -40,10 +40,10 @@ pub(super) const LONG_HEADER_LEN: usize = 44;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr jrnl\n");
 const WITHOUT_EPOCH: u16 = 1;
 const WITH_EPOCH: u16 = 2;
-/// A build without this version would take a hole among the last rounds for damage.
+/// A build without this version would take a hole among the last batches for damage.
 const WITH_OVERLAP: u16 = 3;
 
-pub(super) const ROUND_LEN: usize = 40;
+pub(super) const BATCH_HEADER_LEN: usize = 40;
 
 const ENTRY_LEN: usize = 24;
 const KIND_AT: usize = 6;
@@ -111,7 +111,7 @@ pub(super) enum Kind {
     Write = 1,
     /// The file is durable without the entries that it has below this number.
     Forget = 2,
-    /// A `Forget` that did not come true, or the only entry of an idle journal's round.
+    /// A `Forget` that did not come true, or the only entry of an idle journal's batch.
     Nothing = 3,
 }
 
@@ -151,9 +151,9 @@ pub(super) fn cancel(out: &mut [u8], at: usize) {
     out[at + KIND_AT] = Kind::Nothing as u8;
 }
 
-/// Entries that are written and flushed together.
+/// A batch as it is read from a file of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Round<'a> {
+pub(super) struct StoredBatch<'a> {
     pub(super) first: u64,
     pub(super) count: u32,
     pub(super) live_from: u64,
@@ -161,12 +161,12 @@ pub(super) struct Round<'a> {
     entries: &'a [u8],
 }
 
-/// Sets that field of a round, before its [`seal`].
+/// Sets that field of a batch, before its [`seal`].
 pub(super) fn set_unreported(bytes: &mut [u8], count: u32) {
     bytes[36..40].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Completes a round: `bytes` has room for the header, and then `count` entries.
+/// Completes a batch: `bytes` has room for the header, and then `count` entries.
 pub(super) fn seal(bytes: &mut [u8], salt: u64, first: u64, count: u32, live_from: u64) {
     let len = bytes.len() as u32;
     bytes[..8].copy_from_slice(&salt.to_le_bytes());
@@ -178,20 +178,21 @@ pub(super) fn seal(bytes: &mut [u8], salt: u64, first: u64, count: u32, live_fro
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
 }
 
-impl<'a> Round<'a> {
-    /// The round at the front of `bytes`, if there is a whole one.
-    pub(super) fn decode(bytes: &'a [u8], salt: u64) -> Option<Round<'a>> {
-        if bytes.len() < ROUND_LEN || u64_at(bytes, 0) != salt {
+impl<'a> StoredBatch<'a> {
+    /// The batch at the front of `bytes`, if there is a whole one.
+    pub(super) fn decode(bytes: &'a [u8], salt: u64) -> Option<StoredBatch<'a>> {
+        if bytes.len() < BATCH_HEADER_LEN || u64_at(bytes, 0) != salt {
             return None;
         }
         let bytes = bytes.get(..u32_at(bytes, 12) as usize)?;
-        let is_whole = bytes.len() >= ROUND_LEN && crc32c::crc32c(&bytes[12..]) == u32_at(bytes, 8);
-        is_whole.then(|| Round {
+        let is_whole =
+            bytes.len() >= BATCH_HEADER_LEN && crc32c::crc32c(&bytes[12..]) == u32_at(bytes, 8);
+        is_whole.then(|| StoredBatch {
             first: u64_at(bytes, 16),
             live_from: u64_at(bytes, 24),
             count: u32_at(bytes, 32),
             unreported: u32_at(bytes, 36),
-            entries: &bytes[ROUND_LEN..],
+            entries: &bytes[BATCH_HEADER_LEN..],
         })
     }
 
@@ -200,14 +201,14 @@ impl<'a> Round<'a> {
         self.first + u64::from(self.count)
     }
 
-    /// Whether the entry with this number was durable when this round was written.
+    /// Whether the entry with this number was durable when this batch was written.
     pub(super) fn vouches_for(&self, number: u64) -> bool {
         number < self.first.saturating_sub(self.unreported.into())
     }
 
-    /// Returns the round's length in the file, with its padding.
+    /// Returns the batch's length in the file, with its padding.
     pub(super) fn step(&self) -> usize {
-        (ROUND_LEN + self.entries.len()).next_multiple_of(STEP as usize)
+        (BATCH_HEADER_LEN + self.entries.len()).next_multiple_of(STEP as usize)
     }
 
     /// The entries with their numbers.
@@ -243,8 +244,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_is_read_back_and_any_flipped_bit_is_detected() {
-        let mut bytes = vec![0; ROUND_LEN];
+    fn a_batch_is_read_back_and_any_flipped_bit_is_detected() {
+        let mut bytes = vec![0; BATCH_HEADER_LEN];
         put_entry(&mut bytes, Kind::Write, (1, b"group-1/meta"), 512, 3);
         bytes.extend(b"abc");
         let forget = put_entry(&mut bytes, Kind::Forget, (0, b"f"), 9, 0);
@@ -252,10 +253,10 @@ mod tests {
         cancel(&mut bytes, forget);
         seal(&mut bytes, 77, 7, 3, 5);
         bytes.extend([1; 100]);
-        let round = Round::decode(&bytes, 77).expect("whole");
-        assert_eq!((round.first, round.end(), round.live_from), (7, 10, 5));
-        assert_eq!(round.step(), 4096);
-        let entries: Vec<_> = round
+        let batch = StoredBatch::decode(&bytes, 77).expect("whole");
+        assert_eq!((batch.first, batch.end(), batch.live_from), (7, 10, 5));
+        assert_eq!(batch.step(), 4096);
+        let entries: Vec<_> = batch
             .entries()
             .map(|(number, entry)| (number, entry.kind, entry.name, entry.value, entry.bytes))
             .collect();
@@ -268,11 +269,11 @@ mod tests {
             ]
         );
         let len = bytes.len() - 100;
-        assert_eq!(Round::decode(&bytes[..len - 1], 77), None, "torn");
+        assert_eq!(StoredBatch::decode(&bytes[..len - 1], 77), None, "torn");
         for bit in 0..len * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Round::decode(&bad, 77), None, "bit {bit}");
+            assert_eq!(StoredBatch::decode(&bad, 77), None, "bit {bit}");
         }
     }
 }

@@ -9,7 +9,7 @@
 //! then, so the write-back must leave it alone.
 //!
 //! A segment that the disk fails to write stops only its group. The other logs then leave the
-//! journal, which takes one more round. At most a quarter of a journal file is free for that round.
+//! journal, which takes one more batch. At most a quarter of a journal file is free for that batch.
 //! A log whose records do not fit into that space stops too.
 
 use std::io;
@@ -39,8 +39,8 @@ impl Health {
         }
     }
 
-    /// Flushes the file through one of its handles. All entries below this number were gathered
-    /// before.
+    /// Flushes the file through one of its handles. All entries below this number were in
+    /// batches before the call.
     pub(super) fn sync(&self, file: &impl File, below: u64) -> io::Result<()> {
         self.flush(&mut self.lock(), file, below)
     }

@@ -6,9 +6,9 @@
 //!
 //! Each timed flush bounds the latency, and the limit takes a step towards these bounds:
 //! - The latency is at most the time of the flush. So any flush can lower the limit.
-//! - The latency is at least the time that the bytes cannot explain. A long round gives no such
-//!   bound, because it may have waited for the write-back of earlier rounds. Otherwise a higher
-//!   limit would admit longer rounds, whose time would raise the limit again.
+//! - The latency is at least the time that the bytes cannot explain. A long batch gives no such
+//!   bound, because it may have waited for the write-back of earlier batches. Otherwise a higher
+//!   limit would admit longer batches, whose time would raise the limit again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -49,8 +49,8 @@ impl Limit {
         (bytes * options.file_bytes.min(full) / full).max(4 << 10)
     }
 
-    /// Counts a direct round. A round is long if some limit would not admit it.
-    pub(super) fn count_round(&self, bytes: u64, took: Duration) {
+    /// Counts a direct batch. A batch is long if some limit would not admit it.
+    pub(super) fn count_batch(&self, bytes: u64, took: Duration) {
         let least = if bytes <= MIN_BYTES {
             took.saturating_sub(slowest_transfer(bytes))
         } else {
@@ -94,16 +94,16 @@ mod tests {
         limit.bytes(&JournalOptions::default(), true) >> 10
     }
 
-    fn count_rounds(limit: &Limit, count: u32, bytes: u64, took_us: u64) {
-        (0..count).for_each(|_| limit.count_round(bytes, Duration::from_micros(took_us)));
+    fn count_batches(limit: &Limit, count: u32, bytes: u64, took_us: u64) {
+        (0..count).for_each(|_| limit.count_batch(bytes, Duration::from_micros(took_us)));
     }
 
     #[test]
-    fn it_follows_short_rounds_in_both_directions() {
+    fn it_follows_short_batches_in_both_directions() {
         let limit = Limit::default();
         assert_eq!(kib(&limit), 128);
         for (took_us, expected) in [(100, 32), (650, 129), (2000, 500), (1000, 234), (200, 32)] {
-            count_rounds(&limit, 30, 512, took_us);
+            count_batches(&limit, 30, 512, took_us);
             assert_eq!(kib(&limit), expected, "{took_us} us");
         }
     }
@@ -111,28 +111,28 @@ mod tests {
     #[test]
     fn a_stall_hardly_raises_it() {
         let limit = Limit::default();
-        count_rounds(&limit, 1, 512, 100);
-        limit.count_round(512, Duration::MAX);
+        count_batches(&limit, 1, 512, 100);
+        limit.count_batch(512, Duration::MAX);
         assert_eq!(kib(&limit), 36);
     }
 
     #[test]
-    fn long_rounds_lower_it_but_never_raise_it() {
+    fn long_batches_lower_it_but_never_raise_it() {
         let limit = Limit::default();
-        count_rounds(&limit, 1, 512, 1000);
-        count_rounds(&limit, 100, 200 << 10, 20_000);
+        count_batches(&limit, 1, 512, 1000);
+        count_batches(&limit, 100, 200 << 10, 20_000);
         assert_eq!(kib(&limit), 232);
-        count_rounds(&limit, 100, 200 << 10, 400);
+        count_batches(&limit, 100, 200 << 10, 400);
         assert_eq!(kib(&limit), 58);
     }
 
     #[test]
     fn the_bytes_of_a_flush_do_not_pass_for_latency() {
         let limit = Limit::default();
-        count_rounds(&limit, 1, 512, 200);
+        count_batches(&limit, 1, 512, 200);
         for bytes in (1..1000).map(|pages| pages << 12) {
             let took = Duration::from_micros(200 + bytes / 125);
-            limit.count_round(bytes, took);
+            limit.count_batch(bytes, took);
             limit.count_own_flush(bytes, took);
             assert_eq!(kib(&limit), 32, "{bytes} bytes");
         }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn the_longest_short_flush_is_a_small_part_of_any_journal() {
         let limit = Limit::default();
-        count_rounds(&limit, 1, 512, 1_000_000);
+        count_batches(&limit, 1, 512, 1_000_000);
         for (file_kib, expected) in [(32, 4), (128, 4), (2048, 31), (1 << 20, 500)] {
             let options = JournalOptions {
                 file_bytes: file_kib << 10,

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
+use crate::journal::batch::{Batch, Forgotten, Written};
 use crate::journal::health::Health;
 use crate::journal::names::NameFilter;
-use crate::journal::round::{Forgotten, Round, Written};
 use crate::medium::File;
 
 /// A file of which the journal has entries.
@@ -44,10 +44,10 @@ pub(super) struct LiveFiles<F> {
     names: Arc<NameFilter>,
     /// The files have everything from the entries below this number, durably.
     written_back: u64,
-    /// The entries below this number are void: a durable round says so.
+    /// The entries below this number are void: a durable batch says so.
     void_below: u64,
-    /// The last reported round declares the entries below this number void. The declaration counts
-    /// once another round vouches for it.
+    /// The last reported batch declares the entries below this number void. The declaration counts
+    /// once another batch vouches for it.
     declared_void: u64,
     /// Files whose entries are void. Only the journal's thread closes files: a close may free a
     /// removed segment, which takes long.
@@ -115,29 +115,29 @@ impl<F: File> LiveFiles<F> {
         }
     }
 
-    /// Whether the round makes any entries void.
-    pub(super) fn is_voided_by(&self, round: &Round<F>) -> bool {
-        self.void_below < round.live_from || !round.forgotten.is_empty()
+    /// Whether the batch makes any entries void.
+    pub(super) fn is_voided_by(&self, batch: &Batch<F>) -> bool {
+        self.void_below < batch.live_from || !batch.forgotten.is_empty()
     }
 
-    /// The round is durable.
-    pub(super) fn is_durable(&mut self, round: &mut Round<F>) {
-        for Forgotten { name, below, .. } in round.forgotten.drain(..) {
+    /// The batch is durable.
+    pub(super) fn is_durable(&mut self, batch: &mut Batch<F>) {
+        for Forgotten { name, below, .. } in batch.forgotten.drain(..) {
             if self.files.get(&name).is_some_and(|live| live.last < below) {
                 let live = self.files.remove(&name);
                 self.to_close.extend(live.map(|live| live.file));
                 self.names.remove(&name);
             }
         }
-        if round.count > 0 {
-            self.void(round.live_from);
+        if batch.count > 0 {
+            self.void(batch.live_from);
         }
     }
 
-    /// The direct round is durable, like all earlier rounds, but no later round vouches for it yet.
-    pub(super) fn is_durable_unconfirmed(&mut self, round: &Round<F>) {
-        self.declared_void = round.live_from;
-        self.void(round.vouched_void);
+    /// The direct batch and all earlier batches are durable, but no later batch vouches for it yet.
+    pub(super) fn is_durable_unconfirmed(&mut self, batch: &Batch<F>) {
+        self.declared_void = batch.live_from;
+        self.void(batch.vouched_void);
     }
 
     /// Makes the entries below this number void.

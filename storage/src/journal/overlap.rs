@@ -1,45 +1,45 @@
-//! Decides whether rounds overlap. That gains on a disk that serves many requests at once, and
+//! Decides whether batches overlap. That gains on a disk that serves many requests at once, and
 //! loses on one that queues them, as under a quota.
 //!
-//! The rule is an account. A round that begins beside others earns the wait that it was spared,
-//! and pays the time that it took beyond a lone round. Rounds overlap while there is no debt. Lone
-//! rounds repay a debt slowly, so new attempts cost at most 1/256 of the time.
+//! The rule is an account. A batch that begins beside others earns the wait that it was spared,
+//! and pays the time that it took beyond a lone batch. Batches overlap while there is no debt. Lone
+//! batches repay a debt slowly, so new attempts cost at most 1/256 of the time.
 //!
 //! Records do not wait for the flush of an idle log's tail marker: their own flush runs beside it.
-//! The exception is a journal whose rounds do not overlap, where the records wait for one round.
+//! The exception is a journal whose batches do not overlap, where the records wait for one batch.
 
 use std::time::Duration;
 
 use crate::flush_time::FlushTime;
 
-/// The most rounds in flight.
-pub(super) const MAX_ROUNDS: usize = 8;
+/// The most batches in flight.
+pub(super) const MAX_BATCHES: usize = 8;
 
-/// The duration of a lone round, in the unit of the account. A lone round repays one unit.
+/// The duration of a lone batch, in the unit of the account. A lone batch repays one unit.
 const LONE: i64 = 256;
-/// Without overlap a flush waits for half a round on average, and with it for an eighth.
+/// Without overlap a flush waits for half a batch on average, and with it for an eighth.
 const SPARED: i64 = LONE / 2 - LONE / 8;
-/// The credit outlasts a stall of all slots for the time of 32 rounds.
-const MAX_CREDIT: i64 = 32 * MAX_ROUNDS as i64 * LONE;
+/// The credit outlasts a stall of all slots for the time of 32 batches.
+const MAX_CREDIT: i64 = 32 * MAX_BATCHES as i64 * LONE;
 const MAX_DEBT: i64 = 32 * LONE;
 /// Enough for a short attempt. The estimate follows a much slower disk in many steps, and each
 /// step begins one.
-const RETRY_CREDIT: i64 = MAX_DEBT + MAX_ROUNDS as i64 * LONE;
-/// So many slow lone rounds in a row show a slower disk. A burst of other requests, such as one for
-/// each of several logs, slows fewer.
-const SLOWER_ROUNDS: u8 = 32;
-/// Rounds that are closer cost more CPU time than they save.
+const RETRY_CREDIT: i64 = MAX_DEBT + MAX_BATCHES as i64 * LONE;
+/// So many slow lone batches in a row show a slower disk. A burst of other requests, such as one
+/// for each of several logs, slows fewer.
+const SLOWER_BATCHES: u8 = 32;
+/// Batches that are closer cost more CPU time than they save.
 const MIN_SPACING: Duration = Duration::from_micros(200);
 
 #[derive(Debug)]
 pub(super) struct Overlap {
     balance: i64,
-    /// The time of a lone round.
+    /// The time of a lone batch.
     lone: FlushTime,
-    /// That estimate when the last overlapping round was compared with it.
+    /// That estimate when the last overlapping batch was compared with it.
     compared_us: i64,
-    /// The lone rounds in a row that have taken much longer than that.
-    slow_rounds: u8,
+    /// The lone batches in a row that have taken much longer than that.
+    slow_batches: u8,
 }
 
 impl Default for Overlap {
@@ -48,7 +48,7 @@ impl Default for Overlap {
             balance: MAX_CREDIT,
             lone: FlushTime::default(),
             compared_us: 0,
-            slow_rounds: 0,
+            slow_batches: 0,
         }
     }
 }
@@ -58,13 +58,13 @@ impl Overlap {
         self.balance >= 0
     }
 
-    /// The least time between the starts of overlapping rounds. Otherwise many logs would fill all
-    /// slots at once, and then wait for a whole round.
+    /// The least time between the starts of overlapping batches. Otherwise many logs would fill all
+    /// slots at once, and then wait for a whole batch.
     pub(super) fn spacing(&self) -> Duration {
-        MIN_SPACING.max(Duration::from_micros(self.lone.us().into()) / MAX_ROUNDS as u32)
+        MIN_SPACING.max(Duration::from_micros(self.lone.us().into()) / MAX_BATCHES as u32)
     }
 
-    /// Counts a round that has ended.
+    /// Counts a batch that has ended.
     pub(super) fn count(&mut self, took: Duration, is_lone: bool) {
         let took_us = took.as_micros().clamp(1, u32::MAX.into()) as i64;
         if self.lone.us() == 0 {
@@ -72,10 +72,10 @@ impl Overlap {
         } else if is_lone {
             self.lone.count(took_us as u64);
             let is_slow = took_us > self.compared_us + self.compared_us / 4;
-            self.slow_rounds = if is_slow { self.slow_rounds + 1 } else { 0 };
+            self.slow_batches = if is_slow { self.slow_batches + 1 } else { 0 };
             // If the disk itself has become slower, overlap was not to blame.
-            let is_slower = self.slow_rounds == SLOWER_ROUNDS;
-            self.slow_rounds %= SLOWER_ROUNDS;
+            let is_slower = self.slow_batches == SLOWER_BATCHES;
+            self.slow_batches %= SLOWER_BATCHES;
             self.balance += if is_slower { RETRY_CREDIT } else { 1 };
         } else {
             self.compared_us = self.lone.us().into();
@@ -93,8 +93,8 @@ mod tests {
 
     const SECOND_US: u64 = 1_000_000;
 
-    /// Offers a round every 400 us for a minute. `disk` gets the start of a request, and returns
-    /// its end. Returns the percentage of the time in which rounds may overlap.
+    /// Offers a batch every 400 us for a minute. `disk` gets the start of a request, and returns
+    /// its end. Returns the percentage of the time in which batches may overlap.
     fn percent_on(mut disk: impl FnMut(u64) -> u64) -> u64 {
         let (mut overlap, mut flights, mut on_us) = (Overlap::default(), VecDeque::new(), 0);
         for now_us in (0..60 * SECOND_US).step_by(400) {
@@ -104,7 +104,7 @@ mod tests {
                 overlap.count(Duration::from_micros(end_us - began_us), is_lone);
                 flights.pop_front();
             }
-            if flights.is_empty() || overlap.gains() && flights.len() < MAX_ROUNDS {
+            if flights.is_empty() || overlap.gains() && flights.len() < MAX_BATCHES {
                 flights.push_back((now_us, disk(now_us), flights.is_empty()));
             }
             on_us += 400 * u64::from(overlap.gains());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_overlap_in_spite_of_stalls_and_of_a_changing_latency() {
+    fn batches_overlap_in_spite_of_stalls_and_of_a_changing_latency() {
         let stalls = |at_us: u64| at_us.max(at_us / SECOND_US * SECOND_US + 30_000) + 2000;
         assert_eq!(percent_on(stalls), 100);
         let changes = |at_us| at_us + [500, 2000][(at_us / (10 * SECOND_US) % 2) as usize];
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_do_not_overlap_while_a_quota_spaces_the_requests() {
+    fn batches_do_not_overlap_while_a_quota_spaces_the_requests() {
         for (seconds, percent) in [(60, 0..=0), (30, 45..=50)] {
             let mut next_us = 0;
             let found = percent_on(|at_us| {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_do_not_overlap_under_a_quota_for_each_period() {
+    fn batches_do_not_overlap_under_a_quota_for_each_period() {
         let (mut period, mut requests) = (0, 0);
         let found = percent_on(|at_us| {
             if at_us / 100_000 > period || requests == 100 {

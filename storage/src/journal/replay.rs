@@ -3,7 +3,7 @@
 //!
 //! A log whose directory is missing, exchanged or cannot be written must not keep the others from
 //! starting. Its entries are set aside in a file named after its incarnation: a header and one
-//! round. The log does not open before they are replayed.
+//! batch. The log does not open before they are replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,9 +16,11 @@ use crate::files::needs_journal::{self, Epoch};
 use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::journal::epoch::{self, LastEpoch, Provenance};
-use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Round, STEP, State};
-use crate::journal::live_rounds::{LiveRounds, Place};
+use crate::journal::format::{
+    self, BATCH_HEADER_LEN, Entry, HEADER_LEN, Kind, NAMES, STEP, State, StoredBatch,
+};
 use crate::journal::overlay::{Overlay, Patch, Patches};
+use crate::journal::scan::{LiveBatches, Place};
 use crate::journal::{newer, writer};
 use crate::medium::descriptor::{descriptor_limit, descriptors_in_use};
 use crate::medium::{Dir, File, LOCK_NAME, LockError, parallel};
@@ -347,7 +349,7 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
         return needed_of_earlier(root, salt, covered);
     }
     let contents = Contents::read(root, salt)?;
-    let logs = needed_entries(&contents.rounds(root)?);
+    let logs = needed_entries(&contents.batches(root)?);
     if provenance == Provenance::Unknown && !logs.is_empty() {
         let detail = "the journal is from another directory, or from a later epoch than the other files; remove `journal-0` and \
                       `journal-1` if a copy has left them here";
@@ -378,7 +380,7 @@ fn needed_of_earlier<D: Dir>(
         return Ok((Vec::new(), covered));
     }
     let contents = Contents::read(root, salt)?;
-    for ((_, incarnation), entries) in needed_entries(&contents.rounds(root)?) {
+    for ((_, incarnation), entries) in needed_entries(&contents.batches(root)?) {
         let patches = patches_of(entries);
         for log in logs.iter_mut().filter(|it| it.incarnation == incarnation) {
             log.patches = patches.clone();
@@ -457,8 +459,8 @@ impl Contents {
         Ok(Self { files, salt })
     }
 
-    fn rounds<D: Dir>(&self, root: &D) -> Result<LiveRounds<'_>, StorageError> {
-        LiveRounds::find(&self.files, self.salt).map_err(|Place { file, offset }| {
+    fn batches<D: Dir>(&self, root: &D) -> Result<LiveBatches<'_>, StorageError> {
+        LiveBatches::find(&self.files, self.salt).map_err(|Place { file, offset }| {
             let detail = format!("a round of the journal is missing, {IN_PART}");
             StorageError::corrupt(&root.path(NAMES[file]), offset as u64, detail)
         })
@@ -480,9 +482,9 @@ fn read<F: File>(file: &F) -> Result<Vec<u8>, StorageError> {
 
 /// The entries that are not void, by folder and incarnation of their logs. Their names are relative
 /// to the folder.
-fn needed_entries<'a>(rounds: &LiveRounds<'a>) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
+fn needed_entries<'a>(batches: &LiveBatches<'a>) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
     let mut forgotten: BTreeMap<&[u8], u64> = BTreeMap::new();
-    for (_, entry) in rounds
+    for (_, entry) in batches
         .entries()
         .filter(|(_, entry)| entry.kind == Kind::Forget)
     {
@@ -490,7 +492,7 @@ fn needed_entries<'a>(rounds: &LiveRounds<'a>) -> BTreeMap<(&'a [u8], u64), Vec<
         *below = entry.value.max(*below);
     }
     let mut logs: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (number, entry) in rounds.entries() {
+    for (number, entry) in batches.entries() {
         let needed_from = forgotten.get(entry.name).copied().unwrap_or(0);
         if entry.kind == Kind::Write && number >= needed_from {
             let (folder, name) = split_at_log(entry.name);
@@ -551,7 +553,7 @@ fn check_room<F: File>(file: &F, patches: &[Patch]) -> Result<(), StorageError> 
 fn set_aside<D: Dir>(root: &D, incarnation: u64, patches: &Patches) -> Result<(), StorageError> {
     let salt = root.random();
     let (mut bytes, mut count) = (format::header(State::InUse { salt, epoch: None }), 0);
-    bytes.resize(HEADER_LEN + ROUND_LEN, 0);
+    bytes.resize(HEADER_LEN + BATCH_HEADER_LEN, 0);
     for (name, patches) in patches {
         for patch in patches.iter() {
             let (file, len) = ((incarnation, name.as_bytes()), patch.bytes.len());
@@ -571,8 +573,8 @@ fn decode_set_aside(bytes: &[u8], path: &Path) -> Result<Option<Patches>, Storag
         return Ok(None);
     };
     let damaged = || StorageError::corrupt(path, 0, "its length or checksum is wrong");
-    let round = Round::decode(&bytes[HEADER_LEN..], salt).ok_or_else(damaged)?;
-    Ok(Some(patches_of(round.entries().map(|(_, entry)| entry))))
+    let batch = StoredBatch::decode(&bytes[HEADER_LEN..], salt).ok_or_else(damaged)?;
+    Ok(Some(patches_of(batch.entries().map(|(_, entry)| entry))))
 }
 
 fn set_aside_name(incarnation: u64) -> String {

@@ -17,7 +17,7 @@ pub(super) enum Handed {
 /// The part of the state that receives the requests of other threads.
 pub(super) struct Requests {
     handed: Receiver<Handed>,
-    /// The user of the logs submits rounds. Otherwise few logs do without the journal.
+    /// The user of the logs submits batches. Otherwise few logs do without the journal.
     has_submitter: bool,
 }
 

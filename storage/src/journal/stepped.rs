@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::journal::gathered::Writing;
+use crate::journal::state::Writing;
 use crate::journal::thread::{IDLE_TIMEOUT, Next, Progress};
 use crate::journal::waiters::Waiter;
 use crate::journal::{Inner, Journal, JournalOptions};
@@ -97,13 +97,13 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Whether a direct write is in flight.
     pub fn is_writing_directly(&self) -> bool {
-        self.inner().gathered().writing() == Writing::Direct
+        self.inner().lock_state().writing() == Writing::Direct
     }
 
     /// A bit for each slot with a running direct write.
     pub fn direct_writes(&self) -> u8 {
-        let gathered = self.inner().gathered();
-        gathered.flights.running().map(|slot| 1 << slot).sum()
+        let state = self.inner().lock_state();
+        state.flights.running().map(|slot| 1 << slot).sum()
     }
 
     /// Ends the direct write in this slot, and reports that as [`Env::reap`](crate::Env::reap)
@@ -141,7 +141,7 @@ impl<D: Dir> SteppedJournal<D> {
 
     /// Whether a replay would find nothing to do.
     pub fn is_settled(&self) -> bool {
-        self.inner().gathered().live.is_settled()
+        self.inner().lock_state().live.is_settled()
     }
 }
 
@@ -176,7 +176,7 @@ impl<D: Dir> Inner<D> {
             _ => {}
         }
         *action = match self.step(progress) {
-            // Without a thread to join, later rounds can still be written.
+            // Without a thread to join, later batches can still be written.
             Next::End => Next::Sleep {
                 wakes: self.thread.wakes(),
             },
@@ -192,9 +192,9 @@ impl<D: Dir> Inner<D> {
     }
 
     /// For a log that takes the steps: ends the direct write if it is over, and begins the next
-    /// round. With `wait`, waits for the former.
+    /// batch. With `wait`, waits for the former.
     pub(super) fn turn(self: &Arc<Self>, wait: bool) {
-        if self.gathered().writing() == Writing::Direct {
+        if self.lock_state().writing() == Writing::Direct {
             self.poll_direct(wait);
         }
         self.submit();
@@ -206,7 +206,7 @@ impl<D: Dir> Inner<D> {
         while !waiter.is_woken() {
             assert!(
                 self.is_thread_awake(),
-                "a log sleeps until its round ends, and so does the thread of the journal"
+                "a log sleeps until its batch ends, and so does the thread of the journal"
             );
             self.step_thread();
         }

@@ -11,7 +11,7 @@ mod short;
 
 use std::time::Duration;
 
-use super::format::{NAMES, ROUND_LEN};
+use super::format::{BATCH_HEADER_LEN, NAMES};
 use super::*;
 use crate::medium::{FlushOptions, Flusher};
 use crate::record::encode_into;
@@ -49,7 +49,7 @@ pub(crate) fn on_memory(dir: &Journaled<Memory>) -> &Memory {
     dir.inner()
 }
 
-/// Takes the steps of an idle journal: a write-back, a round that says so, and one that vouches.
+/// Takes the steps of an idle journal: a write-back, a batch that says so, and one that vouches.
 fn settle(inner: &Arc<Inner<Memory>>) {
     (0..2).for_each(|_| inner.settle());
     (0..2).for_each(|_| inner.turn(true));
@@ -113,7 +113,7 @@ fn open_in(memory: &Memory, journal: &Arc<Journal<Memory>>) -> Result<Vec<Group>
         .collect()
 }
 
-/// Flushes of all three in one round or two, flushes beside the journal, truncations, purges and
+/// Flushes of all three in one batch or two, flushes beside the journal, truncations, purges and
 /// idle moments.
 fn story(groups: &mut [Group]) -> Result<(), StorageError> {
     for round in 1..=10 {
@@ -126,7 +126,7 @@ fn story(groups: &mut [Group]) -> Result<(), StorageError> {
         }
         let group = &mut groups[round % 3];
         match round % 5 {
-            1 => group.append(7, 1, 3000)?, // Too much for a round.
+            1 => group.append(7, 1, 3000)?, // Too much for a batch.
             2 => {
                 let kept = group.log.last() - 2;
                 group.acknowledged.retain(|(index, _)| *index <= kept);
@@ -167,7 +167,7 @@ fn what_logs_have_flushed_together_survives_a_failure_at_any_step() {
 }
 
 #[test]
-fn rounds_without_direct_writes_survive_a_failure_at_any_step() {
+fn batches_without_direct_writes_survive_a_failure_at_any_step() {
     fail_at_each_step(|| {
         let memory = Memory::new(0);
         memory.refuse_direct_writes();
@@ -257,7 +257,7 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
             Err(error) => panic!("{error}"),
         }
     }
-    // The last round may be torn, and there is nothing after it. The header and all other rounds
+    // The last batch may be torn, and there is nothing after it. The header and all other batches
     // are needed.
     assert_eq!((refused, torn), (11, 5));
 }
@@ -298,7 +298,7 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
     type Flush = fn(&mut Group) -> Result<(), StorageError>;
     let ways: [(&str, Flush); 3] = [
         ("by its log", |group| group.log.settle()),
-        ("beside a round", |group| group.commit(7, 3000)),
+        ("beside a batch", |group| group.commit(7, 3000)),
         ("by the journal", |_| Ok(())),
     ];
     let options = JournalOptions {
@@ -314,7 +314,7 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
         }
         memory.fail_next_flush(SEGMENT).expect("it is there");
         assert_eq!(flush(bad).is_ok(), way == "by the journal", "{way}");
-        // More rounds than fit into both files.
+        // More batches than fit into both files.
         for round in 0..200 {
             let outcome = others[round % 2].commit(1, 8);
             outcome.unwrap_or_else(|error| panic!("flushed {way}, round {round}: {error}"));
@@ -331,7 +331,7 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
     type Leave = fn(&mut [Group]) -> Result<(), StorageError>;
     let ways: [(&str, bool, Leave); 3] = [
         ("by its log", false, |groups| groups[0].log.settle()),
-        ("beside a round", false, |groups| groups[0].commit(7, 3000)),
+        ("beside a batch", false, |groups| groups[0].commit(7, 3000)),
         ("by the journal", true, |groups| {
             (0..2).try_for_each(|_| groups[1].commit(1, 8))
         }),
@@ -342,12 +342,12 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
         if is_written_back {
             inner.settle();
         }
-        let below = inner.gathered().sequence.next() + 100;
+        let below = inner.lock_state().sequence.next() + 100;
         let mut listed = Vec::new();
-        inner.gathered().live.list_write_back(below, &mut listed);
+        inner.lock_state().live.list_write_back(below, &mut listed);
         leave(&mut groups).expect("flushed");
         assert!(
-            inner.gathered().live.get(SEGMENT.as_bytes()).is_none(),
+            inner.lock_state().live.get(SEGMENT.as_bytes()).is_none(),
             "{way}"
         );
         memory.fail_next_flush(SEGMENT).expect("it is there");
@@ -358,16 +358,16 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
 }
 
 #[test]
-fn a_command_does_not_pass_for_a_round() {
+fn a_command_does_not_pass_for_a_batch() {
     // The client has a journal of its own to look at.
     let own = Memory::new(2);
     Writer::create(&own, SMALL.file_bytes, None).expect("created");
     let Ok(format::State::InUse { salt, .. }) = replay::state(&own) else {
         panic!("it is in use");
     };
-    let mut forged = [0; ROUND_LEN + 1];
-    format::seal(&mut forged[..ROUND_LEN], salt, 1 << 40, 0, 0);
-    // With one of these, a copy begins where a round could.
+    let mut forged = [0; BATCH_HEADER_LEN + 1];
+    format::seal(&mut forged[..BATCH_HEADER_LEN], salt, 1 << 40, 0, 0);
+    // With one of these, a copy begins where a batch could.
     for shift in 0..forged.len() {
         let memory = Memory::new(1);
         let mut log = open(&fresh(&memory));
@@ -534,20 +534,20 @@ fn a_journal_with_a_truncated_file_is_refused() {
 }
 
 #[test]
-fn a_damaged_round_without_entries_does_not_hide_the_next_one() {
+fn a_damaged_batch_without_entries_does_not_hide_the_next_one() {
     let (memory, mut groups) = journaled();
     let inner = &groups[0].log.dir.journal().0;
-    // The thread confirms its round by a round without entries.
-    inner.gathered().flights.set_takes_direct(false);
+    // The thread confirms its batch by a batch without entries.
+    inner.lock_state().flights.set_takes_direct(false);
     settle(inner);
     groups[0].commit(1, 8).expect("durable");
     let left = memory.power_cut(Loss::All);
     let damage_last_but_one = |bytes: &mut [u8]| {
-        let mut rounds = bytes.chunks_mut(4096).filter(|page| page[..8] != [0; 8]);
-        rounds.nth_back(1).expect("there are more")[8] ^= 1;
+        let mut batches = bytes.chunks_mut(4096).filter(|page| page[..8] != [0; 8]);
+        batches.nth_back(1).expect("there are more")[8] ^= 1;
     };
     left.damage(NAMES[0], damage_last_but_one).expect("damaged");
-    judge(&groups, &left, "the next round has a record");
+    judge(&groups, &left, "the next batch has a record");
 }
 
 #[test]
@@ -609,7 +609,10 @@ fn an_idle_journal_settles_however_full_it_is() {
         }
         let inner = &groups[0].log.dir.journal().0;
         settle(inner);
-        assert!(inner.gathered().live.is_settled(), "after {rounds} flushes");
+        assert!(
+            inner.lock_state().live.is_settled(),
+            "after {rounds} flushes"
+        );
         groups[0].commit(1, 8).expect("durable");
         judge(&groups, &memory.power_cut(Loss::All), "used again");
     }
@@ -617,7 +620,7 @@ fn an_idle_journal_settles_however_full_it_is() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn rounds_are_written_at_the_priority_of_the_host() {
+fn batches_are_written_at_the_priority_of_the_host() {
     let nice = || rustix::process::getpriority_process(None).expect("its own");
     let root = tempfile::tempdir().expect("a temporary directory");
     let options = JournalOptions {
@@ -628,13 +631,13 @@ fn rounds_are_written_at_the_priority_of_the_host() {
     let (send, seen) = std::sync::mpsc::channel();
     let report = move || send.send(nice()).expect("the test waits");
     let ticket = Ticket::new(Some(Arc::new(report)));
-    let flush = gather::Flush {
+    let flush = enqueue::Flush {
         incarnation: 1,
         files: &[],
         ticket: &ticket,
     };
-    let (inner, mut history) = (&journal.0, gather::History::default());
-    while inner.gather(inner.gathered(), &flush, &mut history) != decision::Route::Journal {
+    let (inner, mut history) = (&journal.0, enqueue::History::default());
+    while inner.enqueue(inner.lock_state(), &flush, &mut history) != decision::Route::Journal {
         std::thread::yield_now();
     }
     journal.submit();
@@ -662,17 +665,17 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
     assert_eq!(found[0].log.contents(), group.acknowledged);
 }
 
-/// Damage to the last round passes for a torn write. So no log may rely on that round to keep old
+/// Damage to the last batch passes for a torn write. So no log may rely on that batch to keep old
 /// bytes away.
 #[test]
-fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
+fn no_damaged_batch_brings_back_a_vote_that_was_replaced_without_the_journal() {
     type Leave = fn(&Arc<Inner<Memory>>, &mut [Group]);
     let ways: [(&str, Leave); 3] = [
         ("when idle", |inner, _| settle(inner)),
         ("by its own flush", |_, groups| {
             groups[0].log.dir.leave_journal().expect("flushed");
         }),
-        ("by a round of another log", |inner, groups| {
+        ("by a batch of another log", |inner, groups| {
             inner.settle();
             groups[1].commit(1, 8).expect("durable");
         }),
@@ -687,7 +690,7 @@ fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
         (1..=4).for_each(|term| vote(&mut groups[0], term));
         let inner = groups[0].log.dir.journal().0.clone();
         leave(&inner, &mut groups);
-        inner.gathered().status.leave();
+        inner.lock_state().status.leave();
         vote(&mut groups[0], 5);
         for at in (0..64 << 10).step_by(4096) {
             let left = memory.power_cut(Loss::All);
@@ -745,7 +748,7 @@ fn a_replay_copes_with_an_unreadable_page_in_a_large_folio() {
 fn errors_that_the_journal_survives_are_logged() {
     let memory = Memory::new(1);
     let journal = Journal::start(memory.clone(), SMALL).expect("it needs no thread");
-    assert!(journal.0.gathered().status.should_create());
+    assert!(journal.0.lock_state().status.should_create());
     memory.fail_at(memory.steps(), Fault::Io);
     journal.0.create();
     warnings::assert_warned_once("journal not created", NAMES[0]);
@@ -762,22 +765,22 @@ fn errors_that_the_journal_survives_are_logged() {
 
     memory.fail_next_flush(SEGMENT).expect("there");
     let inner = &groups[0].log.dir.journal().0;
-    let next = inner.gathered().sequence.next();
+    let next = inner.lock_state().sequence.next();
     inner.write_back_soon(next);
     warnings::assert_warned_once("journal write-back failed", SEGMENT);
 }
 
 #[test]
-fn background_work_does_without_the_lock_of_the_flushes() {
+fn backgbatch_work_does_without_the_lock_of_the_flushes() {
     let memory = Memory::new(1);
     let mut groups = open_all(&memory).expect("new logs");
     for _ in 0..4 {
         groups[0].commit(1, 300).expect("committed");
     }
     let inner = groups[0].log.dir.journal().0.clone();
-    let mut gathered = inner.gathered();
-    let next = gathered.sequence.next();
-    assert!(inner.write_back.ask(&mut gathered, next));
+    let mut state = inner.lock_state();
+    let next = state.sequence.next();
+    assert!(inner.write_back.ask(&mut state, next));
     let (snapshots, own) = (groups[0].log.snapshots(), inner.clone());
     let (done, is_done) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -790,6 +793,6 @@ fn background_work_does_without_the_lock_of_the_flushes() {
         )
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(60)), Ok(true));
-    drop(gathered);
-    assert_eq!(inner.gathered().live.written_back(), next);
+    drop(state);
+    assert_eq!(inner.lock_state().live.written_back(), next);
 }

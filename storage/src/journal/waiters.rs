@@ -1,4 +1,4 @@
-//! The threads that sleep until a round begins or ends.
+//! The threads that sleep until a batch begins or ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,13 +2,13 @@
 //!
 //! The thread that asks for a write-back lists the files. The background thread flushes the files,
 //! and reports through atomics. With its low priority, it must never lock the journal's state,
-//! which every flush of a log needs. A round that has run out of room does the rest itself.
+//! which every flush of a log needs. A batch that has run out of room does the rest itself.
 //!
-//! The files of several logs are flushed in parallel, in batches. A batch counts only when all of
+//! The files of several logs are flushed in parallel, in steps. A step counts only when all of
 //! its flushes have succeeded.
 //!
 //! While few logs use the journal, their segments are written back after each 128 KiB, so that no
-//! round waits behind a long write-back.
+//! batch waits behind a long write-back.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::journal::Inner;
 use crate::journal::format::NAMES;
-use crate::journal::gathered::Gathered;
 use crate::journal::live_files::Live;
+use crate::journal::state::JournalState;
 use crate::journal::writer::Writer;
 use crate::lock::Mutex;
 use crate::medium::budget::Throttle;
@@ -26,15 +26,15 @@ use crate::medium::{Dir, File, parallel};
 use crate::warnings::{Survived, warn};
 
 /// A write-back makes pauses only while at most this part of the journal's file in use is filled.
-/// Rounds wait for the write-back from three quarters on.
+/// Batches wait for the write-back from three quarters on.
 const UNHURRIED_PART: u64 = 8;
 
-/// A batch in the background takes no further file once it has so many bytes to write. The rounds
-/// wait behind the batch at the disk.
-const BATCH_BYTES: u64 = 1 << 20;
+/// A step in the background takes no further file once it has so many bytes to write. The batches
+/// wait behind the step at the disk.
+const MAX_STEP_BYTES: u64 = 1 << 20;
 
 pub(super) struct WriteBack<F> {
-    /// Locked while a batch is flushed, so the logs only try the lock.
+    /// Locked during each step, so the logs only try the lock.
     listed: Mutex<Listed<F>>,
     /// The files have everything from the entries below this number, durably.
     done_below: AtomicU64,
@@ -66,37 +66,37 @@ impl<F: File> WriteBack<F> {
     }
 
     /// Copies the outcome of the write-backs so far.
-    pub(super) fn report(&self, gathered: &mut Gathered<F>) {
+    pub(super) fn report(&self, state: &mut JournalState<F>) {
         let done_below = self.done_below.load(Ordering::Acquire);
-        gathered.live.set_written_back(done_below);
+        state.live.set_written_back(done_below);
         if self.has_failed.load(Ordering::Acquire) {
-            gathered.status.leave();
+            state.status.leave();
         }
     }
 
     /// Makes a write-back of the entries below this number due, and calls `list_due`.
-    pub(super) fn ask(&self, gathered: &mut Gathered<F>, below: u64) -> bool {
-        gathered.backlog.ask(below);
-        self.list_due(gathered)
+    pub(super) fn ask(&self, state: &mut JournalState<F>, below: u64) -> bool {
+        state.backlog.ask(below);
+        self.list_due(state)
     }
 
     /// Lists the files of the write-back that is due. `false`: none is due, or the last write-back
     /// still runs.
-    pub(super) fn list_due(&self, gathered: &mut Gathered<F>) -> bool {
-        if gathered.backlog.due_below() <= gathered.live.written_back() {
+    pub(super) fn list_due(&self, state: &mut JournalState<F>) -> bool {
+        if state.backlog.due_below() <= state.live.written_back() {
             return false;
         }
         let Some(mut listed) = self.listed.try_lock().ok().filter(|it| it.files.is_empty()) else {
             return false;
         };
-        let below = gathered.backlog.take();
-        self.list(&mut listed, gathered, below);
+        let below = state.backlog.take();
+        self.list(&mut listed, state, below);
         true
     }
 
-    fn list(&self, listed: &mut Listed<F>, gathered: &mut Gathered<F>, below: u64) {
+    fn list(&self, listed: &mut Listed<F>, state: &mut JournalState<F>, below: u64) {
         listed.below = below;
-        gathered.live.list_write_back(below, &mut listed.files);
+        state.live.list_write_back(below, &mut listed.files);
         listed.files.reverse();
         self.end_if_flushed(listed);
     }
@@ -111,9 +111,9 @@ impl<F: File> WriteBack<F> {
 impl<D: Dir> Inner<D> {
     /// Has the files with entries below this number flushed in the background. If a write-back
     /// runs, a later flush begins the new write-back. An error is kept for the log, and for the
-    /// round that needs the file.
+    /// batch that needs the file.
     pub(super) fn write_back_soon(&self, below: u64) {
-        self.write_back.ask(&mut self.gathered(), below);
+        self.write_back.ask(&mut self.lock_state(), below);
         self.announce_write_back();
     }
 
@@ -134,7 +134,7 @@ impl<D: Dir> Inner<D> {
             .store(is_urgent, Ordering::Relaxed);
     }
 
-    /// Flushes the listed files, each batch as one piece of bulk I/O.
+    /// Flushes the listed files, each step as one piece of bulk I/O.
     pub(super) fn write_back_listed(&self) {
         let throttle = Throttle::new(self.root.budget(), self.options.file_bytes / UNHURRIED_PART);
         while throttle.piece(0, || self.step_write_back()) {
@@ -143,10 +143,10 @@ impl<D: Dir> Inner<D> {
         throttle.pause_us(); // The other jobs make the pause for the last file.
     }
 
-    /// Flushes one batch of the listed files. Returns whether more are left.
+    /// Flushes the next of the listed files. Returns whether more are left.
     pub(super) fn step_write_back(&self) -> bool {
         let listed = &mut *self.write_back.listed.lock();
-        self.flush_batch(listed, BATCH_BYTES).is_ok() && !listed.files.is_empty()
+        self.flush_next_files(listed, MAX_STEP_BYTES).is_ok() && !listed.files.is_empty()
     }
 
     /// Flushes the files with entries below this number on this thread, after the listed
@@ -160,9 +160,9 @@ impl<D: Dir> Inner<D> {
                 break;
             }
             if listed.files.is_empty() {
-                self.write_back.list(listed, &mut self.gathered(), wanted);
+                self.write_back.list(listed, &mut self.lock_state(), wanted);
             }
-            let flushed = self.flush_batch(listed, u64::MAX);
+            let flushed = self.flush_next_files(listed, u64::MAX);
             // A list for later entries has files that the caller may not need.
             if listed.below <= wanted {
                 flushed?;
@@ -171,7 +171,7 @@ impl<D: Dir> Inner<D> {
         Ok(())
     }
 
-    fn flush_batch(&self, listed: &mut Listed<D::File>, max_bytes: u64) -> io::Result<()> {
+    fn flush_next_files(&self, listed: &mut Listed<D::File>, max_bytes: u64) -> io::Result<()> {
         if listed.files.is_empty() {
             return Ok(());
         }
@@ -188,9 +188,9 @@ impl<D: Dir> Inner<D> {
             .take(threads)
             .take_while(fits)
             .count();
-        let batch = listed.files.drain(listed.files.len() - count..);
+        let files = listed.files.drain(listed.files.len() - count..);
         if let Err(error) =
-            parallel::try_for_each_on(&self.root, threads, batch, |live| live.write_back(below))
+            parallel::try_for_each_on(&self.root, threads, files, |live| live.write_back(below))
         {
             warn(
                 Survived::JournalWriteBack,

@@ -10,8 +10,8 @@
 //!
 //! | what | how it becomes durable | where |
 //! |---|---|---|
-//! | records, term and vote | `pwritev`, then `fdatasync` by io_uring or a thread; or a round of the journal | everywhere |
-//! | a round of the journal | one write with `O_DIRECT` and `RWF_DSYNC`, into blocks that were written and flushed before | ext4 and XFS, with io_uring |
+//! | records, term and vote | `pwritev`, then `fdatasync` by io_uring or a thread; or a batch of the journal | everywhere |
+//! | a batch of the journal | one write with `O_DIRECT` and `RWF_DSYNC`, into blocks that were written and flushed before | ext4 and XFS, with io_uring |
 //! | | a write, then `fdatasync` | everywhere |
 //! | a snapshot | writes with `O_DIRECT`, then `fdatasync` | ext4 and XFS |
 //! | | writes through the page cache, then `fdatasync` | elsewhere |

@@ -23,7 +23,7 @@
 //! | writing, restoring and verifying snapshots | a pool behind `background`; half of its threads are reserved for groups that stop |
 //! | preparing and purging segments | a pool of low priority (`storage/src/medium/worker.rs`) |
 //! | votes and records outside the journal | io_uring's workers, or else a pool |
-//! | long flushes beside a round | a pool behind the journal's thread |
+//! | long flushes beside a batch | a pool behind the journal's thread |
 //! | the journal's write-back, close and replay | threads that end with the step (`storage/src/medium/parallel.rs`) |
 //! | opening groups with `Builder::start_all` | the same |
 //!

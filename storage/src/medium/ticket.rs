@@ -15,7 +15,7 @@ use crate::medium::{FlushError, OnComplete};
 
 /// Belongs to one log, and is used again for each of its flushes.
 pub(crate) struct Ticket {
-    /// Files, or rounds of the journal, whose outcome is not known yet.
+    /// Files, or batches of the journal, whose outcome is not known yet.
     left: AtomicUsize,
     failed: Mailbox<FlushError>,
     pub(super) on_complete: Option<OnComplete>,
@@ -56,12 +56,12 @@ impl Ticket {
         })
     }
 
-    /// Begins a flush in a round of the journal, beside those that run.
-    pub(crate) fn add_round(&self) {
+    /// Begins a flush in a batch of the journal, beside those that run.
+    pub(crate) fn add_batch(&self) {
         self.left.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends a file, or the oldest flush in a round. Returns how many are left.
+    /// Ends a file, or the oldest flush in a batch. Returns how many are left.
     pub(crate) fn count_down(&self, failed: Option<FlushError>) -> usize {
         if let Some(failed) = failed {
             self.failed.put(Box::new(failed));

@@ -11,7 +11,7 @@
 //!
 //! Appends and flushes take no lock that a thread of low priority holds, because such a thread may
 //! wait long for a core. Jobs for segments, the journal's write-back and the list of segments are
-//! handed over without a lock. The journal's own thread writes rounds, and has the priority of the
+//! handed over without a lock. The journal's own thread writes batches, and has the priority of the
 //! stages. These waits remain:
 //!
 //! - A log needs its next segment before it is ready, or the journal needs a file that is being

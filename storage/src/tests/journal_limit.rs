@@ -1,5 +1,5 @@
 //! Tests of the journal's limit (`journal/limit.rs`) on a disk with a clock: which flushes are
-//! direct writes, and what a power cut leaves of the longest rounds.
+//! direct writes, and what a power cut leaves of the longest batches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -191,7 +191,7 @@ fn a_log_with_new_segments_stays_in_the_journal_on_a_quick_disk() {
 }
 
 #[test]
-fn a_log_in_the_journal_follows_the_time_of_its_rounds() {
+fn a_log_in_the_journal_follows_the_time_of_its_batches() {
     let mut host = Host::new(QUARTER, QUICK_US);
     host.set_latency(SLOW_US);
     assert_eq!(host.direct_of(30, 8), 30);
@@ -210,7 +210,7 @@ fn a_log_that_a_burst_has_pushed_out_returns_on_a_slow_disk() {
 }
 
 #[test]
-fn a_slow_disk_gives_no_log_a_greater_share_of_a_shared_round() {
+fn a_slow_disk_gives_no_log_a_greater_share_of_a_shared_batch() {
     let shared = JournalOptions {
         from_logs: 1,
         ..QUARTER
@@ -222,14 +222,14 @@ fn a_slow_disk_gives_no_log_a_greater_share_of_a_shared_round() {
 }
 
 #[test]
-fn power_cuts_lose_nothing_while_the_longest_rounds_are_in_flight() {
+fn power_cuts_lose_nothing_while_the_longest_batches_are_in_flight() {
     // With its header, its marker and two partial sectors, the record nearly reaches the limit.
     const LONGEST: usize = 498 << 10;
     let mut host = Host::new(JournalOptions::default(), SLOW_US);
     assert_eq!(host.direct_of(30, 8), 30);
-    // The second time, the rounds are in the other file of the journal.
-    for (seed, lone_rounds) in [(1, 1), (2, 70)] {
-        assert_eq!(host.direct_of(lone_rounds, 400 << 10), lone_rounds);
+    // The second time, the batches are in the other file of the journal.
+    for (seed, lone_batches) in [(1, 1), (2, 70)] {
+        assert_eq!(host.direct_of(lone_batches, 400 << 10), lone_batches);
         // A further segment would end the overlap.
         while host.log.room() < 8 * (500 << 10) {
             assert!(host.commit(400 << 10));
@@ -256,5 +256,5 @@ fn power_cuts_lose_nothing_while_the_longest_rounds_are_in_flight() {
         end(&mut host, &[7, 5, 3]);
         assert_eq!(host.log.durable(), durable + 8);
     }
-    assert!(!host.commit(501 << 10), "longer rounds are possible");
+    assert!(!host.commit(501 << 10), "longer batches are possible");
 }

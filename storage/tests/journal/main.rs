@@ -66,7 +66,7 @@ fn append(log: &mut Log<SharedDisk>, round: u64) {
         .expect("written");
 }
 
-/// Flushes all logs in one round.
+/// Flushes all logs in one batch.
 fn flush(env: &Env, logs: &mut [Log<SharedDisk>]) {
     for log in logs.iter_mut() {
         assert!(log.start_flush().expect("begun"));

@@ -1,4 +1,4 @@
-//! Tests of power cuts on real file systems while rounds are in flight. A loop device ends its
+//! Tests of power cuts on real file systems while batches are in flight. A loop device ends its
 //! writes at once, so the test takes some of those that nobody has reaped out of the image.
 
 use std::fs::{self, File};
@@ -30,14 +30,14 @@ fn survives_holes(kind: Kind, release: &str) {
     let Some(volume) = has_io_uring().then(new).flatten() else {
         return;
     };
-    let (durable, rounds) = cut_with_rounds_in_flight(&volume, &cut, release);
+    let (durable, batches) = cut_with_batches_in_flight(&volume, &cut, release);
     drop(volume);
-    // The bytes that the newest three rounds keep.
+    // The bytes that the newest three batches keep.
     for kept in [[BLOCK, 0, BLOCK], [BLOCK, BLOCK, 512], [512, BLOCK, 0]] {
         let torn = dir.path().join(format!("torn-{}-{}", kept[0], kept[1]));
         run(&["cp", "--sparse=always"], &[&cut, &torn]).expect("copied");
         let file = File::options().write(true).open(&torn).expect("opened");
-        for (at, kept) in rounds.iter().rev().zip(kept) {
+        for (at, kept) in batches.iter().rev().zip(kept) {
             file.write_all_at(&[0; BLOCK][kept..], at + kept as u64)
                 .expect("written");
         }
@@ -47,14 +47,14 @@ fn survives_holes(kind: Kind, release: &str) {
         let found = open(&env, volume.path(), 0).1;
         assert!(
             found.last_index > durable,
-            "{kept:?}: the rounds before the hole count"
+            "{kept:?}: the batches before the hole count"
         );
         assert_eq!(found.data_loss, None, "{kept:?}");
     }
 }
 
-/// Returns the durable index, and the offsets of the overlapping rounds in the image.
-fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u64, Vec<u64>) {
+/// Returns the durable index, and the offsets of the overlapping batches in the image.
+fn cut_with_batches_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u64, Vec<u64>) {
     let env = Env::start_on(volume.path(), FlushBackend::Uring, JOURNAL, Some(release));
     let env = env.expect("a flusher");
     let (gate, mut options) = (Arc::new(Mutex::new(())), Options::default());
@@ -72,11 +72,11 @@ fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u64
         flush(&env, std::slice::from_mut(&mut log));
     }
     let durable = log.durable();
-    let _held = gate.lock(); // The thread of an idle journal would report the rounds.
+    let _held = gate.lock(); // The thread of an idle journal would report the batches.
     for _ in 0..7 {
         append(&mut log, 0);
         while !log.start_overlapping_flush().expect("begun") {
-            assert!(Instant::now() < deadline, "no round overlaps");
+            assert!(Instant::now() < deadline, "no batch overlaps");
             log.poll_flush().expect("sound");
             env.submit();
         }
@@ -85,27 +85,27 @@ fn cut_with_rounds_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u64
     loop {
         assert!(
             Instant::now() < deadline,
-            "the rounds do not reach the disk"
+            "the batches do not reach the disk"
         );
         env.submit();
         volume.cut_power(cut);
-        let rounds = overlapping_rounds(cut, &journal[16..24]);
-        if rounds.len() >= 5 {
-            return (durable, rounds);
+        let batches = overlapping_batches(cut, &journal[16..24]);
+        if batches.len() >= 5 {
+            return (durable, batches);
         }
     }
 }
 
-/// The offsets of the rounds with unreported entries, oldest first.
-fn overlapping_rounds(image: &Path, salt: &[u8]) -> Vec<u64> {
-    let (file, mut header, mut rounds) = (File::open(image).expect("opened"), [0; 40], Vec::new());
+/// The offsets of the batches with unreported entries, oldest first.
+fn overlapping_batches(image: &Path, salt: &[u8]) -> Vec<u64> {
+    let (file, mut header, mut batches) = (File::open(image).expect("opened"), [0; 40], Vec::new());
     for at in (0..file.metadata().expect("it is open").len()).step_by(BLOCK) {
         file.read_exact_at(&mut header, at).expect("read");
         if header.starts_with(salt) && header[36..] != [0; 4] {
             let first = u64::from_le_bytes(header[16..24].try_into().expect("8 bytes"));
-            rounds.push((first, at));
+            batches.push((first, at));
         }
     }
-    rounds.sort_unstable();
-    rounds.into_iter().map(|(_, at)| at).collect()
+    batches.sort_unstable();
+    batches.into_iter().map(|(_, at)| at).collect()
 }

@@ -30,9 +30,9 @@ const OVERLAY: Kind = Kind {
     ..EXT4
 };
 
-/// How the rounds of the journal are expected to reach the disk.
+/// How the batches of the journal are expected to reach the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rounds {
+enum Batches {
     Direct,
     /// Direct writes, while a copy of the journal shares its blocks.
     DirectToSharedBlocks,
@@ -41,13 +41,13 @@ enum Rounds {
 
 #[test]
 fn on_ext4() {
-    loses_nothing(EXT4, Rounds::Direct);
+    loses_nothing(EXT4, Batches::Direct);
 }
 
 #[test]
 fn on_ext4_that_journals_data() {
     let options = "data=journal";
-    loses_nothing(Kind { options, ..EXT4 }, Rounds::Direct);
+    loses_nothing(Kind { options, ..EXT4 }, Batches::Direct);
 }
 
 #[test]
@@ -57,17 +57,17 @@ fn on_ext4_without_a_journal() {
         needs_fsck: true,
         ..EXT4
     };
-    loses_nothing(kind, Rounds::Direct);
+    loses_nothing(kind, Batches::Direct);
 }
 
 #[test]
 fn on_xfs() {
-    loses_nothing(XFS, Rounds::Direct);
+    loses_nothing(XFS, Batches::Direct);
 }
 
 #[test]
 fn on_xfs_with_reflinks() {
-    loses_nothing(XFS, Rounds::DirectToSharedBlocks);
+    loses_nothing(XFS, Batches::DirectToSharedBlocks);
 }
 
 #[test]
@@ -77,12 +77,12 @@ fn on_btrfs() {
         bytes: 256 << 20,
         ..EXT4
     };
-    loses_nothing(kind, Rounds::Buffered);
+    loses_nothing(kind, Batches::Buffered);
 }
 
 #[test]
 fn on_an_overlay() {
-    loses_nothing(OVERLAY, Rounds::Buffered);
+    loses_nothing(OVERLAY, Batches::Buffered);
 }
 
 #[test]
@@ -105,7 +105,7 @@ struct Cut {
     logs: Vec<(RangeInclusive<u64>, Vote, Option<u64>)>,
 }
 
-fn loses_nothing(kind: Kind, rounds: Rounds) {
+fn loses_nothing(kind: Kind, batches: Batches) {
     for cache in [WRITE_THROUGH, WRITE_BACK] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let Some(volume) = Volume::new(&dir.path().join("image"), kind, cache) else {
@@ -114,13 +114,13 @@ fn loses_nothing(kind: Kind, rounds: Rounds) {
         let found = FileSystem::of(volume.path());
         let mut cuts = Vec::new();
         let [direct, with_thread] = [FlushBackend::Auto, FlushBackend::Thread]
-            .map(|backend| work(&volume, (cache, backend, rounds), dir.path(), &mut cuts));
+            .map(|backend| work(&volume, (cache, backend, batches), dir.path(), &mut cuts));
         // btrfs and XFS mount no copy beside its original.
         drop(volume);
         for cut in cuts {
             check(&cut, kind, cache);
         }
-        let is_direct = rounds != Rounds::Buffered;
+        let is_direct = batches != Batches::Buffered;
         assert_eq!(found.has_durable_direct_writes, is_direct, "{found:?}");
         assert!(!found.ignores_flushes, "{found:?}");
         assert_eq!(with_thread, 0);
@@ -134,7 +134,7 @@ fn loses_nothing(kind: Kind, rounds: Rounds) {
 /// direct writes.
 fn work(
     volume: &Volume,
-    (cache, backend, rounds): (&str, FlushBackend, Rounds),
+    (cache, backend, batches): (&str, FlushBackend, Batches),
     images: &Path,
     cuts: &mut Vec<Cut>,
 ) -> u64 {
@@ -175,7 +175,7 @@ fn work(
         commit(&mut logs, 1);
     }
     for round in 1..=30 {
-        if round % 10 == 9 && rounds == Rounds::DirectToSharedBlocks {
+        if round % 10 == 9 && batches == Batches::DirectToSharedBlocks {
             let [first, second] = ["journal-0", "journal-1"].map(|name| root.join(name));
             let copy = run(&["cp", "--reflink"], &[&first, &second, &volume.path()]);
             copy.expect("copied");

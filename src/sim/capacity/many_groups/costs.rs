@@ -111,7 +111,7 @@ impl Testbed<'_> {
         )
     }
 
-    /// The journal's rounds overlap on a disk that serves many requests at a time, and cease to
+    /// The journal's batches overlap on a disk that serves many requests at a time, and cease to
     /// when it serves only one.
     pub(super) fn overlap(&mut self) -> CheckResult {
         let request_us = self.rng.pick(&[2_000, 5_000]);
@@ -122,7 +122,7 @@ impl Testbed<'_> {
             testbed.run_for(500 * request_us)
         };
 
-        // Without overlap, a command would wait for half a round on average.
+        // Without overlap, a command would wait for half a batch on average.
         set_depth(self, 64)?;
         let since_us = self.now_us;
         self.run_for(100 * request_us)?;

@@ -10,7 +10,7 @@
 //! | 6 | all logs need new segments | no command takes as long as one flush for each group |
 //! | 7 | a host loses its power, and returns | there is about one election for each group that it led |
 //! | 8 | one group is busy | its quiescent neighbours get no turn |
-//! | 9 | the disk's queue shrinks to one request | the journal's rounds overlap before that, and not afterwards |
+//! | 9 | the disk's queue shrinks to one request | the journal's batches overlap before that, and not afterwards |
 //!
 //! In the last ten of every 50 seeds, the load goes on. One host becomes slow in steps, by its CPU,
 //! its disk or its state machines. Within 15 election timeouts all commands must succeed again, and

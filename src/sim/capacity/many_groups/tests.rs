@@ -53,7 +53,7 @@ fn groups_get_their_new_segments_in_parallel() {
 }
 
 #[test]
-fn rounds_cease_to_overlap_on_a_disk_that_queues_them() {
+fn journal_batches_cease_to_overlap_on_a_disk_that_queues_them() {
     passes(9, &["at a depth of 1"]);
     passes(730_019, &["at a depth of 1"]);
     passes(4_102_569, &["groups: 8", "at a depth of 1"]); // Its commands come in clusters.

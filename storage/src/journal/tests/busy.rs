@@ -75,11 +75,11 @@ impl Host {
 }
 
 #[test]
-fn an_owner_that_may_block_next_leaves_a_submitted_round_to_the_thread() {
+fn an_owner_that_may_block_next_leaves_a_submitted_batch_to_the_thread() {
     let mut host = Host::journaled();
     assert!(host.begin());
     let inner = host.inner();
-    let guard = inner.gathered();
+    let guard = inner.lock_state();
     host.journal.submit();
     drop(guard);
     assert_eq!(host.journal.direct_writes(), 0);
@@ -89,13 +89,13 @@ fn an_owner_that_may_block_next_leaves_a_submitted_round_to_the_thread() {
 }
 
 #[test]
-fn a_round_that_such_an_owner_has_left_begins_when_the_running_write_ends() {
+fn a_batch_that_such_an_owner_has_left_begins_when_the_running_write_ends() {
     let mut host = Host::journaled();
     assert!(host.begin());
     host.journal.submit();
     assert!(host.begin());
     let inner = host.inner();
-    let guard = inner.gathered();
+    let guard = inner.lock_state();
     host.journal.submit();
     drop(guard);
     assert_eq!(host.journal.direct_writes(), 1);
@@ -115,11 +115,11 @@ fn a_thread_that_waits_without_reaping_begins_no_direct_write() {
 }
 
 #[test]
-fn an_owner_that_appends_begins_a_round_that_was_submitted_meanwhile() {
+fn an_owner_that_appends_begins_a_batch_that_was_submitted_meanwhile() {
     let mut host = Host::journaled();
     assert!(host.begin());
     let inner = host.inner();
-    let guard = inner.try_gathered().expect("it is free");
+    let guard = inner.try_lock_state().expect("it is free");
     host.journal.submit();
     assert!(inner.is_writing_directly(), "a caller has to go on reaping");
     assert_eq!(guard.writing(), Writing::Nothing);
@@ -135,7 +135,7 @@ fn the_owner_reports_writes_that_have_ended_meanwhile() {
         host.journal.submit();
     }
     let inner = host.inner();
-    let guard = inner.gathered();
+    let guard = inner.lock_state();
     host.journal.end_direct_write(1);
     host.journal.end_direct_write(0);
     assert_eq!((host.take_wakes(), host.poll()), (0, FlushState::Running));
@@ -151,7 +151,7 @@ fn a_deferred_flush_begins_with_the_poll_after_its_wake_up() {
     assert!(host.begin());
     host.journal.submit();
     let inner = host.inner();
-    let guard = inner.gathered();
+    let guard = inner.lock_state();
     assert!(host.begin());
     let deferred = host.group.log.last();
     assert!(!host.begin(), "no flush overtakes it");
@@ -177,7 +177,7 @@ fn a_deferred_flush_begins_with_the_poll_after_its_wake_up() {
 fn a_log_that_waits_begins_its_deferred_flush() {
     for mut host in [Host::new(), Host::journaled()] {
         let inner = host.inner();
-        let guard = inner.gathered();
+        let guard = inner.lock_state();
         assert!(host.begin());
         drop(guard);
         host.group.wait().expect("durable");
@@ -191,7 +191,7 @@ fn a_log_that_waits_begins_its_deferred_flush() {
 fn a_deferred_flush_leaves_the_flag_to_the_next_one() {
     let mut host = Host::new();
     let inner = host.inner();
-    while !inner.gathered().status.is_in_use() {
+    while !inner.lock_state().status.is_in_use() {
         host.group.commit(1, 8).expect("durable");
         inner.run_until_asleep();
     }
@@ -201,7 +201,7 @@ fn a_deferred_flush_leaves_the_flag_to_the_next_one() {
         file.read_at(0, &mut bytes).expect("read");
         bytes
     };
-    let guard = inner.gathered();
+    let guard = inner.lock_state();
     assert!(host.begin());
     drop(guard);
     let before = meta(&host);

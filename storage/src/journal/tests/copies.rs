@@ -170,7 +170,7 @@ fn a_journal_of_an_earlier_moment_of_the_same_epoch_is_refused() {
     }
 }
 
-/// Such a journal looks like one whose last round is torn.
+/// Such a journal looks like one whose last batch is torn.
 #[test]
 fn a_journal_that_lacks_one_flush_overwrites_nothing_of_it() {
     // In the sector of the marker, beyond it, and in the next segment.

@@ -1,8 +1,8 @@
-//! Tests of rounds that overlap. The test ends their writes, in any order.
+//! Tests of batches that overlap. The test ends their writes, in any order.
 
 use super::*;
 use crate::FlushState;
-use crate::journal::overlap::MAX_ROUNDS;
+use crate::journal::overlap::MAX_BATCHES;
 use crate::medium::direct::WriteOutcome;
 
 struct Host {
@@ -74,17 +74,17 @@ impl Host {
         }
     }
 
-    /// The offset of the oldest round in flight.
+    /// The offset of the oldest batch in flight.
     fn offset(&self) -> usize {
         self.inner()
-            .gathered()
+            .lock_state()
             .flights
             .oldest()
             .expect("one runs")
             .offset as usize
     }
 
-    /// What a power cut leaves, with damage in the round at this offset.
+    /// What a power cut leaves, with damage in the batch at this offset.
     fn damaged(&self, offset: usize) -> Memory {
         let left = self.memory.power_cut(Loss::All);
         left.damage(NAMES[0], |bytes| bytes[offset + 8] ^= 1)
@@ -94,7 +94,7 @@ impl Host {
 }
 
 #[test]
-fn only_the_rounds_before_the_first_hole_are_reported_and_replayed() {
+fn only_the_batches_before_the_first_hole_are_reported_and_replayed() {
     for ended in 0..32_u32 {
         let mut host = Host::new();
         let records = |groups: &[Group]| groups.iter().map(|it| it.log.last()).sum::<u64>();
@@ -110,11 +110,11 @@ fn only_the_rounds_before_the_first_hole_are_reported_and_replayed() {
 }
 
 #[test]
-fn rounds_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() {
+fn batches_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() {
     let mut host = Host::new();
     for step in 0..250 {
         let random = host.memory.random() as usize;
-        let running: Vec<_> = host.inner().gathered().flights.running().collect();
+        let running: Vec<_> = host.inner().lock_state().flights.running().collect();
         if running.is_empty() || random.is_multiple_of(2) {
             host.begin(random % 3);
         } else {
@@ -124,24 +124,24 @@ fn rounds_that_end_in_any_order_survive_power_cuts_while_the_files_take_turns() 
         host.journal.step_thread();
         host.survives_power_cuts(step);
     }
-    let rounds = host.inner().gathered().sequence.taken();
-    assert!(rounds > 2 * 29, "{rounds} rounds do not fill both files");
+    let batches = host.inner().lock_state().sequence.taken();
+    assert!(batches > 2 * 29, "{batches} batches do not fill both files");
 }
 
 #[test]
-fn damage_is_noticed_in_a_round_for_which_an_overlapping_one_vouches() {
+fn damage_is_noticed_in_a_batch_for_which_an_overlapping_one_vouches() {
     let mut host = Host::new();
     assert!(host.begin(0) && host.begin(0));
     let offset = host.offset();
     assert_eq!(host.end(0), 1);
     assert!(host.begin(0));
-    assert_eq!(host.end(0), 0, "the second round is a hole");
+    assert_eq!(host.end(0), 0, "the second batch is a hole");
     host.survives_power_cuts(0);
     assert_refused(&host.damaged(offset), NAMES[0]);
 }
 
 #[test]
-fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
+fn damage_is_refused_in_each_live_batch_and_harmless_in_each_void_one() {
     let mut host = Host::new();
     let (mut refused, mut void) = (0, 0);
     for step in 0..80 {
@@ -149,10 +149,10 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
         if step % 16 != 15 {
             continue;
         }
-        let live_from = host.inner().gathered().sequence.next();
+        let live_from = host.inner().lock_state().sequence.next();
         host.inner().write_back(live_from).expect("flushed");
         (0..3).for_each(|at| host.groups[at].commit(1, 600).expect("durable"));
-        let next = host.inner().gathered().sequence.next();
+        let next = host.inner().lock_state().sequence.next();
         let Ok(format::State::InUse { salt, .. }) = replay::state(&host.memory) else {
             panic!("the journal is in use");
         };
@@ -160,14 +160,14 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
             .into_iter()
             .flat_map(|name| (1..32).map(move |at| (name, at)))
         {
-            let (left, mut round) = (host.memory.power_cut(Loss::All), None);
+            let (left, mut batch) = (host.memory.power_cut(Loss::All), None);
             let flip = |bytes: &mut [u8]| {
-                round =
-                    format::Round::decode(&bytes[page << 12..], salt).map(|it| it.first..it.end());
+                batch = format::StoredBatch::decode(&bytes[page << 12..], salt)
+                    .map(|it| it.first..it.end());
                 bytes[(page << 12) + 8] ^= 1;
             };
             left.damage(name, flip).expect("damaged");
-            match round {
+            match batch {
                 Some(entries) if entries.is_empty() || entries.end <= live_from => {
                     judge(&host.groups, &left, &format!("{step}: {name}, page {page}"));
                     void += 1;
@@ -176,7 +176,7 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
                     assert_refused(&left, name);
                     refused += 1;
                 }
-                _ => {} // No round, or the last one, which may be torn.
+                _ => {} // No batch, or the last one, which may be torn.
             }
         }
     }
@@ -184,18 +184,18 @@ fn damage_is_refused_in_each_live_round_and_harmless_in_each_void_one() {
 }
 
 #[test]
-fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed() {
+fn entries_are_void_only_when_damage_to_the_batch_that_says_so_would_be_noticed() {
     let mut host = Host::new();
-    let next = host.inner().gathered().sequence.next();
+    let next = host.inner().lock_state().sequence.next();
     host.inner().write_back(next).expect("flushed");
     assert!(host.begin(1) && host.begin(1));
     let offset = host.offset();
     assert_eq!(host.end(0) + host.end(1), 2);
     let has_entries = verify(&host.damaged(offset)).expect("it passes for a torn end");
-    assert!(!has_entries, "the second round declares them void too");
+    assert!(!has_entries, "the second batch declares them void too");
     assert!(
         host.inner()
-            .gathered()
+            .lock_state()
             .live
             .get(SEGMENT.as_bytes())
             .is_some()
@@ -204,7 +204,7 @@ fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed(
     assert_refused(&host.damaged(offset), NAMES[0]);
     assert!(
         host.inner()
-            .gathered()
+            .lock_state()
             .live
             .get(SEGMENT.as_bytes())
             .is_none()
@@ -212,7 +212,7 @@ fn entries_are_void_only_when_damage_to_the_round_that_says_so_would_be_noticed(
 }
 
 #[test]
-fn a_failed_round_fails_all_later_ones() {
+fn a_failed_batch_fails_all_later_ones() {
     let mut host = Host::new();
     assert!((0..3).all(|at| host.begin(at)));
     assert_eq!(host.end(2), 0);
@@ -223,7 +223,7 @@ fn a_failed_round_fails_all_later_ones() {
 }
 
 #[test]
-fn incomplete_rounds_are_repeated_in_order_when_all_have_ended() {
+fn incomplete_batches_are_repeated_in_order_when_all_have_ended() {
     let mut host = Host::new();
     for _ in 0..2 {
         host.memory
@@ -246,21 +246,21 @@ fn incomplete_rounds_are_repeated_in_order_when_all_have_ended() {
 fn votes_and_truncations_wait_for_the_flushes_before_them() {
     let mut host = Host::new();
     let kept = host.groups[0].log.last() + 1;
-    assert!((0..MAX_ROUNDS).all(|_| host.begin(0)) && !host.begin(0));
+    assert!((0..MAX_BATCHES).all(|_| host.begin(0)) && !host.begin(0));
     assert_eq!(host.end(0), 1);
     host.groups[0].log.vote_for(2, 1);
     assert!(!host.begin(0));
     host.groups[0].log.truncate_after(kept).expect("truncated");
-    assert_eq!(host.poll(), MAX_ROUNDS - 1);
+    assert_eq!(host.poll(), MAX_BATCHES - 1);
     assert_eq!(host.groups[0].log.durable(), kept);
     let found = open_all(&host.memory.power_cut(Loss::All)).expect("they open");
     assert_eq!((found[0].log.last(), found[0].log.vote().term), (kept, 2));
 }
 
 #[test]
-fn records_do_not_wait_for_the_round_of_an_idle_journal() {
+fn records_do_not_wait_for_the_batch_of_an_idle_journal() {
     let mut host = Host::new();
-    let next = host.inner().gathered().sequence.next();
+    let next = host.inner().lock_state().sequence.next();
     host.inner().write_back(next).expect("flushed");
     host.inner().settle();
     assert!(host.begin(0));

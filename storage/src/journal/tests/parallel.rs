@@ -41,7 +41,7 @@ impl Dir for Threaded {
     }
 }
 
-/// Takes the journal through write-backs, flushes beside a round and its close, with a fault at
+/// Takes the journal through write-backs, flushes beside a batch and its close, with a fault at
 /// this step. Checks what a power cut leaves, and returns the number of steps.
 fn run_with_fault(step: u64, fault: Fault) -> u64 {
     let memory = Memory::new(step);
@@ -52,16 +52,16 @@ fn run_with_fault(step: u64, fault: Fault) -> u64 {
             .expect("it opens")
             .0
     });
-    assert!(journal.0.gathered().status.should_create());
+    assert!(journal.0.lock_state().status.should_create());
     journal.0.thread.wake();
-    while journal.0.gathered().status.is_creating() {
+    while journal.0.lock_state().status.is_creating() {
         std::thread::yield_now();
     }
     let before = memory.steps();
     memory.fail_at(before + step, fault);
     for count in [1, 1, 7, 1, 0, 1] {
         if count == 0 {
-            let next = journal.0.gathered().sequence.next();
+            let next = journal.0.lock_state().sequence.next();
             journal.0.write_back_soon(next);
             continue;
         }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::*;
-use crate::journal::gathered::{Gathered, ThreadState};
+use crate::journal::state::{JournalState, ThreadState};
 use crate::medium::direct::WriteOutcome;
 use crate::tests::warnings::count_lines;
 use crate::{Env, FlushBackend, FlushState, SharedDisk};
@@ -38,7 +38,7 @@ fn short_story(group: &mut Group) -> Result<(), StorageError> {
                 group.log.vote_for(round, 1);
                 group.commit(1, 8)?;
             }
-            20 => group.commit(7, 3000)?, // Too much for a round.
+            20 => group.commit(7, 3000)?, // Too much for a batch.
             35 => (0..4).try_for_each(|_| group.commit(2, 3000))?, // Long ones.
             50 => {
                 let kept = group.log.last() - 2;
@@ -100,7 +100,7 @@ fn a_short_flush_is_one_write_and_counts_when_that_has_ended() {
 }
 
 #[test]
-fn the_files_take_turns_without_a_round_that_waits() {
+fn the_files_take_turns_without_a_batch_that_waits() {
     let (_, mut groups) = busy();
     for _ in 0..200 {
         groups[0].commit(1, 200).expect("durable");
@@ -115,9 +115,9 @@ fn a_log_with_long_flushes_leaves_the_journal_and_returns_with_short_ones() {
     for _ in 0..5 {
         groups[0].commit(2, 2500).expect("durable");
     }
-    let (before, entries) = (memory.counts(), inner.gathered().sequence.next());
+    let (before, entries) = (memory.counts(), inner.lock_state().sequence.next());
     groups[0].commit(1, 4200).expect("durable");
-    assert_eq!(inner.gathered().sequence.next(), entries, "no round");
+    assert_eq!(inner.lock_state().sequence.next(), entries, "no batch");
     assert_eq!(memory.counts().flushes, before.flushes + 1);
     let direct = groups[0].log.direct_flushes();
     for _ in 0..5 {
@@ -183,7 +183,7 @@ fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
     assert_eq!(count_lines("direct writes not used: the file system"), 1);
 }
 
-/// The marker of an idle log is a round of its own. So the last round, whose damage passes for a
+/// The marker of an idle log is a batch of its own. So the last batch, whose damage passes for a
 /// torn write, has no record.
 #[test]
 fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
@@ -193,10 +193,10 @@ fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
     }
     assert!(groups[0].log.start_settle().expect("begun"));
     groups[0].wait().expect("durable");
-    let rounds = (0..40 << 10).step_by(4096).map(|at| (NAMES[0], at + 50));
+    let batches = (0..40 << 10).step_by(4096).map(|at| (NAMES[0], at + 50));
     let records = (4096..groups[0].log.tail as usize).step_by(64);
     let (mut noticed, mut repaired) = (0, 0);
-    for (name, at) in rounds.chain(records.map(|at| (SEGMENT, at))) {
+    for (name, at) in batches.chain(records.map(|at| (SEGMENT, at))) {
         for loss in [Loss::All, Loss::Nothing] {
             let left = memory.power_cut(loss);
             let flip = |bytes: &mut [u8]| bytes[at] ^= 1;
@@ -232,7 +232,7 @@ fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_jour
     let direct = group.log.direct_flushes();
     group.commit(1, 8).expect("durable");
     assert_eq!(group.log.direct_flushes(), direct + 1);
-    inner.gathered().status.leave();
+    inner.lock_state().status.leave();
     vote(group, 5);
     for at in (0..64 << 10).step_by(4096) {
         let left = memory.power_cut(Loss::All);
@@ -309,23 +309,23 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
         return;
     };
     let inner = log.dir.journal().0.clone();
-    let wait_until = |is_over: fn(&Gathered<_>) -> bool| {
+    let wait_until = |is_over: fn(&JournalState<_>) -> bool| {
         let start = Instant::now();
-        while !is_over(&inner.gathered()) {
+        while !is_over(&inner.lock_state()) {
             assert!(start.elapsed().as_secs() < 60, "it does not settle");
             std::thread::sleep(Duration::from_millis(20));
         }
     };
-    wait_until(|gathered| gathered.thread == ThreadState::Asleep);
+    wait_until(|state| state.thread == ThreadState::Asleep);
     log.append_some(1, 1, 8);
     log.flush();
-    assert!(!inner.gathered().live.is_settled());
-    wait_until(|gathered| gathered.live.is_settled());
+    assert!(!inner.lock_state().live.is_settled());
+    wait_until(|state| state.live.is_settled());
 }
 
 #[test]
 #[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
-fn a_blocked_background_thread_leaves_few_segments_open() {
+fn a_blocked_backgbatch_thread_leaves_few_segments_open() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let Some((_env, mut log)) = busy_on_disk(root.path()) else {
         return;
@@ -339,7 +339,7 @@ fn a_blocked_background_thread_leaves_few_segments_open() {
     for _ in 0..120 {
         log.append_some(1, 1, 2000);
         log.flush();
-        let open = inner.gathered().live.files_in(&folder).len();
+        let open = inner.lock_state().live.files_in(&folder).len();
         assert!(open <= 2, "{open} segments");
     }
     assert!(log.direct_flushes() > 30, "{}", log.direct_flushes());
@@ -364,7 +364,7 @@ fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
         }
     }
     let inner = log.dir.journal().0.clone();
-    assert!(inner.gathered().status.is_missing());
+    assert!(inner.lock_state().status.is_missing());
     // Nothing else has kept it from the journal.
     make_busy(&env, &mut log);
 }

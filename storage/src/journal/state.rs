@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::journal::backlog::Backlog;
+use crate::journal::batch::{Batch, Written};
 use crate::journal::credit::Demand;
 use crate::journal::decision::Route;
 use crate::journal::flights::Flights;
@@ -12,13 +13,12 @@ use crate::journal::health::Health;
 use crate::journal::live_files::LiveFiles;
 use crate::journal::names::NameFilter;
 use crate::journal::requests::Requests;
-use crate::journal::round::{Round, Written};
 use crate::journal::sequence::Sequence;
 use crate::journal::status::Status;
 use crate::journal::waiters::Waiters;
 use crate::medium::File;
 
-/// How rounds are being written.
+/// How batches are being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writing {
     Nothing,
@@ -38,7 +38,7 @@ pub(super) enum ThreadState {
     Other,
 }
 
-pub(super) struct Gathered<F> {
+pub(super) struct JournalState<F> {
     pub(super) status: Status,
     pub(super) demand: Demand,
     pub(super) sequence: Sequence<F>,
@@ -50,7 +50,7 @@ pub(super) struct Gathered<F> {
     pub(super) waiters: Waiters,
 }
 
-impl<F: File> Gathered<F> {
+impl<F: File> JournalState<F> {
     pub(super) fn new(requests: Requests, names: Arc<NameFilter>) -> Self {
         Self {
             status: Status::default(),
@@ -74,7 +74,7 @@ impl<F: File> Gathered<F> {
         }
     }
 
-    /// Whether the journal may begin a round that no log needs, or a direct write.
+    /// Whether the journal may begin a batch that no log needs, or a direct write.
     pub(super) fn is_running(&self) -> bool {
         self.status.is_in_use() && !self.status.is_stopped()
     }
@@ -88,8 +88,8 @@ impl<F: File> Gathered<F> {
         live.health.check().map(|()| Some(&live.health))
     }
 
-    /// Adds the written sectors of a file. If the route does not copy them, or the round would
-    /// exceed `most_bytes`, the file is flushed beside the round.
+    /// Adds the written sectors of a file. If the route does not copy them, or the batch would
+    /// exceed `most_bytes`, the file is flushed beside the batch.
     pub(super) fn add(
         &mut self,
         name: &[u8],
@@ -104,20 +104,20 @@ impl<F: File> Gathered<F> {
         let may_copy = route == Route::Journal || route == Route::KnownFiles && is_known;
         let (status, number) = (&self.status, self.sequence.next());
         assert!(!may_copy || status.is_in_use(), "a copy in {status:?}");
-        if may_copy && self.sequence.round_mut().copy(name, &written, most_bytes) {
+        if may_copy && self.sequence.batch_mut().copy(name, &written, most_bytes) {
             self.live.add(name, &written, number);
             return Ok(());
         }
-        let (health, round) = (self.health(name)?.cloned(), self.sequence.round_mut());
+        let (health, batch) = (self.health(name)?.cloned(), self.sequence.batch_mut());
         if health.is_some() {
-            round.forget(name, number);
+            batch.forget(name, number);
         }
-        round.add_separate_flush(&written, health);
+        batch.add_separate_flush(&written, health);
         Ok(())
     }
 
-    /// Takes the round, and begins to gather the next round in the memory of `last`.
-    pub(super) fn take(&mut self, last: &mut Round<F>) {
+    /// Takes the open batch, and opens the next batch in the memory of `last`.
+    pub(super) fn take(&mut self, last: &mut Batch<F>) {
         self.sequence.take(last, self.flights.oldest());
         last.vouched_void = self.live.declared_void();
     }

@@ -1,4 +1,4 @@
-//! A round in memory: its entries, the files that are flushed beside it, and the logs that wait.
+//! A batch in memory: its entries, the files that are flushed beside it, and the logs that wait.
 
 use std::io;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Sender};
 
 use crate::buffer;
 use crate::journal::dir::SECTOR;
-use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
+use crate::journal::format::{self, BATCH_HEADER_LEN, Kind, NAMES};
 use crate::journal::health::Health;
 use crate::medium::pool::Pool;
 use crate::medium::ticket::Ticket;
@@ -39,7 +39,7 @@ impl<F: File> Written<'_, F> {
     }
 }
 
-/// A file that is flushed beside the round.
+/// A file that is flushed beside the batch.
 struct SeparateFlush<F> {
     file: F,
     incarnation: u64,
@@ -52,7 +52,7 @@ struct SeparateFlush<F> {
 
 /// A file that leaves the journal with its flush.
 struct Leaving {
-    /// The index in [`Round::forgotten`] of the entry that says so, and that entry's number.
+    /// The index in [`Batch::forgotten`] of the entry that says so, and that entry's number.
     at: usize,
     below: u64,
     health: Arc<Health>,
@@ -73,8 +73,8 @@ impl<F: File> SeparateFlush<F> {
     }
 }
 
-/// The threads that flush files beside a round. The threads outlast the round, so that under a
-/// steady load no round waits for the start of a thread.
+/// The threads that flush files beside a batch. The threads outlast the batch, so that under a
+/// steady load no batch waits for the start of a thread.
 pub(super) struct FlushPool<F>(Pool<(OfLog<F>, Sender<OfLog<F>>)>);
 
 /// The separate flushes of one log.
@@ -84,7 +84,7 @@ impl<F: File> FlushPool<F> {
     pub(super) fn new() -> Self {
         let run = |(mut flushes, done): (OfLog<F>, Sender<OfLog<F>>)| {
             SeparateFlush::run_in_order(&mut flushes);
-            let _ = done.send(flushes); // The round waits for all senders.
+            let _ = done.send(flushes); // The batch waits for all senders.
         };
         Self(Pool::new("ringraft-io".into(), run))
     }
@@ -108,22 +108,22 @@ impl<F: File> FlushPool<F> {
 pub(super) struct Forgotten {
     pub(super) name: Box<[u8]>,
     pub(super) below: u64,
-    /// Offset in the round.
+    /// Offset in the batch.
     at: usize,
 }
 
 /// Entries that are written and flushed together, and the logs that wait for that.
-pub(super) struct Round<F> {
+pub(super) struct Batch<F> {
     /// Room for the header, then the entries.
     pub(super) bytes: Vec<u8>,
     pub(super) first: u64,
     pub(super) count: u32,
     pub(super) live_from: u64,
-    /// The entries before `first` that were in flight when the round began.
+    /// The entries before `first` that were in flight when the batch began.
     pub(super) unreported: u32,
-    /// The `live_from` of the newest direct round that this round vouches for.
+    /// The `live_from` of the newest direct batch that this batch vouches for.
     pub(super) vouched_void: u64,
-    /// The file that the round was written to, as an index, and its offset there.
+    /// The file that the batch was written to, as an index, and its offset there.
     pub(super) file: usize,
     pub(super) offset: u64,
     tickets: Vec<(Arc<Ticket>, Option<FlushError>)>,
@@ -131,16 +131,16 @@ pub(super) struct Round<F> {
     pub(super) forgotten: Vec<Forgotten>,
 }
 
-impl<F> Default for Round<F> {
+impl<F> Default for Batch<F> {
     fn default() -> Self {
-        let mut round = Self::placeholder();
-        round.clear();
-        round
+        let mut batch = Self::placeholder();
+        batch.clear();
+        batch
     }
 }
 
-impl<F> Round<F> {
-    /// A round without memory, which has to be cleared before its use.
+impl<F> Batch<F> {
+    /// A batch without memory, which has to be cleared before its use.
     pub(super) fn placeholder() -> Self {
         Self {
             bytes: Vec::new(),
@@ -157,7 +157,7 @@ impl<F> Round<F> {
         }
     }
 
-    /// Whether the round has entries, and needs nothing but its own write.
+    /// Whether the batch has entries, and needs nothing but its own write.
     pub(super) fn has_only_writes(&self) -> bool {
         self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
     }
@@ -167,7 +167,7 @@ impl<F> Round<F> {
     }
 
     pub(super) fn clear(&mut self) {
-        self.bytes.resize(ROUND_LEN, 0);
+        self.bytes.resize(BATCH_HEADER_LEN, 0);
         self.count = 0;
         self.tickets.clear();
         self.separate_flushes.clear();
@@ -186,8 +186,8 @@ impl<F> Round<F> {
         self.forgotten.push(Forgotten { name, below, at });
     }
 
-    /// Has a file flushed beside the round, for the next ticket. With its `health`, the journal has
-    /// entries of it, which the last [`Round::forget`] is for.
+    /// Has a file flushed beside the batch, for the next ticket. With its `health`, the journal has
+    /// entries of it, which the last [`Batch::forget`] is for.
     pub(super) fn add_separate_flush(
         &mut self,
         written: &Written<'_, F>,
@@ -209,13 +209,13 @@ impl<F> Round<F> {
         });
     }
 
-    /// This ticket is complete when the round is. What failed already does not wait for it.
+    /// This ticket is complete when the batch is. What failed already does not wait for it.
     pub(super) fn ends_with(&mut self, ticket: Arc<Ticket>, failed: Option<FlushError>) {
         self.tickets.push((ticket, failed));
     }
 }
 
-impl<F: File> Round<F> {
+impl<F: File> Batch<F> {
     /// Copies a range of a file. `false`: there is no room, or it cannot be read.
     pub(super) fn copy(
         &mut self,
@@ -242,7 +242,7 @@ impl<F: File> Round<F> {
         is_read
     }
 
-    /// Flushes the files that are not part of the round. With more than one thread, the flushes of
+    /// Flushes the files that are not part of the batch. With more than one thread, the flushes of
     /// different logs overlap.
     pub(super) fn flush_separately(
         &mut self,
@@ -278,7 +278,7 @@ impl<F: File> Round<F> {
     }
 
     /// Completes the flushes of the logs. `root` is the directory of the journal, for an error. The
-    /// caller has locked the journal's state, which keeps the rounds in order.
+    /// caller has locked the journal's state, which keeps the batches in order.
     pub(super) fn complete(
         &mut self,
         root: &impl Dir,
@@ -289,7 +289,7 @@ impl<F: File> Round<F> {
             warn(Survived::JournalMark, &root.path(NAMES[self.file]), error);
         }
         for (ticket, failed) in &mut self.tickets {
-            let of_round = || {
+            let of_batch = || {
                 error.map(|error| FlushError {
                     path: root.path(NAMES[self.file]),
                     source: io::Error::new(error.kind(), error.clone()),
@@ -298,11 +298,11 @@ impl<F: File> Round<F> {
             ticket
                 .direct_flushes
                 .fetch_add(is_direct.into(), Ordering::Relaxed);
-            ticket.count_down(failed.take().or_else(of_round));
+            ticket.count_down(failed.take().or_else(of_batch));
         }
     }
 
-    /// Wakes the logs of a completed round.
+    /// Wakes the logs of a completed batch.
     pub(super) fn wake_logs(&mut self) {
         self.tickets.drain(..).for_each(|(ticket, _)| ticket.wake());
     }

@@ -1,14 +1,14 @@
-//! Takes the flush of a log into the next round, if `decision.rs` says so.
+//! Takes the flush of a log into the open batch, if `decision.rs` says so.
 
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::journal::batch::Written;
 use crate::journal::credit::Credit;
 use crate::journal::decision::{Facts, Route, decide};
 use crate::journal::flags::Flag;
-use crate::journal::gathered::Gathered;
-use crate::journal::owner::GatheredLock;
-use crate::journal::round::Written;
+use crate::journal::owner::StateGuard;
+use crate::journal::state::JournalState;
 use crate::journal::{Inner, JournaledFile};
 use crate::medium::ticket::Ticket;
 use crate::medium::{Dir, File, FlushError};
@@ -28,9 +28,9 @@ pub(super) struct History {
     /// void.
     sealed_below: u64,
     pub(super) flag: Flag,
-    /// The number of the round with the log's last flush.
-    pub(super) last_round: u64,
-    /// The last flush went to a journal whose rounds overlap.
+    /// The number of the batch with the log's last flush.
+    pub(super) last_batch: u64,
+    /// The last flush went to a journal whose batches overlap.
     pub(super) overlaps: bool,
     /// The start and the length of the last flush of the log's own files, until `limit.rs` has
     /// counted that flush.
@@ -52,71 +52,71 @@ impl<D: Dir> Flush<'_, D> {
 }
 
 impl<D: Dir> Inner<D> {
-    /// Returns the route of the flush. If the route leads through a round, the flush ends with its
+    /// Returns the route of the flush. If the route leads through a batch, the flush ends with its
     /// ticket. Otherwise the caller has to flush the files.
-    pub(super) fn gather(
+    pub(super) fn enqueue(
         self: &Arc<Self>,
-        mut gathered: GatheredLock<'_, D>,
+        mut state: StateGuard<'_, D>,
         flush: &Flush<'_, D>,
         history: &mut History,
     ) -> Route {
         let (bytes, seals) = (flush.bytes(), flush.seals());
         let is_many = self.flushers.running() >= self.options.from_logs;
-        gathered.status.count_flush(is_many);
-        let is_submitted = gathered.requests.has_submitter() || self.is_run_by_logs();
+        state.status.count_flush(is_many);
+        let is_submitted = state.requests.has_submitter() || self.is_run_by_logs();
         let has_entries =
-            |file: &JournaledFile<D>| gathered.live.get(self.name_of(file.path())).is_some();
-        let is_shared = gathered.status.is_shared();
+            |file: &JournaledFile<D>| state.live.get(self.name_of(file.path())).is_some();
+        let is_shared = state.status.is_shared();
         let is_reused = flush.files.last().is_some_and(JournaledFile::is_reused);
         let limit = self.limit.bytes(&self.options, is_reused);
         let facts = Facts {
-            is_in_use: gathered.status.is_in_use(),
+            is_in_use: state.status.is_in_use(),
             is_many,
             is_shared,
             is_small: bytes <= self.options.most_of_log() || bytes <= limit && !is_shared,
             is_short: history.credit.count(bytes <= limit, &self.options)
-                && gathered.flights.takes_direct()
+                && state.flights.takes_direct()
                 && is_submitted,
-            seals_another: seals && gathered.live.void_below() < history.sealed_below,
+            seals_another: seals && state.live.void_below() < history.sealed_below,
             has_flag: history.flag.is_set(),
-            has_entries: !gathered.live.is_settled() && flush.files.iter().any(has_entries),
+            has_entries: !state.live.is_settled() && flush.files.iter().any(has_entries),
         };
         let decision = decide(facts);
         let route = decision.route;
         if decision.resets_credit {
             history.credit.reset();
         }
-        history.overlaps = route == Route::Journal && gathered.flights.overlaps();
+        history.overlaps = route == Route::Journal && state.flights.overlaps();
         let is_copied = matches!(route, Route::Journal | Route::KnownFiles);
         for file in flush.files {
             file.set_in_shared_journal(is_copied && facts.is_shared);
         }
         if matches!(route, Route::Own | Route::OwnWithFlag) {
-            self.create_if_needed(gathered, facts);
+            self.create_if_needed(state, facts);
             history.own_began = self.root.now().filter(|_| bytes > 0);
             history.own_bytes = bytes.try_into().unwrap_or(u32::MAX);
             return route;
         }
-        history.last_round = gathered.sequence.taken();
-        self.add_to_round(&mut gathered, flush, route);
+        history.last_batch = state.sequence.taken();
+        self.add_to_batch(&mut state, flush, route);
         let mut announces = false;
         if route == Route::Journal && !facts.is_shared {
             if seals {
-                history.sealed_below = gathered.sequence.next();
+                history.sealed_below = state.sequence.next();
             }
-            let next = gathered.sequence.next();
-            announces = gathered.backlog.count(bytes, seals, next, &self.options);
+            let next = state.sequence.next();
+            announces = state.backlog.count(bytes, seals, next, &self.options);
         }
-        announces |= self.write_back.list_due(&mut gathered);
-        drop(gathered);
+        announces |= self.write_back.list_due(&mut state);
+        drop(state);
         if announces {
             self.announce_write_back();
         }
         route
     }
 
-    fn add_to_round(&self, gathered: &mut Gathered<D::File>, flush: &Flush<'_, D>, route: Route) {
-        flush.ticket.add_round();
+    fn add_to_batch(&self, state: &mut JournalState<D::File>, flush: &Flush<'_, D>, route: Route) {
+        flush.ticket.add_batch();
         let mut failed = None;
         for file in flush.files {
             let written = Written {
@@ -126,24 +126,24 @@ impl<D: Dir> Inner<D> {
                 range: file.take_written(),
             };
             let name = self.name_of(file.path());
-            if let Err(source) = gathered.add(name, written, route, self.most_bytes()) {
+            if let Err(source) = state.add(name, written, route, self.most_bytes()) {
                 let path = file.path().to_owned();
                 failed = Some(FlushError { path, source });
             }
         }
-        gathered
+        state
             .sequence
-            .round_mut()
+            .batch_mut()
             .ends_with(flush.ticket.clone(), failed);
     }
 
     /// Has the thread create the journal's files, if flushes with these facts need a journal.
-    fn create_if_needed(self: &Arc<Self>, mut gathered: GatheredLock<'_, D>, facts: Facts) {
+    fn create_if_needed(self: &Arc<Self>, mut state: StateGuard<'_, D>, facts: Facts) {
         let is_demanded = facts.is_short
-            && gathered.status.is_missing()
-            && gathered.demand.count(&self.options, self.root.now());
-        if (facts.is_many || is_demanded) && gathered.status.should_create() {
-            drop(gathered);
+            && state.status.is_missing()
+            && state.demand.count(&self.options, self.root.now());
+        if (facts.is_many || is_demanded) && state.status.should_create() {
+            drop(state);
             self.thread.wake();
             if self.is_run_by_logs() {
                 self.run_until_asleep();
