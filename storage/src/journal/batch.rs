@@ -157,6 +157,11 @@ impl<F> Batch<F> {
         }
     }
 
+    /// The number after the batch's last entry.
+    pub(super) fn end(&self) -> u64 {
+        self.first + u64::from(self.count)
+    }
+
     /// Whether the batch has entries, and needs nothing but its own write.
     pub(super) fn has_only_writes(&self) -> bool {
         self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
@@ -175,12 +180,17 @@ impl<F> Batch<F> {
     }
 
     pub(super) fn put(&mut self, kind: Kind, file: (u64, &[u8]), value: u64, len: usize) -> usize {
+        let at = self.bytes.len();
+        debug_assert!(BATCH_HEADER_LEN <= at, "an entry at {at}, in the header");
         self.count += 1;
         format::put_entry(&mut self.bytes, kind, file, value, len)
     }
 
     /// Adds the entry that makes a replay leave out the entries of this file below this number.
     pub(super) fn forget(&mut self, name: &[u8], below: u64) {
+        // A flush covers only the entries that existed when it began.
+        let next = self.end();
+        debug_assert!(below <= next, "entry {next} forgets those below {below}");
         let at = self.put(Kind::Forget, (0, name), below, 0);
         let name = name.into();
         self.forgotten.push(Forgotten { name, below, at });
@@ -285,6 +295,11 @@ impl<F: File> Batch<F> {
         error: Option<&Arc<io::Error>>,
         is_direct: bool,
     ) {
+        debug_assert!(
+            error.is_some() || self.separate_flushes.is_empty(),
+            "a batch succeeds before {} flushes beside it",
+            self.separate_flushes.len()
+        );
         if let Some(error) = error.filter(|_| self.is_empty()) {
             warn(Survived::JournalMark, &root.path(NAMES[self.file]), error);
         }

@@ -83,6 +83,15 @@ impl<D: Dir> Inner<D> {
         };
         let decision = decide(facts);
         let route = decision.route;
+        debug_assert!(
+            route != Route::Journal || history.flag.is_set(),
+            "the journal takes a log without its flag: {facts:?}"
+        );
+        debug_assert!(
+            !matches!(route, Route::Own | Route::OwnWithFlag)
+                || !flush.files.iter().any(has_entries),
+            "a file with entries is flushed without the journal: {facts:?}"
+        );
         if decision.resets_credit {
             history.credit.reset();
         }

@@ -107,10 +107,20 @@ impl<F> Flights<F> {
     pub(super) fn begin(&mut self, batch: Batch<F>, slot: usize, now: Option<Instant>) {
         if let Some(Flight { batch: newest, .. }) = self.queue.back() {
             assert_eq!(batch.file, newest.file, "batches of two files overlap");
+            debug_assert_eq!(batch.first, newest.end(), "a gap between two batches");
             let end = newest.offset + newest.bytes.len() as u64;
             assert!(end <= batch.offset, "a batch at {} of {end}", batch.offset);
         }
         assert!(batch.has_only_writes(), "a direct batch needs the thread");
+        for flight in &self.queue {
+            debug_assert_ne!(flight.slot, slot, "two writes share a slot");
+            // The repetition goes through the page cache, which may write the next batch too.
+            debug_assert_ne!(
+                flight.state,
+                FlightState::Incomplete,
+                "a batch begins before a write is repeated"
+            );
+        }
         self.queue.push_back(Flight {
             batch,
             slot,

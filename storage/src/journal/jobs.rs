@@ -16,6 +16,8 @@ impl<D: Dir> Inner<D> {
     /// Creates the files. After a failure, the logs go on without a journal.
     pub(super) fn create(&self) {
         let mut writer = self.writer.lock();
+        // A creation begins with the removal of any earlier files.
+        assert!(writer.is_none(), "the journal's files are created twice");
         let is_shared = self.lock_state().status.is_shared();
         if !self.has_room(is_shared) || !is_shared && !self.is_worth_creating() {
             return self.lock_state().status.not_created();
@@ -86,7 +88,13 @@ impl<D: Dir> Inner<D> {
     pub(super) fn finish(&self, batch: &mut Batch<D::File>, outcome: io::Result<()>) {
         let error = outcome.err().map(Arc::new);
         let mut state = self.lock_state();
-        debug_assert!(state.flights.oldest().is_none(), "a direct round overlaps");
+        debug_assert_eq!(state.writing(), Writing::Thread, "a direct batch overlaps");
+        debug_assert!(
+            error.is_some() || batch.count == 0 || state.status.error().is_none(),
+            "entry {} counts as durable in {:?}",
+            batch.first,
+            state.status
+        );
         state.sequence.note_reported(batch);
         match &error {
             None => state.live.is_durable(batch),

@@ -1,7 +1,12 @@
 //! The files of which the journal has entries, and the moment at which entries become *void*: a
 //! replay leaves them out.
 //!
-//! Invariant: only entries that are written back become void. `void` asserts that.
+//! Invariants, each with the function that asserts it:
+//! - Only entries that are written back become void (`void`), and a write-back covers no entry that
+//!   is added later (`add`). So `void_below <= written_back <=` the number of the next entry.
+//! - None of these numbers decreases (`set_written_back`, `is_durable_unconfirmed`).
+//! - The filter of names has each file with entries (`add`). Otherwise a flush of that file would
+//!   bypass the journal.
 
 use std::io;
 use std::path::Path;
@@ -80,7 +85,11 @@ impl<F: File> LiveFiles<F> {
     }
 
     pub(super) fn set_written_back(&mut self, below: u64) {
-        debug_assert!(self.written_back <= below, "a write-back is undone");
+        debug_assert!(
+            self.written_back <= below,
+            "the write-back below {} is undone to {below}",
+            self.written_back
+        );
         self.written_back = below;
     }
 
@@ -98,8 +107,19 @@ impl<F: File> LiveFiles<F> {
 
     /// Notes that the entry with this number has a copy of `written`.
     pub(super) fn add(&mut self, name: &[u8], written: &Written<'_, F>, number: u64) {
+        debug_assert!(
+            self.written_back <= number,
+            "the new entry {number} is among those below {} that are written back",
+            self.written_back
+        );
         let new_bytes = written.range.end - written.range.start;
         if let Some(live) = self.files.get_mut(name) {
+            debug_assert!(live.last < number, "entry {number} after {}", live.last);
+            debug_assert!(
+                self.names.may_contain(name),
+                "the filter lacks {}",
+                name.escape_ascii()
+            );
             live.last = number;
             live.new_bytes += new_bytes;
         } else {
@@ -136,6 +156,13 @@ impl<F: File> LiveFiles<F> {
 
     /// The direct batch and all earlier batches are durable, but no later batch vouches for it yet.
     pub(super) fn is_durable_unconfirmed(&mut self, batch: &Batch<F>) {
+        debug_assert!(
+            batch.vouched_void <= self.declared_void && self.declared_void <= batch.live_from,
+            "a batch vouches for {} and declares {}, after a declaration of {}",
+            batch.vouched_void,
+            batch.live_from,
+            self.declared_void
+        );
         self.declared_void = batch.live_from;
         self.void(batch.vouched_void);
     }

@@ -37,7 +37,7 @@ impl<F> Sequence<F> {
 
     /// The number of the next entry.
     pub(super) fn next(&self) -> u64 {
-        self.batch.first + u64::from(self.batch.count)
+        self.batch.end()
     }
 
     pub(super) fn taken(&self) -> u64 {
@@ -49,6 +49,11 @@ impl<F> Sequence<F> {
     }
 
     pub(super) fn submit(&mut self) {
+        debug_assert!(
+            self.batch.count > 0 || !self.batch.is_empty(),
+            "batch {} has no entry, and no log waits for it",
+            self.taken
+        );
         self.is_due = true;
     }
 

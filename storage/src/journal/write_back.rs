@@ -95,6 +95,16 @@ impl<F: File> WriteBack<F> {
     }
 
     fn list(&self, listed: &mut Listed<F>, state: &mut JournalState<F>, below: u64) {
+        debug_assert!(
+            listed.files.is_empty(),
+            "the write-back below {} has not ended",
+            listed.below
+        );
+        let next = state.sequence.next();
+        debug_assert!(
+            below <= next,
+            "a write-back below {below} of {next} entries"
+        );
         listed.below = below;
         state.live.list_write_back(below, &mut listed.files);
         listed.files.reverse();
