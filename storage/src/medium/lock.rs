@@ -1,17 +1,15 @@
 //! Lock files. A node or a repair holds one exclusively, and a tool that only reads shares it.
 //!
-//! The lock belongs to the file, so it holds whatever path or link leads to the directory.
+//! The lock belongs to the file, so it holds whatever path or link leads to the directory. On
+//! Linux and macOS the standard library takes it with `flock`, as all earlier releases do.
 
-use std::fs;
+use std::fs::{self, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
-
 use crate::medium::LockError;
-use crate::medium::disk_file::retry_interrupted;
+use crate::medium::disk_file::MAX_INTERRUPTIONS;
 
 /// How often, and after which pause, an exclusive lock is tried again while only readers hold it. A
 /// tool that looks whether a node runs holds it for microseconds, and must not make a start fail.
@@ -36,7 +34,7 @@ impl DiskLock {
     /// Locks the file exclusively, and writes the id of this process into it.
     pub(super) fn exclusive(mut file: fs::File) -> Result<Self, LockError> {
         for _ in 0..ATTEMPTS {
-            if try_lock(&file, FlockOperation::NonBlockingLockExclusive)? {
+            if is_acquired(|| file.try_lock())? {
                 // The id only improves error messages, and a full disk must not prevent a start.
                 let _ = (file.set_len(0)).and_then(|()| writeln!(file, "{}", std::process::id()));
                 return Ok(Self(Held::File(file)));
@@ -61,7 +59,7 @@ impl DiskLock {
     }
 
     fn share(file: fs::File) -> Result<Self, LockError> {
-        if try_lock(&file, FlockOperation::NonBlockingLockShared)? {
+        if is_acquired(|| file.try_lock_shared())? {
             return Ok(Self(Held::File(file)));
         }
         let mut pid = String::new();
@@ -93,18 +91,28 @@ impl Drop for DiskLock {
         // the descriptor, and with it the lock. If unlocking fails, the lock is released when all
         // copies are closed.
         match &self.0 {
-            Held::File(file) => drop(flock(file, FlockOperation::Unlock)),
+            Held::File(file) => drop(file.unlock()),
             #[cfg(target_os = "linux")]
             Held::Map { .. } => {}
         }
     }
 }
 
-/// `false`: another open file holds a lock that excludes this one.
-fn try_lock(file: &fs::File, how: FlockOperation) -> Result<bool, LockError> {
-    match retry_interrupted(|| flock(file, how)) {
-        Ok(()) => Ok(true),
-        Err(error) if error == Errno::WOULDBLOCK => Ok(false),
-        Err(error) => Err(LockError::Io(error.into())),
+/// Calls `try_lock`, and again if a signal interrupts it. `false`: another open file holds a lock
+/// that excludes this one.
+fn is_acquired(try_lock: impl Fn() -> Result<(), TryLockError>) -> Result<bool, LockError> {
+    let mut interruptions = 0;
+    loop {
+        match try_lock() {
+            Ok(()) => return Ok(true),
+            Err(TryLockError::WouldBlock) => return Ok(false),
+            Err(TryLockError::Error(error)) => {
+                if error.kind() != io::ErrorKind::Interrupted || interruptions == MAX_INTERRUPTIONS
+                {
+                    return Err(LockError::Io(error));
+                }
+                interruptions += 1;
+            }
+        }
     }
 }
