@@ -1,7 +1,7 @@
 //! The loop of all simulators: polls what is ready, and skips the time in which nothing can happen.
 //!
 //! A simulator supplies what makes it differ: the order of its polls, its events, and its faults.
-//! All of them start and poll a node as a [`Process`](crate::sim::node::Process), and pass each
+//! All of them run their nodes on a [`SimServer`](crate::sim::server::SimServer), and pass each
 //! poll to [`RaftChecks`](crate::sim::invariants::raft::RaftChecks).
 //!
 //! A run fails if its time stands still for a million polls, and names the busiest stages. All

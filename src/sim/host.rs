@@ -1,55 +1,14 @@
-//! A simulated host: a process that runs the nodes of all groups, and what they share.
+//! A host of a simulated cluster: its server, its journal, and its faults.
 
 use storage::Memory;
 
-use crate::flow::links::wakers::Wakers;
-use crate::sim::connections::SimConnections;
 use crate::sim::driver::SimDriver;
-use crate::sim::invariants::wakes::Threads;
 use crate::sim::journal::SimJournal;
-use crate::sim::network::SimNetwork;
 use crate::sim::node::ArmedFaults;
-use crate::sim::node::clock::{NodeClock, TRUE_RATE};
-use crate::sim::nodes::Replica;
+use crate::sim::node::clock::TRUE_RATE;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
-
-/// The state that the nodes on a host share between its start and its end.
-pub(crate) struct HostProcess {
-    pub(crate) clock: NodeClock,
-    pub(crate) connections: SimConnections,
-    pub(crate) threads: Threads,
-    /// `None` until a replay has succeeded.
-    pub(crate) journal: Option<SimJournal>,
-    /// Set if an embedder polls the stages on the path of an entry.
-    pub(crate) driver: Option<SimDriver>,
-}
-
-impl HostProcess {
-    /// When its connections or its driver are polled without any input, on its own clock.
-    pub(crate) fn deadline_us(&self) -> u64 {
-        match &self.driver {
-            Some(driver) => driver.wake_us(),
-            None => self.connections.deadline_us(),
-        }
-    }
-
-    /// The wakers of a group.
-    pub(crate) fn wakers(&self, at: Replica) -> Wakers {
-        let of_threads = self.threads.wakers(at.number());
-        let Some(driver) = &self.driver else {
-            return of_threads;
-        };
-        Wakers {
-            consensus: driver.waker(at.group),
-            append: driver.waker(at.group),
-            network: driver.waker(at.group),
-            apply: driver.waker(at.group),
-            reply: driver.waker(at.group),
-            ..of_threads
-        }
-    }
-}
+use crate::sim::server::SimServer;
 
 /// The disk of a journal that several groups share.
 pub(crate) struct HostDisk {
@@ -71,7 +30,9 @@ impl HostDisk {
 
 /// A host across all its restarts.
 pub(crate) struct SimHost {
-    pub(crate) process: Option<HostProcess>,
+    pub(crate) process: Option<SimServer>,
+    /// The journal of that process; `None` until a replay has succeeded.
+    pub(crate) journal: Option<SimJournal>,
     pub(crate) disk: HostDisk,
     /// An embedder drives its processes.
     pub(crate) is_driven: bool,
@@ -104,6 +65,7 @@ impl SimHost {
         let wall_offset_us = if plan.has_right_clocks { 0 } else { drawn_us };
         Self {
             process: None,
+            journal: None,
             disk: HostDisk {
                 memory: Memory::new(!rng.clone().next()),
                 armed: ArmedFaults::default(),
@@ -126,27 +88,6 @@ impl SimHost {
         }
     }
 
-    /// The process. Starts one if none runs.
-    pub(crate) fn running(
-        &mut self,
-        at: usize,
-        (now_us, groups): (u64, usize),
-        network: &SimNetwork,
-    ) -> &mut HostProcess {
-        let (rate_ppm, offset_us) = (self.rate_ppm, self.wall_offset_us);
-        self.process.get_or_insert_with(|| {
-            network.state().host_started(at);
-            let clock = NodeClock::new(now_us, rate_ppm, offset_us);
-            HostProcess {
-                driver: self.is_driven.then(|| SimDriver::new(clock.clone())),
-                clock,
-                connections: SimConnections::new(at, network.clone()),
-                threads: Threads::new(groups, self.is_driven),
-                journal: None,
-            }
-        })
-    }
-
     /// Ends a moment in which the wall clock is wrong.
     pub(crate) fn set_clock_back(&self) {
         if let Some(process) = &self.process {
@@ -155,7 +96,7 @@ impl SimHost {
     }
 
     pub(crate) fn journal(&mut self) -> Option<&mut SimJournal> {
-        self.process.as_mut()?.journal.as_mut()
+        self.journal.as_mut()
     }
 
     pub(crate) fn driver(&self) -> Option<&SimDriver> {

@@ -49,6 +49,7 @@ mod plan;
 mod rng;
 #[cfg(test)]
 mod scenario_tests;
+mod server;
 mod service;
 mod site;
 mod subscriber;

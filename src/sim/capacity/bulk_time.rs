@@ -1,16 +1,27 @@
 //! The time of a disk's bulk I/O, and of the pauses in its budget.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use storage::Memory;
 use storage::medium::SimulatedTime;
 
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::job;
+use crate::sim::server::NodeSetup;
 
 /// A disk that adds up the time for which the running poll has waited.
 pub(super) trait Waits {
     /// Ends a poll, and returns how long it keeps its thread busy.
     fn take_waited_us(&self) -> u64;
+}
+
+/// The parameters of a node, with the handles by which a run times the node's disk.
+pub(super) struct TimedSetup<'a> {
+    pub(super) setup: NodeSetup<'a>,
+    pub(super) directory: Memory,
+    /// `None`: bulk I/O takes no time.
+    pub(super) bulk_time: Option<Arc<dyn Waits>>,
 }
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@
 //! | file | what |
 //! |---|---|
 //! | `plan.rs` | the scenarios, and the parameters that a seed draws |
-//! | `server.rs`, `parts.rs`, `machine.rs` | a server with its disk, and its state machine |
+//! | `server.rs`, `machine.rs` | the speed of a server's disk, and its state machine |
 //! | `clients.rs` | the load, and its answers |
 //! | `actions.rs` | the steps that scenarios consist of |
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
@@ -28,7 +28,6 @@ mod goals;
 mod leaders;
 mod machine;
 mod many_groups;
-mod parts;
 mod plan;
 mod promises;
 mod server;
@@ -312,7 +311,8 @@ impl EventLoop for Testbed<'_> {
         drop(network);
         for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
             // A host that is short of CPU time is ahead until its turn has ended.
-            running.clock.set(now_us.max(running.clock.true_us()));
+            let clock = &running.server.clock;
+            clock.set(now_us.max(clock.true_us()));
         }
         self.run_clients();
         Ok(())

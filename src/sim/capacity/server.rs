@@ -1,4 +1,4 @@
-//! A server: a host with a node of each group, whose disk and state machines have a speed.
+//! Gives the disk and the state machines of a server (`sim/server.rs`) a speed.
 //!
 //! Each stage has a thread of its own. Only a stage that waits for the disk or for the state
 //! machine is *busy*: it is not polled until that wait is over. All other work takes no time.
@@ -8,30 +8,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use ringbuf::Waker;
 use storage::Memory;
 use storage::journal::Journaled;
-use storage::medium::OnComplete;
 
+use crate::config::Config;
 use crate::error::Fault;
 use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
-use crate::runtime::group::rings::RingSizes;
 use crate::sim::capacity::Testbed;
-use crate::sim::capacity::bulk_time::{BulkTime, Waits};
+use crate::sim::capacity::bulk_time::{BulkTime, TimedSetup, Waits};
 use crate::sim::capacity::machine::Ballast;
 use crate::sim::capacity::many_groups::threads::HostThreads;
-use crate::sim::capacity::parts::Parts;
 use crate::sim::capacity::plan::{Scenario, Volume};
 use crate::sim::connections::SimConnections;
 use crate::sim::invariants::standstill::Spins;
-use crate::sim::invariants::wakes::{Threads, state_of_task};
+use crate::sim::invariants::wakes::state_of_task;
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::node::job::LongJob;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task, UNDRIVEN};
-use crate::sim::node::{Process, ProcessConfig, disk};
+use crate::sim::node::{Process, disk};
 use crate::sim::nodes::Replica;
+use crate::sim::server::{NodeSetup, ServerSetup, SimServer};
 use crate::sim::world::trace;
 use crate::status::Role;
 
@@ -111,8 +109,7 @@ impl Server {
 /// The process of a server.
 pub(super) struct Running {
     pub(super) nodes: Nodes,
-    pub(super) clock: NodeClock,
-    pub(super) connections: SimConnections,
+    pub(super) server: SimServer,
     /// Set if the groups share their threads.
     pub(super) threads: Option<HostThreads>,
 }
@@ -121,19 +118,11 @@ impl Running {
     /// When the process has work without any input.
     pub(super) fn deadline_us(&self) -> u64 {
         let of_nodes = self.nodes.timers.first().map_or(u64::MAX, |timer| timer.0);
-        if let Some(threads) = &self.threads {
-            return of_nodes
-                .min(threads.deadline_us())
-                .max(self.clock.true_us());
-        }
-        of_nodes.min(self.clock.true_time_of(self.connections.deadline_us()))
-    }
-
-    /// Passes what has arrived to the groups. Returns whether there was anything to do.
-    fn receive(&mut self) -> bool {
-        let (link, nodes) = (&mut self.connections, &mut self.nodes);
-        let received = link.receive(nodes);
-        link.exchange_heartbeats(self.clock.now_us(), true, nodes) || received > 0
+        let (Some(threads), Some(driver)) = (&self.threads, &self.server.driver) else {
+            return of_nodes.min(self.server.deadline_us());
+        };
+        let due_us = of_nodes.min(threads.deadline_us(driver));
+        due_us.max(self.server.clock.true_us())
     }
 }
 
@@ -347,72 +336,63 @@ pub(super) fn failed(at: Replica, error: impl std::fmt::Display) -> Violation {
 impl Testbed<'_> {
     pub(super) fn start(&mut self, host: usize) -> CheckResult {
         trace!(self, "n{} starts", host + 1);
-        self.network.state().host_started(host);
-        let mut running = Running {
-            nodes: Nodes::default(),
+        let scenario = self.plan.scenario;
+        let setup = ServerSetup {
+            host,
+            number: self.number,
             clock: NodeClock::new(self.now_us, TRUE_RATE, 0),
-            connections: SimConnections::new(host, self.network.clone()),
-            threads: None,
+            group_count: self.plan.groups,
+            is_driven: matches!(scenario, Scenario::ManyGroups(_)),
         };
+        let mut server = SimServer::start(setup, &self.network);
+        let (mut nodes, mut threads) = (Nodes::default(), None);
         let first = Replica { host, group: 0 };
-        if let Scenario::ManyGroups(shared) = self.plan.scenario {
+        if let Scenario::ManyGroups(shared) = scenario {
             let volume = &self.servers[host].directories[0];
-            let threads = HostThreads::start(volume, shared, &running.clock);
-            running.threads = Some(threads.map_err(|error| failed(first, error))?);
+            let started = HostThreads::start(volume, shared, &server.clock);
+            threads = Some(started.map_err(|error| failed(first, error))?);
         }
         let budgets = self.plan.config(first).host.budgets();
-        let own_threads = Threads::new(self.plan.groups, false);
         for at in self.plan.nodes_of(&[host]) {
             let state = Ballast {
                 bytes: 0,
                 command_us: self.servers[host].command_us.clone(),
-                clock: running.clock.clone(),
+                clock: server.clock.clone(),
             };
-            let parts = match &running.threads {
-                Some(threads) => threads.parts_of(at, state, self.plan.scenario),
-                None => self.own_parts(at, state, &own_threads)?,
+            let (config, nonce) = (self.plan.config(at), self.rng.next());
+            let mut timed = match &threads {
+                Some(threads) => threads.set_up_node(at, &server, &config, state, nonce),
+                None => self.set_up_node(at, &config, state, nonce)?,
             };
-            let (config, append) = (self.plan.config(at), parts.wakers.append.clone());
-            let is_driven = running.threads.is_some();
-            let started = Process::start(ProcessConfig {
-                config: &config,
-                last_applied: None,
-                cluster: disk::CLUSTER,
-                created_us: 0,
-                rings: RingSizes::of(&config.group),
-                dir: parts.dir,
-                on_complete: is_driven.then(|| Arc::new(move || append.wake()) as OnComplete),
-                machine: parts.machine,
-                clock: running.clock.clone(),
-                nonce: self.rng.next(),
-                host: self.number,
-                budgets: budgets.clone(),
-                wakers: parts.wakers,
-                disk: parts.disk,
-                is_driven,
-            });
-            let (mut process, _) = started.map_err(|error| failed(at, error))?;
+            timed.setup.budgets = budgets.clone();
+            let opened = server.open_node(at.group, timed.setup);
+            let (mut process, _) = opened.map_err(|error| failed(at, error))?;
             self.raft[at.group].on_start(host, &process)?;
-            running.connections.open(&process.stages.network);
-            if let Some(threads) = &mut running.threads {
+            server.add_node(at.group, &process);
+            if let Some(threads) = &mut threads {
                 threads.add(at.group, &mut process);
             }
-            running.nodes.add(process, parts.directory, parts.bulk_time);
+            nodes.add(process, timed.directory, timed.bulk_time);
         }
-        if let Some(threads) = &running.threads {
+        if let Some(threads) = &threads {
             threads.finish_start();
         }
-        self.servers[host].running = Some(running);
+        self.servers[host].running = Some(Running {
+            nodes,
+            server,
+            threads,
+        });
         Ok(())
     }
 
-    /// The parts of a node that has threads and a directory of its own.
-    fn own_parts(
+    /// Sets up a node that has threads and a directory of its own.
+    fn set_up_node<'a>(
         &self,
         at: Replica,
+        config: &'a Config,
         state: Ballast,
-        threads: &Threads,
-    ) -> Result<Parts, Violation> {
+        nonce: u64,
+    ) -> Result<TimedSetup<'a>, Violation> {
         let server = &self.servers[at.host];
         let directory = server.directories[at.group].clone();
         directory.hold_flushes(true);
@@ -432,27 +412,25 @@ impl Testbed<'_> {
         } else {
             Journaled::new(dir, None)
         };
-        Ok(Parts {
+        Ok(TimedSetup {
+            setup: NodeSetup::new(config, dir, Box::new(state), nonce),
             directory,
-            dir,
             bulk_time: bulk_time.map(|time| time as Arc<dyn Waits>),
-            machine: Box::new(state),
-            wakers: threads.wakers(at.number()),
-            disk: Waker::none(),
         })
     }
 
     /// Ends the process of a server. If `silently`, its peers notice only by a timeout.
     pub(super) fn kill(&mut self, host: usize, silently: bool) {
         trace!(self, "n{} ends, silently: {silently}", host + 1);
-        self.network.state().host_ended(host, silently);
-        self.servers[host].running = None;
+        let running = self.servers[host].running.take().expect("it runs");
+        drop(running.nodes); // The end of the driver must not shut the nodes down.
+        running.server.end(silently);
     }
 
     /// Polls a server until it has nothing to do at the present time.
     pub(super) fn run_server(&mut self, host: usize) -> CheckResult {
         while let Some(running) = &mut self.servers[host].running {
-            let has_received = running.receive();
+            let has_received = running.server.receive(&mut running.nodes, true) > 0;
             let poller = || format!("the connections of n{}", host + 1);
             self.standstill
                 .check(self.now_us, has_received.into(), poller)?;
@@ -495,7 +473,8 @@ impl Testbed<'_> {
                 }
                 self.steps += 1;
                 runnable &= !task.bit();
-                let polled = node.poll(task, &mut server.disk, &mut running.connections);
+                let connections = &mut running.server.connections;
+                let polled = node.poll(task, &mut server.disk, connections);
                 let work = polled.map_err(|fault| failed(at, fault))?;
                 let poller = || format!("{task:?} of {at}");
                 self.standstill.check(now_us, work, poller)?;

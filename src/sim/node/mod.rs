@@ -11,26 +11,19 @@ use std::sync::atomic::AtomicBool;
 
 use ringbuf::Waker;
 use storage::lock::Mutex;
-use storage::medium::OnComplete;
-use storage::{Log, Memory, Reader, Recovered, StorageError};
+use storage::{Memory, Reader, Recovered, StorageError};
 
 use crate::config::Config;
 use crate::error::{Fault, RequestError, StartError};
 use crate::feed::subscription::Subscription;
 use crate::flow::append::Wait;
-use crate::flow::links::context::{Context, MemberStart};
 use crate::flow::links::shared::Shared;
-use crate::flow::links::wakers::Wakers;
 use crate::flow::network::link::Link;
 use crate::node::Node;
 use crate::raft::Core;
 use crate::request::completion_queue::CompletionQueue;
-use crate::request::own_thread::HostNumber;
 use crate::request::token::Reply;
 use crate::runtime::group::Group;
-use crate::runtime::group::origin::{self, HostCluster};
-use crate::runtime::group::restore::restore_state;
-use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
 use crate::runtime::loan::Borrower;
@@ -45,9 +38,6 @@ use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
-use crate::state_machine::{EntryStamp, StateMachine};
-use crate::util::clock::Clock;
-use crate::util::rate_limit::Budgets;
 
 /// A reply in flight to a client: the operation's number and the outcome.
 pub(crate) type Answer = (u64, Result<Reply, RequestError>);
@@ -126,83 +116,35 @@ impl fmt::Display for StartFailure {
     }
 }
 
-/// Everything that a process starts with.
-pub(crate) struct ProcessConfig<'a> {
-    pub(crate) config: &'a Config,
-    /// The last entry of a state on disk without checkpoints, if the node is to compare it with the
-    /// log as it does the entry of a checkpoint.
-    pub(crate) last_applied: Option<(u64, EntryStamp)>,
-    pub(crate) cluster: HostCluster,
-    /// The time that a new directory records.
-    pub(crate) created_us: u64,
-    pub(crate) rings: RingSizes,
-    pub(crate) dir: SimDisk,
-    /// Called when a flush has ended in the journal.
-    pub(crate) on_complete: Option<OnComplete>,
-    pub(crate) machine: Box<dyn StateMachine>,
-    pub(crate) clock: NodeClock,
-    pub(crate) nonce: u64,
-    pub(crate) host: HostNumber,
-    pub(crate) budgets: Arc<Budgets>,
-    pub(crate) wakers: Wakers,
-    /// Wakes the thread `disk`, if there is one.
-    pub(crate) disk: Waker,
-    pub(crate) is_driven: bool,
-}
-
 /// A process and the recovery report.
 pub(crate) type Started = (Process, Recovered);
 
 impl Process {
-    pub(crate) fn start(start: ProcessConfig<'_>) -> Result<Started, StartFailure> {
-        let ProcessConfig {
-            config, cluster, ..
-        } = start;
-        let mut machine = start.machine;
-        let mut of_log = disk::options(config, start.created_us);
-        of_log.on_complete = start.on_complete;
-        let (group, node) = (config.group.id, config.host.id.0.into());
-        let open = |cluster| Log::open(start.dir.clone(), of_log.clone(), cluster, group, node);
-        let (log, recovered) = origin::open_log(config, cluster, open)?;
-        let housekeeping = machine.housekeeping();
-        let member = MemberStart::read(config, cluster, &log, &recovered, housekeeping)?;
-        let mut state = restore_state(machine.as_mut(), &log, &recovered, config)?;
-        if let Some((_, stamp)) = start.last_applied.filter(|it| it.0 == state.meta.index) {
-            match state.gap.as_mut().and_then(Arc::get_mut) {
-                Some(gap) => gap.stamp = Some(stamp),
-                None => state.meta.time_us = stamp.time_us,
-            }
-        }
-        let reader = log.reader();
-        let context = Context {
-            config,
-            log,
-            recovered: &recovered,
-            member,
-            nonce: start.nonce,
-            wakers: start.wakers,
-            host: start.host,
-            budgets: start.budgets,
-            clock: Clock::Simulated(start.clock.clone()),
-            rejected: Arc::default(),
-            allowlist: net::Allowlist::default(),
-        };
+    /// `disk` wakes the thread `disk`, if there is one.
+    pub(crate) fn new(
+        group: Group<SimDisk>,
+        config: &Config,
+        reader: Reader,
+        clock: NodeClock,
+        disk: Waker,
+        is_driven: bool,
+    ) -> Self {
         let Group {
             handles,
             stages,
             background,
-        } = Group::new(context, start.rings, machine, state);
-        let (stages, borrower) = Stages::with_loan(stages, start.disk);
+        } = group;
+        let (stages, borrower) = Stages::with_loan(stages, disk);
         let (shared, ending) = (handles.shared.clone(), handles.ending.clone());
         let node = Node::new(handles, config, None).framed();
         let queue = node
             .completion_queue(|| ())
             .expect("the first queue of a node");
-        let process = Self {
+        Self {
             events: Subscriber::new(stages.consensus.core()),
             quiescence: SeenQuiescence::default(),
             subscription: None,
-            is_driven: start.is_driven,
+            is_driven,
             stages,
             background,
             borrower: Some(borrower),
@@ -211,15 +153,14 @@ impl Process {
             shared,
             ending,
             reader,
-            clock: start.clock,
+            clock,
             answers: Answers::default(),
             flush_done_us: None,
             committed: 0,
             applied: 0,
             compact: 0,
             chosen: Chosen::default(),
-        };
-        Ok((process, recovered))
+        }
     }
 
     /// Polls one task, as its thread would.

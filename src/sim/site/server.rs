@@ -1,5 +1,5 @@
-//! A server of a site: its configuration and its directory, which the operator changes, and its
-//! process.
+//! The configuration and the directory of each server of a site, which the operator changes. The
+//! running server is in `sim/server.rs`.
 
 use std::sync::Arc;
 
@@ -12,16 +12,14 @@ use crate::flow::network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::node::backup::term_step;
 use crate::runtime::group::origin::HostCluster;
-use crate::runtime::group::rings::RingSizes;
 use crate::session::{SessionLimits, Sessions};
-use crate::sim::connections::SimConnections;
 use crate::sim::invariants::seen::SeenNode;
 use crate::sim::invariants::standstill::Spins;
-use crate::sim::invariants::wakes::Threads;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::node::task::{ALL_TASKS, Task};
-use crate::sim::node::{Process, ProcessConfig, StartFailure, disk};
+use crate::sim::node::{Process, StartFailure, disk};
+use crate::sim::server::{NodeSetup, ServerSetup, SimServer};
 use crate::sim::site::ledger::{Ledger, State, States};
 use crate::sim::site::{MAX_SLOW_START_US, Site};
 use crate::sim::world::trace;
@@ -102,7 +100,7 @@ impl Directory {
 
 pub(super) struct Running {
     pub(super) process: Process,
-    connections: SimConnections,
+    server: SimServer,
     pub(super) states: States,
     /// The version of the members that the checks have seen.
     pub(super) members_version: u64,
@@ -119,9 +117,7 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn deadline_us(&self) -> u64 {
-        let of_host = self.connections.deadline_us();
-        let of_host = self.process.clock.true_time_of(of_host);
-        self.process.deadline_us().min(of_host)
+        self.process.deadline_us().min(self.server.deadline_us())
     }
 
     /// The number of its history. The network stage is the last to learn the one that was drawn.
@@ -268,8 +264,17 @@ impl Site<'_> {
         if !self.is_calm && self.plan.has_faults && self.rng.chance(50_000) {
             self.arm(at, 60);
         }
-        let states = States::default();
-        let (process, last) = match self.open(at, &config, &states) {
+        // The wall clock of each server is off by another amount.
+        let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
+        let setup = ServerSetup {
+            host: at,
+            number: self.number,
+            clock: NodeClock::new(self.now_us, TRUE_RATE, offset_us),
+            group_count: 1,
+            is_driven: false,
+        };
+        let (started, states) = (SimServer::start(setup, &self.network), States::default());
+        let (process, last) = match self.open(at, &started, &config, &states) {
             Ok(started) => started,
             Err(_) if self.servers[at].is_armed => {
                 self.note_list(at);
@@ -286,7 +291,7 @@ impl Site<'_> {
         let was_excluded_before = process.shared.report.exclusion().is_some();
         let running = server.running.insert(Running {
             process,
-            connections: SimConnections::new(at, self.network.clone()),
+            server: started,
             states,
             members_version: u64::MAX,
             is_excluded: false,
@@ -296,9 +301,9 @@ impl Site<'_> {
             spins: Spins::default(),
             is_followed: false,
         });
+        running.server.add_node(0, &running.process);
         let group = &mut running.process.stages.network;
-        running.connections.open(group);
-        group.tell_member_status(&mut running.connections);
+        group.tell_member_status(&mut running.server.connections);
         server.dir.incarnation = group.announcement().incarnation;
         let (address, incarnation) = (server.address.clone(), server.dir.incarnation);
         self.directories.insert((at, incarnation));
@@ -318,6 +323,7 @@ impl Site<'_> {
     fn open(
         &mut self,
         at: usize,
+        server: &SimServer,
         config: &Config,
         states: &States,
     ) -> Result<(Process, u64), StartFailure> {
@@ -336,32 +342,17 @@ impl Site<'_> {
         } else {
             Box::new(ledger)
         };
-        // The wall clock of each server is off by another amount.
-        let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
-        let clock = NodeClock::new(self.now_us, TRUE_RATE, offset_us);
-        let created_us = clock.unix_us();
-        let started = Process::start(ProcessConfig {
-            config,
-            last_applied: None,
+        let journaled = disk::with_own_journal(&dir.disk, config.host.id.0)?;
+        let setup = NodeSetup {
             cluster: HostCluster {
                 id,
                 is_named,
                 is_own: true,
             },
-            created_us,
-            rings: RingSizes::of(&config.group),
-            dir: disk::with_own_journal(&dir.disk, config.host.id.0)?,
-            on_complete: None,
-            disk: ringbuf::Waker::none(),
-            is_driven: false,
-            machine,
-            clock,
-            nonce: self.rng.next(),
-            host: self.number,
-            budgets: config.host.budgets(),
-            wakers: Threads::new(1, false).wakers(1),
-        });
-        match started {
+            created_us: server.clock.unix_us(),
+            ..NodeSetup::new(config, journaled, machine, self.rng.next())
+        };
+        match server.open_node(0, setup) {
             // The file `host` follows the identity of the only group (`storage/src/files/host.rs`).
             Err(StartFailure::Storage(StorageError::Foreign {
                 kind: "cluster",
@@ -370,7 +361,7 @@ impl Site<'_> {
                 ..
             })) if !is_named && path.ends_with("identity") && found != id => {
                 dir.host = Some((found, false));
-                self.open(at, config, states)
+                self.open(at, server, config, states)
             }
             started => started.map(|(process, recovered)| (process, recovered.last_index)),
         }
@@ -379,13 +370,12 @@ impl Site<'_> {
     /// Polls one task of a server.
     pub(super) fn poll(&mut self, at: usize, task: Task) -> Result<usize, Fault> {
         let running = self.servers[at].running.as_mut().expect("it runs");
-        let (process, link) = (&mut running.process, &mut running.connections);
+        let (process, server) = (&mut running.process, &mut running.server);
         if task != Task::Receive {
-            return process.poll(task, link);
+            return process.poll(task, &mut server.connections);
         }
-        let (now_us, group) = (process.clock.now_us(), &mut process.stages.network);
-        let work = link.receive(&mut OnlyGroup(group))
-            + usize::from(link.exchange_heartbeats(now_us, true, &mut OnlyGroup(group)));
+        let group = &mut process.stages.network;
+        let work = server.receive(&mut OnlyGroup(group), true);
         Ok(work + group.finish()?)
     }
 
@@ -422,15 +412,17 @@ impl Site<'_> {
     }
 
     fn end(&mut self, at: usize, silently: bool) -> CheckResult {
-        self.network.state().host_ended(at, silently);
         if self.servers[at].running.is_none() {
+            // A server whose start is slow, or has failed, is on the network without a node.
+            self.network.state().host_ended(at, silently);
             return Ok(());
         }
         self.observe(at)?;
         self.take_answers(at)?;
         self.servers[at].look();
         self.keep_log(at);
-        self.servers[at].running = None;
+        let running = self.servers[at].running.take().expect("it runs");
+        running.server.end(silently);
         trace!(self, "s{at} ends");
         Ok(())
     }

@@ -76,8 +76,9 @@ impl World<'_> {
         let Some(process) = &self.hosts[host].process else {
             return false;
         };
+        let journal = self.hosts[host].journal.as_ref();
         process.driver.as_ref().is_some_and(|it| it.flushed != 0)
-            || process.journal.as_ref().is_some_and(|it| it.has_unreaped())
+            || journal.is_some_and(|it| it.has_unreaped())
             || self.network.state().has_input(host)
     }
 

@@ -72,10 +72,9 @@ impl World<'_> {
         if self.hosts[at.host].journal().is_none() {
             let root = self.data_directory(at.host);
             replay(&root)?;
-            let process = self.hosts[at.host].process.as_mut().expect("it runs");
-            let is_driven = process.driver.is_some();
+            let is_driven = self.hosts[at.host].driver().is_some();
             let journal = SimJournal::start(&root, self.groups.len(), is_driven, self.rng.fork());
-            process.journal = Some(journal);
+            self.hosts[at.host].journal = Some(journal);
         }
         let dir = self.mount(at);
         let journal = self.hosts[at.host].journal().expect("it was started");

@@ -296,8 +296,9 @@ impl<'a> World<'a> {
         // A group that is draining is polled all the time.
         let was_idle = process.shared.stop() == Stop::No
             && Threads::is_idle(task, process.clock.now_us(), stages);
-        let host = self.hosts[at.host].process.as_mut().expect("it runs");
-        let polled = process.poll(task, &mut host.connections);
+        let host = &mut self.hosts[at.host];
+        let server = host.process.as_mut().expect("it runs");
+        let polled = process.poll(task, &mut server.connections);
         let has_started_flush =
             task == Task::Flush && process.stages.append.log().flushes() > flushes;
         if let Some(journal) = host.journal.as_mut().filter(|_| has_started_flush) {
@@ -362,15 +363,10 @@ impl<'a> World<'a> {
             host,
             received: 0,
         };
-        let process = self.hosts[host].process.as_mut().expect("it runs");
-        let steps = nodes.disk_steps();
-        let mut work = process.connections.receive(&mut nodes);
-        // What has arrived counts before anybody is taken for silent.
         let is_running = self.hosts[host].schedulable() & Task::Consensus.bit() != 0;
-        let process = self.hosts[host].process.as_mut().expect("it runs");
-        let now_us = process.clock.now_us();
-        let connections = &mut process.connections;
-        work += usize::from(connections.exchange_heartbeats(now_us, is_running, &mut nodes));
+        let server = self.hosts[host].process.as_mut().expect("it runs");
+        let steps = nodes.disk_steps();
+        let work = server.receive(&mut nodes, is_running);
         if nodes.disk_steps() != steps {
             let what = format!("host {}: receiving waits for the disk", host + 1);
             violation("no disk delays the connections", what)?;
@@ -492,7 +488,7 @@ impl<'a> World<'a> {
             self.wake_node(at)?;
         }
         if let Some(process) = &self.hosts[at].process {
-            let is_due = process.deadline_us() <= process.clock.now_us();
+            let is_due = process.is_due();
             self.hosts[at].receives |= is_due || self.has_input(at);
         }
         Ok(())
@@ -569,12 +565,11 @@ impl EventLoop for World<'_> {
                 continue;
             }
             next = next.min(host.stalled.map_or(u64::MAX, |(_, until)| until));
-            let journal = host.process.as_ref().and_then(|it| it.journal.as_ref());
-            next = next.min(journal.map_or(u64::MAX, SimJournal::next_us));
+            next = next.min(host.journal.as_ref().map_or(u64::MAX, SimJournal::next_us));
             if let Some(process) = &host.process
                 && host.schedulable() & RECEIVE != 0
             {
-                next = next.min(process.clock.true_time_of(process.deadline_us()));
+                next = next.min(process.deadline_us());
             }
             for node in self.nodes.on_host(at) {
                 next = next.min(match &node.process {

@@ -1,4 +1,5 @@
-//! Starts and ends the processes of nodes, and checks what each restart must preserve.
+//! Decides when the servers and nodes of a cluster start and end, and checks what each restart must
+//! preserve. The server itself is in `sim/server.rs`.
 
 use std::sync::Arc;
 
@@ -19,13 +20,13 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::journal::SimJournal;
 use crate::sim::machine::recorder::{MachineDisk, RecordingMachine};
 use crate::sim::machine::reference::{Applied, SharedReference};
+use crate::sim::node::clock::NodeClock;
 use crate::sim::node::task::ALL_TASKS;
-use crate::sim::node::{
-    ArmedFaults, Damage, Process, ProcessConfig, SimNode, StartFailure, Started, disk,
-};
+use crate::sim::node::{ArmedFaults, Damage, Process, SimNode, StartFailure, Started};
 use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, lower_limits};
 use crate::sim::rng::Rng;
+use crate::sim::server::{NodeSetup, ServerSetup, SimServer};
 use crate::sim::world::{World, trace};
 use crate::state_machine::{EntryStamp, StateMachine};
 use crate::types::NodeId;
@@ -47,8 +48,10 @@ impl World<'_> {
     pub(crate) fn start(&mut self, at: Replica) -> CheckResult {
         self.open(at)?;
         let is_over = self.ends_with_its_node() && self.nodes[at].process.is_none();
-        if is_over && self.hosts[at.host].process.take().is_some() {
-            self.network.state().host_ended(at.host, false);
+        let host = &mut self.hosts[at.host];
+        if is_over && let Some(server) = host.process.take() {
+            server.end(false);
+            host.journal = None;
         }
         self.advance_journal(at.host)
     }
@@ -117,11 +120,20 @@ impl World<'_> {
     }
 
     fn open_process(&mut self, at: Replica) -> Result<Started, StartFailure> {
-        let now = (self.now_us, self.groups.len());
-        self.hosts[at.host].set_clock_back(); // See `set_clock_wrong`.
-        let host = self.hosts[at.host].running(at.host, now, &self.network);
-        let (wakers, clock) = (host.wakers(at), host.clock.clone());
-        let (dir, on_complete) = self.open_directory(at, wakers.append.clone())?;
+        let host = &mut self.hosts[at.host];
+        host.set_clock_back(); // See `set_clock_wrong`.
+        let server = host.process.get_or_insert_with(|| {
+            let setup = ServerSetup {
+                host: at.host,
+                number: self.number,
+                clock: NodeClock::new(self.now_us, host.rate_ppm, host.wall_offset_us),
+                group_count: self.groups.len(),
+                is_driven: host.is_driven,
+            };
+            SimServer::start(setup, &self.network)
+        });
+        let append = server.wakers(at.group).append;
+        let (dir, on_complete) = self.open_directory(at, append)?;
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         node.disk.hold_flushes(true);
         node.panics = Arc::default();
@@ -153,23 +165,14 @@ impl World<'_> {
         if let Some(time) = group.workload.max_replay_time {
             config.group.max_replay_time = Some(time);
         }
-        Process::start(ProcessConfig {
-            config: &config,
+        let setup = NodeSetup {
             last_applied,
-            cluster: disk::CLUSTER,
-            created_us: 0,
             rings: self.plan.rings,
-            dir,
             on_complete: Some(on_complete),
-            machine,
-            clock,
-            nonce: self.rng.next(),
-            host: self.number,
-            budgets: node.config.host.budgets(),
-            wakers,
-            disk: ringbuf::Waker::none(),
-            is_driven: self.hosts[at.host].is_driven,
-        })
+            ..NodeSetup::new(&config, dir, machine, self.rng.next())
+        };
+        let server = self.hosts[at.host].process.as_ref().expect("it runs");
+        server.open_node(at.group, setup)
     }
 
     /// Recovery may neither ignore lost records nor find a snapshot that was named before it was
@@ -324,12 +327,9 @@ impl World<'_> {
     }
 
     fn run_process(&mut self, at: Replica, mut process: Process, model: LogModel) {
-        let host = self.hosts[at.host].process.as_mut().expect("it runs");
-        host.connections.open(&process.stages.network);
-        if let Some(driver) = &host.driver {
-            driver.add(at.group, &process.shared);
-        }
-        let threads = &mut host.threads;
+        let server = self.hosts[at.host].process.as_mut().expect("it runs");
+        server.add_node(at.group, &process);
+        let threads = &mut server.threads;
         process.chosen = threads.add(at.number(), &process.shared, &process.ending);
         let node = &mut self.nodes[at];
         if node.backup.take().is_some() {
@@ -536,14 +536,10 @@ impl World<'_> {
         }
         let restart_us = self.now_us + self.rng.around(self.plan.fault_duration_us);
         let SimHost { process, disk, .. } = &mut self.hosts[at.host];
-        if let Some(host) = process {
+        if let Some(server) = process {
             let armed = self.nodes[at].armed;
             disk.failed_groups |= u32::from(armed.error || armed.power) << at.group;
-            host.connections.close(self.nodes[at].config.group.id);
-            host.threads.remove(at.number());
-            if let Some(driver) = &mut host.driver {
-                driver.remove(at.group);
-            }
+            server.remove_node(at.group, &self.nodes[at].config);
         }
         self.remove_process(at, ProcessEnd::Killed, restart_us);
         trace!(self, at => "ends");
@@ -559,9 +555,13 @@ impl World<'_> {
     pub(crate) fn end_host(&mut self, at: usize, how: ProcessEnd) -> CheckResult {
         let restart_us = self.now_us + self.rng.around(self.plan.fault_duration_us);
         let host = &mut self.hosts[at];
-        let Some(journal) = host.process.take().map(|process| process.journal) else {
+        let Some(server) = host.process.take() else {
             return Ok(());
         };
+        let has_lost_power = matches!(how, ProcessEnd::PowerCut(_));
+        self.network.state().link_events.clear();
+        server.end(has_lost_power && self.rng.chance(500_000));
+        let journal = host.journal.take();
         (host.paused_until_us, host.stalled) = (None, None);
         (host.leaves, host.receives) = (false, false);
         let has_nodes = self.nodes.on_host(at).iter().any(|it| it.process.is_some());
@@ -577,11 +577,7 @@ impl World<'_> {
             own.memory = own.memory.power_cut(loss);
             own.memory.fail_reads(own.reads_fail);
         }
-        let has_lost_power = matches!(how, ProcessEnd::PowerCut(_));
         (own.armed, own.failed_groups) = (own.armed.after_end(has_lost_power, own.is_full), 0);
-        self.network.state().link_events.clear();
-        let silently = matches!(how, ProcessEnd::PowerCut(_)) && self.rng.chance(500_000);
-        self.network.state().host_ended(at, silently);
         trace!(self, "n{} ends: {how:?}", at + 1);
         (0..self.groups.len()).try_for_each(|group| self.check_reference(group))
     }

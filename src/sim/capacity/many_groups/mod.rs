@@ -6,7 +6,7 @@
 //! | `queue.rs` | the disk's queue |
 //! | `threads.rs`, `pool.rs` | the threads of a host, and its pools |
 //! | `node_thread.rs` | the turns of the product's worker, and their CPU time |
-//! | `server.rs` | the start of a server, and the order in which its threads run |
+//! | `schedule.rs` | the order in which the threads of a server run |
 //! | `database.rs` | a state on disk |
 //! | `stall.rs` | the leadership transfers that a slow disk calls for |
 //! | `shortage.rs`, `slow_host.rs`, `volume.rs`, `costs.rs` | the scenarios of one promise each |
@@ -17,7 +17,7 @@ mod node_thread;
 pub(super) mod plan;
 mod pool;
 mod queue;
-mod server;
+mod schedule;
 mod shortage;
 mod slow_host;
 mod stall;

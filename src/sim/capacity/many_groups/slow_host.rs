@@ -211,7 +211,7 @@ impl Testbed<'_> {
     fn check_recovers(&mut self) -> CheckResult {
         self.clients.stop();
         let running = self.servers[SLOW].running.as_ref().expect("it runs");
-        let cpu_until_us = running.clock.true_us();
+        let cpu_until_us = running.server.clock.true_us();
         let disk_until_us = self.threads(SLOW).queue.busy_until_us();
         let busy_us = cpu_until_us.max(disk_until_us) - self.now_us;
         let nodes = self.plan.nodes_of(&[SLOW]);

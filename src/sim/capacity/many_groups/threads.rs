@@ -13,19 +13,19 @@ use storage::journal::{Journaled, SteppedJournal, ThreadWaits, replay};
 use storage::medium::OnComplete;
 use storage::{Memory, StorageError};
 
-use crate::flow::links::wakers::Wakers;
+use crate::config::Config;
+use crate::sim::capacity::bulk_time::TimedSetup;
 use crate::sim::capacity::machine::Ballast;
 use crate::sim::capacity::many_groups::database::Database;
 use crate::sim::capacity::many_groups::plan::{SharedPlan, SharedScenario};
 use crate::sim::capacity::many_groups::pool::{DiskThread, SimPool};
 use crate::sim::capacity::many_groups::queue::{DiskQueue, Notice, QueueSpeed, Work};
 use crate::sim::capacity::many_groups::stall::StallWatch;
-use crate::sim::capacity::parts::Parts;
-use crate::sim::capacity::plan::Scenario;
 use crate::sim::driver::SimDriver;
 use crate::sim::node::Process;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::nodes::Replica;
+use crate::sim::server::{NodeSetup, SimServer};
 use crate::state_machine::StateMachine;
 use crate::util::clock::micros;
 
@@ -37,7 +37,8 @@ pub(in crate::sim::capacity) struct HostThreads {
     notices: Receiver<Notice>,
     /// The flushes and direct writes in flight, by their ends.
     completions: BTreeMap<u64, Vec<OnComplete>>,
-    pub(super) driver: SimDriver,
+    /// Each state machine keeps its state on the volume.
+    has_databases: bool,
     /// When the thread `node` polls next without a wake-up.
     pub(super) node_due_us: u64,
     /// The CPU time of a group's turn on that thread.
@@ -78,7 +79,7 @@ impl HostThreads {
             queue,
             notices,
             completions: BTreeMap::new(),
-            driver: SimDriver::new(clock.clone()),
+            has_databases: plan.scenario == SharedScenario::HoldBesideDatabases,
             node_due_us: 0,
             turn_us: 0,
             turns: vec![0; plan.groups],
@@ -94,34 +95,39 @@ impl HostThreads {
         })
     }
 
-    /// The parts of a node that runs on these threads.
-    pub(in crate::sim::capacity) fn parts_of(
+    /// Sets up a node that runs on these threads.
+    pub(in crate::sim::capacity) fn set_up_node<'a>(
         &self,
         at: Replica,
+        server: &SimServer,
+        config: &'a Config,
         state: Ballast,
-        scenario: Scenario,
-    ) -> Parts {
-        let machine: Box<dyn StateMachine> = match scenario {
-            Scenario::ManyGroups(plan) if plan.scenario == SharedScenario::HoldBesideDatabases => {
-                let directory = self.root.folder(&format!("state-{}", at.number()));
-                Box::new(Database { state, directory })
-            }
-            _ => Box::new(state),
+        nonce: u64,
+    ) -> TimedSetup<'a> {
+        let machine: Box<dyn StateMachine> = if self.has_databases {
+            let directory = self.root.folder(&format!("state-{}", at.number()));
+            Box::new(Database { state, directory })
+        } else {
+            Box::new(state)
         };
         let directory = self.root.folder(&format!("group-{}", at.number()));
-        Parts {
-            dir: Journaled::new(directory.clone(), Some(self.journal.journal().clone())),
+        let dir = Journaled::new(directory.clone(), Some(self.journal.journal().clone()));
+        let append = server.wakers(at.group).append;
+        let setup = NodeSetup {
+            on_complete: Some(Arc::new(move || append.wake())),
+            disk: self.disk.waker(at.group),
+            background: Some(self.woken.waker(at.group, &self.sleeper)),
+            ..NodeSetup::new(config, dir, machine, nonce)
+        };
+        TimedSetup {
+            setup,
             directory,
             bulk_time: Some(self.queue.clone()),
-            machine,
-            wakers: self.wakers(at.group),
-            disk: self.disk.waker(at.group),
         }
     }
 
     /// A group begins to run.
     pub(in crate::sim::capacity) fn add(&mut self, group: usize, process: &mut Process) {
-        self.driver.add(group, &process.shared);
         self.disk.add(group, process);
     }
 
@@ -130,24 +136,9 @@ impl HostThreads {
         self.queue.set_speed(QueueSpeed::FAST);
     }
 
-    fn wakers(&self, group: usize) -> Wakers {
-        let node = || self.driver.waker(group);
-        let background = || self.woken.waker(group, &self.sleeper);
-        Wakers {
-            consensus: node(),
-            append: node(),
-            network: node(),
-            apply: node(),
-            reply: node(),
-            limits: background(),
-            background: background(),
-            transfer: background(),
-        }
-    }
-
-    /// When one of the threads has work.
-    pub(in crate::sim::capacity) fn deadline_us(&self) -> u64 {
-        if self.driver.is_notified() || !self.woken.is_empty() {
+    /// When one of the threads has work. `driver` is the worker of the thread `node`.
+    pub(in crate::sim::capacity) fn deadline_us(&self, driver: &SimDriver) -> u64 {
+        if driver.is_notified() || !self.woken.is_empty() {
             return 0;
         }
         let times = [

@@ -82,15 +82,17 @@ impl Testbed<'_> {
     fn run_node_thread(&mut self, host: usize) -> Result<usize, Violation> {
         let running = self.servers[host].running.as_mut().expect("it runs");
         let threads = running.threads.as_mut().expect("they are shared");
-        if self.now_us < threads.node_due_us && !threads.driver.is_notified() {
+        let server = &mut running.server;
+        let driver = server.driver.as_mut().expect("the threads are shared");
+        if self.now_us < threads.node_due_us && !driver.is_notified() {
             return Ok(0);
         }
-        let mut worker = threads.driver.worker.take().expect("no call runs");
+        let mut worker = driver.worker.take().expect("no call runs");
         let mut thread = NodeThread {
             threads,
             nodes: &mut running.nodes,
-            connections: &mut running.connections,
-            clock: &running.clock,
+            connections: &mut server.connections,
+            clock: &server.clock,
             clients: &mut self.clients,
             now_us: self.now_us,
             host,
@@ -106,9 +108,9 @@ impl Testbed<'_> {
             check: "no panic",
             facts: format!("the worker of n{} panics", host + 1),
         })?;
-        threads.driver.worker = Some(worker);
+        driver.worker = Some(worker);
         // A stage may spin until its clock has moved on.
-        threads.node_due_us = running.clock.true_us() + micros(timeout).max(u64::from(work == 0));
+        threads.node_due_us = server.clock.true_us() + micros(timeout).max(u64::from(work == 0));
         Ok(work)
     }
 }
