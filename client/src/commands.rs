@@ -413,7 +413,6 @@ mod tests {
     fn a_busy_retry_after_a_lost_connection_leaves_the_outcome_unknown() {
         let node = Status {
             has_sessions: true,
-            takes_claims: true,
             ..LEADER
         };
         let mut errors = Vec::new();

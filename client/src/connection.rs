@@ -128,6 +128,6 @@ impl Connection {
 
 fn too_old(version: u16) -> ChannelError {
     ChannelError::Refused(format!(
-        "the node is too old (client protocol {version}): upgrade it through release 0.1.5"
+        "the node is too old (client protocol {version}): upgrade it through release 0.2.0"
     ))
 }

@@ -17,7 +17,7 @@ use crate::calls::Calls;
 use crate::commands::Commands;
 use crate::error::{Done, Error};
 use crate::finder::{self, Finder, OwnCluster, Way};
-use crate::keeper::{self, Keeper};
+use crate::keeper::Keeper;
 use crate::link::Link;
 use crate::options::Options;
 use crate::time::{NEVER, micros};
@@ -435,11 +435,7 @@ impl<T> Engine<T> {
         let refusal = refusal.filter(|_| self.link.is_none());
         let until_us = if refusal.is_some() { NEVER } else { now_us };
         let in_flight = self.in_flight();
-        let node = self.link.as_ref().and_then(|link| link.status);
-        let timeout = || match node.and_then(keeper::obstacle) {
-            Some(obstacle) => Error::Unavailable(format!("{}; {obstacle}", self.finder.problems())),
-            None => Error::Unavailable(self.finder.problems()),
-        };
+        let timeout = || Error::Unavailable(self.finder.problems());
         let error = || refusal.clone().unwrap_or_else(timeout);
         self.commands.give_up(until_us, error, done);
         self.calls

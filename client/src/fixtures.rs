@@ -11,7 +11,6 @@ pub(crate) const LEADER: Status = Status {
     max_request_bytes: 1,
     role: Role::Leader,
     has_sessions: false,
-    takes_claims: false,
     generation: 0,
     uid: 0,
     origin: 0,

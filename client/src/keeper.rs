@@ -194,25 +194,17 @@ impl Keeper {
                 },
             ) => {
                 let expiry = (after_us > 0).then(|| Duration::from_micros(after_us));
-                self.renew(session, sent, expiry.filter(|_| has_leases));
+                self.asked_for = session;
+                if let Some(lease) = &mut self.lease {
+                    lease.renewed = Some((session, sent));
+                    lease.expiry = expiry.filter(|_| has_leases);
+                }
                 if let Some(interval) = expiry.map(keep_alive_interval) {
                     self.interval_us = self.interval_us.min(micros(interval));
                     self.due_us = self.due_us.min(sent.us + self.interval_us);
                 }
             }
-            // A node of 0.1.5 does not tell. Another one may have.
-            (Some(Calling::Expiry { session, sent }), Answer::Ended) => {
-                let known = self.lease.as_ref().and_then(|lease| lease.expiry);
-                self.renew(session, sent, known);
-            }
             _ => {}
-        }
-    }
-
-    fn renew(&mut self, session: u64, sent: Moment, expiry: Option<Duration>) {
-        self.asked_for = session;
-        if let Some(lease) = &mut self.lease {
-            (lease.renewed, lease.expiry) = (Some((session, sent)), expiry);
         }
     }
 
@@ -279,14 +271,4 @@ impl Keeper {
             closes: false,
         }
     }
-}
-
-/// Says why a fit node opens no session. Only a node of 0.1.5 has such a reason.
-pub(crate) fn obstacle(node: Status) -> Option<String> {
-    (node.has_sessions && !node.takes_claims && node.role >= Role::Follower).then(|| {
-        format!(
-            "node {} opens no session until it has heard from all members: start them, or upgrade the node",
-            node.node
-        )
-    })
 }

@@ -79,8 +79,8 @@ impl Options {
     }
 
     /// The interval at which a session without commands is marked as used, by an entry in the log.
-    /// The client lowers it to a sixth of the nodes' `SessionLimits::expire_after`, which a node of
-    /// 0.1.5 does not tell. `Duration::MAX`: never. Default: 10 s.
+    /// The client lowers it to a sixth of the nodes' `SessionLimits::expire_after`.
+    /// `Duration::MAX`: never. Default: 10 s.
     pub fn keep_alive(self, keep_alive: Duration) -> Self {
         Self { keep_alive, ..self }
     }

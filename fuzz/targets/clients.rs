@@ -141,7 +141,6 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         max_request_bytes: 1 << 20,
         role: Role::Leader,
         has_sessions: true,
-        takes_claims: true,
         generation: 1,
         uid: 0,
         origin: 0,

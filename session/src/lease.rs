@@ -29,8 +29,7 @@ pub enum LeaseError {
     /// The session has ended, or its client or its nodes have stopped or were removed.
     Ended,
     /// The group grants no leases: its sessions never expire, or a full table could evict them. Use
-    /// [`SessionLimits::with_leases`](crate::SessionLimits::with_leases). A node of 0.1.5 grants
-    /// none to its clients.
+    /// [`SessionLimits::with_leases`](crate::SessionLimits::with_leases).
     Disabled,
 }
 
@@ -39,9 +38,7 @@ impl fmt::Display for LeaseError {
         f.write_str(match self {
             Self::Lapsed => "lease lapsed: the session may end soon, and its locks with it",
             Self::Ended => "session ended: acquire its locks again",
-            Self::Disabled => {
-                "no lease: give the nodes SessionLimits::with_leases, and upgrade those of 0.1.5"
-            }
+            Self::Disabled => "no lease: give the nodes SessionLimits::with_leases",
         })
     }
 }

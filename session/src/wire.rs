@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use crate::position::Position;
 
-/// The oldest version of these messages that either side speaks.
-pub const VERSION: u16 = 3;
-/// From this version on, a [`Status`] may have a uid and an origin.
-pub const VERSION_WITH_UID: u16 = 4;
+/// The version of these messages. Both sides refuse an earlier one: the releases before 0.2.0 speak
+/// the versions 1 to 3.
+pub const VERSION: u16 = 4;
 /// The versions in the hello of either side. A connection that agrees on one below [`VERSION`] ends
 /// right after the handshake, with the advice what to upgrade: a refusal in the handshake itself
 /// cannot carry a text.
-pub const HELLO_VERSIONS: RangeInclusive<u16> = 1..=VERSION_WITH_UID;
+pub const HELLO_VERSIONS: RangeInclusive<u16> = 1..=VERSION;
 
 // The kinds of frames: those of a client, and those of a node.
 pub const COMMANDS: u8 = 0x01;
@@ -128,9 +127,8 @@ pub enum Consistency {
 /// A request that is no command. The client may repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
-    /// Opens a session without an owner, which `Keep` and `Close` keep and close. A client of 0.1.5
-    /// does so at a node that does not [take claims](Status::takes_claims), and may move on with
-    /// it.
+    /// Opens a session without an owner, which `Keep` and `Close` keep and close. `ringraft-client`
+    /// uses a [`Claim`] instead.
     Open,
     Keep {
         session: u64,
@@ -215,8 +213,7 @@ impl Hold<'_> {
 
 impl<'a> Call<'a> {
     /// Asks for `SessionLimits::expire_after`, which the node answers at once, in µs or as 0. The
-    /// byte 1 follows if sessions have leases. No session has the id 0, so a node of 0.1.5 answers
-    /// `Expired`.
+    /// byte 1 follows if sessions have leases. No session has the id 0.
     pub const EXPIRY: Self = Self::Keep {
         session: 0,
         acked_below: 0,
@@ -343,15 +340,12 @@ pub struct Status {
     pub max_request_bytes: u32,
     pub role: Role,
     pub has_sessions: bool,
-    /// Equals `has_sessions`, except on a node of 0.1.5: that node refuses the group's first
-    /// [`Claim`] while it does not know that all members read claims.
-    pub takes_claims: bool,
     /// The generation of the group.
     pub generation: u16,
-    /// The uid of a cluster of hosts; 0 without one. Needs [`VERSION_WITH_UID`].
+    /// The uid of a cluster of hosts; 0 without one.
     pub uid: u64,
     /// A random number of the group's history, which a restore changes; 0 while the node does not
-    /// know it. Needs [`VERSION_WITH_UID`].
+    /// know it.
     pub origin: u32,
 }
 
@@ -367,8 +361,8 @@ impl Status {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.push(self.role as u8);
-        out.push(self.has_sessions.into());
-        out.push(self.takes_claims.into());
+        // The second byte is *takes claims*: every group with sessions takes them.
+        out.extend_from_slice(&[self.has_sessions.into(); 2]);
         out.extend_from_slice(&self.generation.to_le_bytes());
         if self.uid != 0 || self.origin != 0 {
             put_numbers(out, [self.uid]);
@@ -390,8 +384,7 @@ impl Status {
                 Role::Follower,
                 Role::Leader,
             ])?,
-            has_sessions: from.flag()?,
-            takes_claims: from.flag()?,
+            has_sessions: from.flag().filter(|it| from.flag() == Some(*it))?,
             generation: u16::from_le_bytes(from.array()?),
             uid: 0,
             origin: 0,

@@ -247,7 +247,7 @@ mod tests {
         // Learners are judged, and do not judge.
         assert_eq!(order(&[right, far, far], 1), [1, 3, 2]);
         assert_eq!(order(&[far, right, right, far, far], 3), [3, 2, 1, 4, 5]);
-        // Hosts of 0.1.5 report no skew.
+        // A report without a skew is not compared.
         assert_eq!(order(&[None, far, far], 3), [1, 3, 2]);
         assert_eq!(order(&[None, None, None], 3), [1, 3, 2]);
     }

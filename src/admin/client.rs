@@ -7,7 +7,7 @@ use std::time::Duration;
 use net::{Greeting, Guard};
 
 use crate::admin::message::{Answer, PART_OF_FILE, Request};
-use crate::admin::releases;
+use crate::admin::report::HostReport;
 use crate::types::NodeId;
 
 /// The longest answer: the status of thousands of groups.
@@ -61,16 +61,16 @@ impl Client {
     ///
     /// # Errors
     /// The connection is lost, or the answer cannot be read: connect again. The request may have
-    /// been executed. `Unsupported`: the answer is the status of a host before release 0.1.5.
+    /// been executed. `Unsupported`: the answer is the status of a host before release 0.2.0.
     pub fn ask(&mut self, request: &Request) -> io::Result<Answer> {
         let limit = request.limit() + TIMEOUT_MARGIN;
         self.connection
             .send_unless_stalled(&serde_json::to_vec(request)?, limit)?;
         let answer = self.connection.receive_unless_stalled(limit)?;
         let answer = answer.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let mut answer = serde_json::from_slice(&answer)?;
-        if let Answer::Status(host) = &mut answer {
-            releases::admit(host)?;
+        let answer = serde_json::from_slice(&answer)?;
+        if let Answer::Status(host) = &answer {
+            check_release(host)?;
         }
         Ok(answer)
     }
@@ -95,4 +95,20 @@ impl Client {
             }
         }
     }
+}
+
+/// Refuses the report of a host that runs a release before 0.2.0.
+///
+/// Such a report lacks the roster, the named holds and the exclusions. A missing field reads as its
+/// default, so the tool would take the host for one without holds, and could drop a hold when it
+/// moves a replica.
+fn check_release(host: &HostReport) -> io::Result<()> {
+    if host.version.starts_with("0.1.") {
+        let why = format!(
+            "node {} is too old (release {}): upgrade it through release 0.2.0, with the tool of 0.2.0",
+            host.node, host.version
+        );
+        return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+    }
+    Ok(())
 }

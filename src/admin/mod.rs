@@ -40,7 +40,6 @@ pub(crate) mod member_change;
 mod message;
 pub(crate) mod planner;
 mod rebalance;
-mod releases;
 mod report;
 mod restore;
 mod roster;

@@ -35,7 +35,6 @@ pub struct HostReport {
     /// Only in a report of all groups, by a [`Host`](crate::Host).
     #[doc(hidden)]
     #[serde(rename = "roster_2", skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "roster", deserialize_with = "Roster::of_any_version")]
     pub roster: Option<Box<Roster>>,
     /// This node and those that it remembers, also former members. Only in a report of all groups.
     #[doc(hidden)]
@@ -93,7 +92,7 @@ pub struct GroupReport {
     pub host_lag_ms: Option<u64>,
     /// [`Status::is_host_slow`]
     pub is_host_slow: bool,
-    /// [`Status::log_time_skew`], in milliseconds. A host of 0.1.5 does not report it.
+    /// [`Status::log_time_skew`], in milliseconds. Every host reports it.
     pub log_time_skew_ms: Option<u64>,
     /// [`Status::pending`]
     pub pending: u64,

@@ -1,7 +1,7 @@
 //! The answers of the node, as a client gets them.
 
 use net::channel::Outbox;
-use ringraft_session::wire::{ANSWERS, MAX_REPLY_BYTES, Outcome, Response, STATUS, Status};
+use ringraft_session::wire::{ANSWERS, MAX_REPLY_BYTES, Outcome, Response};
 use ringraft_session::{Answer, NUMBERED_BYTES};
 
 use crate::error::{ProposeError, ReadError, RequestError};
@@ -54,14 +54,6 @@ impl Tag {
     pub(super) fn is_call(self) -> bool {
         self.0 >> 32 & 1 == 1
     }
-}
-
-pub(super) fn send_status(status: &Status, to: &mut Outbox) {
-    let mut status = *status;
-    if to.version() < ringraft_session::wire::VERSION_WITH_UID {
-        (status.uid, status.origin) = (0, 0);
-    }
-    status.encode(to.frame(STATUS));
 }
 
 /// Writes answers to the outbox of a connection.

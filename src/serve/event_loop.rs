@@ -426,7 +426,7 @@ impl EventLoop {
             let version = channel.outbox.version();
             if version < wire::VERSION {
                 return Err(ChannelError::Refused(format!(
-                    "the client is too old (client protocol {version}): upgrade it to release 0.1.5 or newer"
+                    "the client is too old (client protocol {version}): upgrade it to release 0.2.0 or newer"
                 )));
             }
             if !self.access.admits(channel, link.accepted_at)? {

@@ -131,7 +131,6 @@ impl Groups {
                 max_request_bytes: self.max_request_bytes as u32,
                 role: Role::OutOfService,
                 has_sessions,
-                takes_claims: has_sessions,
                 generation: shared.network.generation(),
                 uid: self.uid.get().0,
                 origin: shared.network.origin(),

@@ -7,9 +7,9 @@
 use std::ops::{Index, IndexMut};
 
 use net::channel::Outbox;
-use ringraft_session::wire::Status;
+use ringraft_session::wire::{self, Status};
 
-use crate::serve::answers::{Answers, send_status};
+use crate::serve::answers::Answers;
 use crate::serve::owner::Owner;
 
 pub(super) struct Stream {
@@ -67,7 +67,7 @@ impl Stream {
 
     pub(super) fn repeat(&mut self, status: &Status, to: &mut Outbox) {
         self.told = Some(*status);
-        send_status(status, to);
+        status.encode(to.frame(wire::STATUS));
     }
 }
 

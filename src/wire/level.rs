@@ -13,7 +13,7 @@ pub(crate) struct Level(u8);
 impl Level {
     /// The level that this build reads.
     pub(crate) const OWN: Self = Self(7);
-    /// The lowest level that a peer may have: that of 0.1.5.
+    /// The lowest level that a peer may have: the level of 0.2.0.
     pub(crate) const OLDEST: Self = Self(7);
     /// Only for the level in the file `peers`: below it, a peer took commands without seats.
     pub(crate) const SEATS: Self = Self(4);

@@ -153,7 +153,7 @@ impl MemberStatus {
         let bits = self.flags().into_iter().enumerate();
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
         let mut out = Vec::with_capacity(FIXED + DIALED_NODE_BYTES * dialed_nodes.len());
-        // The third value is padding, which 0.1.5 expects.
+        // The third value is padding, which 0.2.0 expects.
         for value in [self.history.number, self.incarnation, u64::MAX] {
             out.extend_from_slice(&value.to_le_bytes());
         }
@@ -181,7 +181,7 @@ impl MemberStatus {
     fn encode_with(&self, address: &[u8], list: &[u8]) -> Vec<u8> {
         let mut out = self.encode_fixed();
         let lineage = Vec::from_iter(self.lineage.iter().flat_map(|it| it.to_le_bytes()));
-        // The two empty parts are padding, which 0.1.5 expects.
+        // The two empty parts are padding, which 0.2.0 expects.
         for part in [address, list, &[], &[], &lineage] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
             out.extend_from_slice(part);

@@ -133,8 +133,8 @@ impl fmt::Display for GroupRefusal {
             Self::Founding { ours, theirs } => f.write_str(&advice::other_history(*theirs, *ours)),
             Self::Level { theirs, .. } if *theirs < Level::OLDEST => write!(
                 f,
-                "the node runs a release before 0.1.3 (format level {}), so it takes no part: upgrade it to 0.1.5. A rolling \
-                 upgrade has to go through 0.1.5 on all nodes. See docs/upgrading.md",
+                "the node runs a release before 0.1.3 (format level {}), so it takes no part: upgrade it through 0.1.5 and 0.2.0. A rolling \
+                 upgrade has to go through each of them on all nodes. See docs/upgrading.md",
                 theirs.bits()
             ),
             Self::Level { ours, theirs } => write!(
@@ -415,7 +415,7 @@ mod tests {
             ),
             (GroupRefusal::Kind { ours, theirs }, "different generations"),
             (GroupRefusal::Founding { ours, theirs }, "check the lists"),
-            (too_old(7, 6), "through 0.1.5"),
+            (too_old(7, 6), "through 0.1.5 and 0.2.0"),
             (too_old(8, 7), "needs level 8"),
             (GroupRefusal::Other { code: 77 }, "reason 77"),
         ] {

@@ -1,11 +1,14 @@
 //! Upgrades a cluster of each server from the last release, across network namespaces and without
-//! a new setting. No node's connections come from the address at which the others list it:
+//! a key. No node's connections come from the address at which the others list it:
 //!
 //! | node | network |
 //! |---|---|
 //! | 1 | is a pod: it has another address after each restart, and its name follows late |
 //! | 2 | dials from a second interface |
 //! | 3 | is behind NAT, where nobody can dial it |
+//!
+//! Empty nodes cannot prove that they are members, so the cluster is bootstrapped with open raft
+//! ports. Every later start has the default, which admits only members.
 
 use std::fs;
 use std::process::Command;
@@ -95,7 +98,7 @@ fn upgrade<S: Server>(client_port: u16, raft_port: u16, line: impl Fn(usize) -> 
     name_first(&network::addr(1));
     run(&["mount", "--bind", &hosts.to_string_lossy(), "/etc/hosts"]).expect("mounted");
 
-    let start = |processes: &mut Processes, build: &Build, id: usize| {
+    let start = |processes: &mut Processes, build: &Build, id: usize, is_open: bool| {
         let (dir, line) = (processes.path(id), line(id));
         fs::create_dir_all(dir.join("data")).expect("a directory");
         if S::NAME == ZooKeeper::NAME {
@@ -107,6 +110,9 @@ fn upgrade<S: Server>(client_port: u16, raft_port: u16, line: impl Fn(usize) -> 
         let (program, args) = line.split_once(' ').expect("a program");
         let mut command = network::on(id);
         command.arg(build.command(program).get_program());
+        if is_open {
+            command.env("RINGRAFT_OPEN_PORTS", "raft");
+        }
         processes.start(id, command.args(args.split(' ')).current_dir(dir));
     };
     let until = |processes: &Processes, id, ask: &(dyn Fn(S) -> Outcome<bool> + Sync)| {
@@ -124,11 +130,13 @@ fn upgrade<S: Server>(client_port: u16, raft_port: u16, line: impl Fn(usize) -> 
             keys.push(key);
         }
     };
-    (1..=3).for_each(|id| start(&mut processes, old, id));
+    (1..=3).for_each(|id| start(&mut processes, old, id, true));
     write_on_all(&processes);
 
-    // The upgrade, and then a restart of the upgraded cluster.
-    for (step, id) in [2, 1, 3, 1, 3, 2].into_iter().enumerate() {
+    // A restart that closes the ports, the upgrade, and a restart of the upgraded cluster.
+    let rounds = [(old, [2, 1, 3]), (new, [1, 3, 2]), (new, [1, 3, 2])];
+    let restarts = rounds.map(|(build, ids)| ids.map(|id| (build, id)));
+    for (step, (build, id)) in restarts.into_iter().flatten().enumerate() {
         processes.signal(id, Signal::TERM);
         assert!(processes.until_exit(id).success(), "{}", processes.log());
         let pod = network::addr(10 + step);
@@ -136,7 +144,7 @@ fn upgrade<S: Server>(client_port: u16, raft_port: u16, line: impl Fn(usize) -> 
             ip(1, "addr flush dev eth0").expect("removed");
             ip(1, &format!("addr add {pod}/24 dev eth0")).expect("added");
         }
-        start(&mut processes, new, id);
+        start(&mut processes, build, id, false);
         if id == 1 {
             // Until its name follows, it meets only node 2, which may not lead.
             let listens = || std::net::TcpStream::connect(("127.0.0.1", client_port)).ok();

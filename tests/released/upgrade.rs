@@ -42,8 +42,8 @@ fn nacos() {
     upgrade::<Nacos>();
 }
 
-/// A group without commands is tentative after its upgrade, and must not draw a number that one of
-/// its members misses.
+/// A group to which no client has written keeps its history through an upgrade, also if a member is
+/// down meanwhile.
 #[test]
 #[ignore = "tests/released/run upgrade"]
 fn without_commands() {

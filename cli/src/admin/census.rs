@@ -4,8 +4,8 @@
 //!
 //! A host counts as drained once `--drain`, `remove`, `replace` or `set` has taken it out of its
 //! last group. A group that the program has deleted is no longer missed once a majority of its
-//! voters has done so; after such a deletion under 0.1.5, it is missed while a host is silent,
-//! until a change has reached all hosts.
+//! voters has done so. A stored roster of version 1 does not say who has deleted a group, so such a
+//! group is missed while a host is silent, until a change has reached all hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -207,7 +207,7 @@ impl Census {
         roster.join_uid(self.survey.uid());
         let outdated = self.survey.hosts.values().filter(|host| {
             let belongs = !host.is_free() || roster.state(host.node).is_some();
-            host.stores_roster() && belongs && host.roster.as_deref() != Some(&roster)
+            belongs && host.roster.as_deref().is_some_and(|own| *own != roster)
         });
         let nodes = Vec::from_iter(outdated.map(|host| host.node));
         let request = |roster| Request::new(Command::MergeRoster { roster });
@@ -226,7 +226,7 @@ impl Census {
         hosts: &mut Hosts,
         roster: Roster,
     ) -> Result<BTreeMap<u32, AdminError>, AdminError> {
-        let able = self.survey.hosts.values().filter(|it| it.stores_roster());
+        let able = self.survey.hosts.values().filter(|it| it.roster.is_some());
         let able = Vec::from_iter(able.map(|host| host.node));
         let stays = |node: &u32| roster.state(*node).unwrap_or_default() == HostState::Active;
         let staying = Vec::from_iter(able.iter().copied().filter(stays));
@@ -235,9 +235,9 @@ impl Census {
         if keepers.iter().any(|node| !errors.contains_key(node)) {
             return Ok(errors);
         }
-        let too_old = "no host that answers stores the roster of this release: upgrade one, or use the tool of 0.1.5";
+        let why = "no host that answers stores a roster: name a host whose program runs a Host in --peers";
         let first = errors.into_values().next();
-        Err(first.unwrap_or(AdminError::Refused(too_old.into())))
+        Err(first.unwrap_or(AdminError::Refused(why.into())))
     }
 
     /// [`store`](Self::store) for a command that can do without: the other hosts have the roster.

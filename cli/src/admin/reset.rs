@@ -226,7 +226,7 @@ fn most_recent<'a>(
         };
         let unknown = || {
             AdminError::Refused(format!(
-                "node {node} does not tell the last term of group {group}: upgrade it, or see docs/operating.md#quorum-loss. Nothing was changed"
+                "node {node} does not tell the last term of group {group}: see docs/operating.md#quorum-loss. Nothing was changed"
             ))
         };
         by_end.insert(end.ok_or_else(unknown)?, (node, report));

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringraft::admin::{AdminError, GroupReport, HostReport, HostState, Hosts, Survey};
+use ringraft::admin::{AdminError, GroupReport, HostState, Hosts, Survey};
 
 use super::census::{self, Census};
 use super::{Command, all, change_of, retry};
@@ -50,12 +50,6 @@ pub(super) fn check_leaving(census: &Census, command: &Command) -> Result<(), Ad
     let Some(old) = change_of(command).and_then(|(change, _)| change.leaving()) else {
         return Ok(());
     };
-    // A single group of 0.1.5 reports no former member. The new node's vote has to show that a
-    // replacement is repeated.
-    let remembers = |host: &HostReport| host.roster.is_some() || !host.known_nodes.is_empty();
-    if matches!(command, Command::Replace { .. }) && !census.survey.hosts.values().any(remembers) {
-        return Ok(());
-    }
     census.check_known(old.0)
 }
 
@@ -171,6 +165,8 @@ pub(crate) fn settled_leader(survey: &Survey, group: u32) -> Option<&GroupReport
 
 #[cfg(test)]
 mod tests {
+    use ringraft::admin::HostReport;
+
     use super::*;
     use crate::admin::{Expected, OneNode};
 

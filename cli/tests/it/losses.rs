@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use ringraft::Pending;
-use ringraft::admin::{Answer, Command, HostReport, Hosts, Roster};
+use ringraft::admin::{Answer, Command, Hosts, Roster};
 use ringraft::options::Guard;
 use serde_json::json;
 use test_support::wait::{DEADLINE, until};
@@ -207,11 +207,12 @@ fn store(fleet: &Fleet, roster: Roster) {
 }
 
 #[test]
-fn a_group_that_one_host_of_0_1_5_has_deleted_is_missed_until_all_hosts_have_answered() {
+fn a_group_that_an_unknown_host_has_deleted_is_missed_until_all_hosts_have_answered() {
     let mut fleet = Fleet::new(3, 1, |_| vec![1, 2, 3]);
-    let groups = json!({ "revision": 1, "ranges": [[1, 2]], "deleted": [2] });
-    let report = serde_json::from_value::<HostReport>(json!({ "roster": { "groups": groups } }));
-    store(&fleet, *report.expect("valid").roster.expect("it has one"));
+    // The facts to which a stored roster of version 1 converts (`src/admin/roster/version_1.rs`).
+    let groups = json!([[1, 1, {}], [2, 2, { "dropped": { "by": [0] } }]]);
+    let roster = serde_json::from_value(json!({ "lists_groups": true, "groups": groups }));
+    store(&fleet, roster.expect("valid"));
     let back_up = format!("backup --all {}", fleet.path("backup").display());
     fleet.stop(3);
     fleet.says(&back_up, 4, "group 2: open on no host that answers");

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::backup::says;
 use super::fleet::Fleet;
 
-const TOO_OLD: &str = "node 4 is too old (release 0.1.4): upgrade it through release 0.1.5";
+const TOO_OLD: &str = "node 4 is too old (release 0.1.5): upgrade it through release 0.2.0";
 
 fn read_frame(socket: &mut TcpStream) -> io::Result<OwnedFrame> {
     let mut bytes = vec![0; 8];
@@ -21,13 +21,15 @@ fn read_frame(socket: &mut TcpStream) -> io::Result<OwnedFrame> {
     Ok(decode_all(&bytes, usize::MAX).0.remove(0))
 }
 
-/// Serves a connection as node 4 of release 0.1.4, which leads group 0.
+/// Serves a connection as node 4 of release 0.1.5, which leads group 0.
 fn serve(mut socket: TcpStream) -> io::Result<()> {
     let mut hello = read_frame(&mut socket)?;
     hello.head[24] = 4; // The node's id.
     socket.write_all(&hello.encode(false))?;
     let group = json!({ "group": 0, "role": "leader", "founding": "7" });
-    let status = json!({ "status": { "node": 4, "version": "0.1.4", "groups": [group] } });
+    let roster = json!({ "groups": { "revision": 1, "ranges": [[0, 0]] } });
+    let host = json!({ "node": 4, "version": "0.1.5", "groups": [group], "roster": roster });
+    let status = json!({ "status": host });
     loop {
         let mut message = read_frame(&mut socket)?;
         let request: Value = serde_json::from_slice(&message.body)?;
@@ -57,7 +59,7 @@ fn assert_refused_at_once(peers: &str, command: &[&str], code: i32) {
 }
 
 #[test]
-fn a_host_before_0_1_5_is_named_at_once() {
+fn a_host_before_0_2_0_is_named_at_once() {
     let old = start_old_host();
     for command in ["status", "snapshot", "rebalance-replicas"] {
         assert_refused_at_once(&old, &[command], 2);
@@ -65,7 +67,7 @@ fn a_host_before_0_1_5_is_named_at_once() {
 }
 
 #[test]
-fn a_host_before_0_1_5_gets_no_replicas() {
+fn a_host_before_0_2_0_gets_no_replicas() {
     let fleet = Fleet::new(1, 1, |_| vec![1]);
     let add = format!("4={}", start_old_host());
     assert_refused_at_once(&fleet.addr(1), &["rebalance-replicas", "--add", &add], 1);

@@ -136,8 +136,9 @@ impl<'a> Answer<'a> {
             )
             .into(),
             // This server has encoded the command, so only its version can be the cause.
-            Self::Malformed => "ERR not applied: lifetimes, options of SET and listings work once all servers run 0.1.5 or later, \
-                and scripts, MSET, GETDEL, GETEX and RENAME once they run 0.2.0, without a lower --max-command-version. \
+            Self::Malformed => "ERR not applied: lifetimes, options of SET and listings need version 1 of the commands, \
+                and scripts, MSET, GETDEL, GETEX and RENAME need version 2. The version rises once all servers \
+                are connected, without a lower --max-command-version. \
                 INFO raft on the leader names the server that is missing".into(),
             _ => "ERR the command in the log is malformed".into(),
         }

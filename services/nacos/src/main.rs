@@ -60,8 +60,8 @@ struct Args {
     /// members in a cluster that has its initial members and no seats yet (docs/upgrading.md)
     #[arg(long, help_heading = MEMBERSHIP)]
     rejoin: bool,
-    /// Keep the cluster at this version of the commands. With 0, a downgrade to 0.1.5 stays
-    /// possible
+    /// Keep the cluster at this version of the commands. Version 1 adds the shared login, the
+    /// quota and the console's checked changes
     #[arg(long, help_heading = MEMBERSHIP, value_name = "VERSION")]
     max_command_version: Option<u16>,
     #[command(flatten, next_help_heading = "Kubernetes")]

@@ -26,9 +26,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use net::ClusterUid;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
 use runs::Runs;
 use version_1::RosterVersion1;
@@ -161,18 +159,6 @@ impl Roster {
             1 => serde_json::from_slice::<RosterVersion1>(bytes).map(Self::from),
             _ => serde_json::from_slice(bytes),
         }
-    }
-
-    /// Reads the roster in a report. Only in version 1 are the groups an object.
-    pub(crate) fn of_any_version<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Box<Self>>, D::Error> {
-        let read = |value: Value| {
-            let version = if value["groups"].is_object() { 1 } else { 2 };
-            Self::from_bytes(version, value.to_string().as_bytes()).map(Box::new)
-        };
-        let value = Option::<Value>::deserialize(from)?;
-        value.map(read).transpose().map_err(D::Error::custom)
     }
 
     /// The content of the file `roster`.

@@ -143,8 +143,8 @@ impl Engine {
         }
     }
 
-    /// A voter that does not answer, or answers only with its log time as in 0.1.5, agrees with log
-    /// time from now on.
+    /// Forgets the voters' wall clocks, and asks for them again. Until a voter answers, its clock
+    /// counts as agreeing with log time.
     fn ask_voters_for_wall_clocks(&mut self, now_us: u64) {
         self.log_clock.wall_clocks.clear();
         let own = self.log_clock.id();

@@ -139,7 +139,7 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
         peer.theirs.is_some()
     });
     let theirs = peer.theirs.expect("it has arrived");
-    assert_eq!(theirs.announcement.level.bits(), 7, "0.1.5 reads the level");
+    assert_eq!(theirs.announcement.level.bits(), 7, "0.2.0 reads the level");
 
     // The levels of the releases from 531ac4f to 0.1.2.
     for (number, level) in (1..).zip([0, 2, 5, 6].map(Level::from_bits)) {
@@ -169,7 +169,10 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
     let status = node.status();
     let refusal = &status.refusals[0];
     assert_eq!((refusal.peer, refusal.by_peer), (NodeId(2), false));
-    assert!(refusal.reason.contains("through 0.1.5"), "{refusal:?}");
+    assert!(
+        refusal.reason.contains("through 0.1.5 and 0.2.0"),
+        "{refusal:?}"
+    );
     assert!(
         status.term < PEER_TERM && status.leader.is_none(),
         "{status}"

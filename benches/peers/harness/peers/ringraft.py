@@ -163,10 +163,6 @@ class CounterServer(Example, Server):
     def tool_missing(self):
         return Example.tool_missing(self) or Server.tool_missing(self)
 
-    def supports(self, case):
-        # The last release has no scripts.
-        return super().supports(case) and (self.ours or not case.script_keys)
-
     def can_stay(self, case):
         return True
 

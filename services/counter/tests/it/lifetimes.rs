@@ -202,7 +202,7 @@ fn the_new_commands_wait_for_the_last_server_of_an_upgrade() {
     for command in ["EXPIRE a 0", "SET a 5 XX", "TTL a", "SCAN 0"] {
         let error = ask(command).expect_err("too early");
         assert!(
-            error.contains("once all servers run 0.1.5"),
+            error.contains("need version 1 of the commands"),
             "{command}: {error}"
         );
     }

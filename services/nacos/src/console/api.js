@@ -12,10 +12,10 @@ const BYTES_PER_MS = 50;
 
 /** The status of a change whose item is no longer as the console has seen it. */
 export const CONFLICT = 412;
-/** The fingerprint by which a change names the state of its item, also of a missing one. A server of 0.1.5 gives none. */
+/** The fingerprint by which a change names the state of its item, also of a missing one. */
 export const fingerprint = (item) => (item ? item.fingerprint : "0");
-/** The conditions of a publication over `item`. A server of 0.1.5 reads only the digest, and no content has the digest "0". */
-export const replacing = (item) => ({ seen: fingerprint(item), casMd5: item?.md5 ?? "0" });
+/** The conditions of a publication over `item`. */
+export const replacing = (item) => ({ seen: fingerprint(item) });
 
 /** An answer other than success. `status` is 0 if there was none. */
 export class Failure extends Error {

@@ -1,6 +1,6 @@
 // The beta version of a configuration: a content that only clients at some addresses get.
 
-import { CONFLICT, described, fingerprint, hasChanged, live, read, replacing, send } from "./api.js";
+import { described, fingerprint, hasChanged, live, read, replacing, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
@@ -39,14 +39,10 @@ export function betaOf(key) {
  */
 export async function sendAndStopBeta(method, key, parameters, running) {
   await send(method, "cs/configs", { ...key, ...parameters, seenBeta: fingerprint(running), stopBeta: true });
-  // A server of 0.1.5 does not know `stopBeta`.
-  const left = running && (await load(key));
-  if (!left || left.md5 !== running.md5 || left.betaIps !== running.betaIps) return;
-  await stop(key, left).catch((error) => error.status === CONFLICT || Promise.reject(error));
 }
 
 /**
- * @param {Key & { content: string, casMd5: string, seen?: string, seenBeta?: string }} publication
+ * @param {Key & { content: string, seen?: string, seenBeta?: string }} publication
  * @param {string} typed addresses with commas or spaces between them
  */
 export async function publishBeta(publication, typed) {

@@ -100,7 +100,7 @@ export function editor(key, current, running) {
       if (route().item === key.dataId && notes.isReviewed) location.hash = address("configurations", key.dataId, { show: "beta" });
       notes.isReviewed = false;
     };
-    change(name, () => publishBeta({ ...key, ...seen, casMd5: replacing(running).casMd5, content: values.content }, notes.betaIps), show);
+    change(name, () => publishBeta({ ...key, ...seen, content: values.content }, notes.betaIps), show);
   };
   const publish = isBeta ? publishForSome : publishForAll;
   const publisher = () => {

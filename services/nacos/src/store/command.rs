@@ -98,12 +98,6 @@ impl Proposal for servers::Change {
     type Answer = raftcore::Done;
 }
 
-impl From<Version> for Change {
-    fn from(version: Version) -> Self {
-        Self::Version(version)
-    }
-}
-
 impl From<PublishIf> for Change {
     fn from(change: PublishIf) -> Self {
         Self::PublishIf(change)

@@ -29,7 +29,6 @@ pub(crate) mod readiness;
 pub(crate) mod settings;
 mod signs;
 mod staleness;
-mod upgrade;
 
 use std::sync::Arc;
 
@@ -46,8 +45,7 @@ pub(crate) async fn serve_cluster(app: Arc<App>, reporter: Reporter) {
         signs::report(app.clone(), reporter),
         leases::keep(app.clone()),
         health::keep(app.clone()),
-        empty_services::keep(app.clone()),
-        upgrade::run(app),
+        empty_services::keep(app),
     );
 }
 

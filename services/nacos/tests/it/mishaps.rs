@@ -113,7 +113,6 @@ fn no_edit_is_lost() {
     copies_replace_nothing_unseen(&servers, &mut page);
     imports_conflict_only_with_others(&servers, &mut page);
     deletions_remove_nothing_unseen(&servers, &mut page);
-    an_earlier_release_compares_the_content(&servers, &mut page);
     a_publication_outlasts_the_link(&servers, &mut page);
     instances_show_what_is_saved(&servers, &mut page);
     namespaces_keep_their_names_apart(&servers, &mut page);
@@ -332,48 +331,10 @@ fn deletions_remove_nothing_unseen(servers: &Servers, page: &mut Browser) {
     assert_eq!(servers.request(0, &format!("GET {name}"), &[]).status, 404);
 }
 
-/// During an upgrade, a load balancer may send any request to a server of 0.1.5.
-fn an_earlier_release_compares_the_content(servers: &Servers, page: &mut Browser) {
-    let name = "cs/configs?group=DEFAULT_GROUP&dataId=mixed";
-    let stored = || send(servers, &format!("GET {name}"));
-    send(servers, &format!("POST {name}&content=1"));
-    // It gives no fingerprints,
-    page.intercept("if (url.searchParams.has('show')) delete options.headers['Request-Source']");
-    page.go("configurations/mixed");
-    page.has_text("1");
-    page.append("2");
-    page.click("Review changes");
-    page.click("Publish");
-    page.shows("footer", "No changes");
-    page.reconnect();
-
-    // and reads none.
-    page.intercept(
-        "for (const name of ['seen', 'seenBeta', 'stopBeta']) {
-            url.searchParams.delete(name);
-            options.body?.delete?.(name);
-        }",
-    );
-    page.append("3");
-    page.click("Review changes");
-    page.hold();
-    page.click("Publish");
-    send(servers, &format!("POST {name}&content=theirs"));
-    page.release();
-    page.shows(".conflict .removed", "theirs");
-    assert_eq!(stored(), "theirs");
-    page.click("Discard");
-    publish_beta(servers, name, "4");
-    page.click("Beta");
-    page.click("Publish for all");
-    page.shows(".detail", "There is no beta");
-    assert_eq!(stored(), "4");
-    page.reconnect();
-}
-
-/// It continues with the configuration of the last story.
 fn a_publication_outlasts_the_link(servers: &Servers, page: &mut Browser) {
-    page.click("Content");
+    let name = "cs/configs?group=DEFAULT_GROUP&dataId=mixed";
+    send(servers, &format!("POST {name}&content=4"));
+    page.go("configurations/mixed");
     page.has_text("4");
     page.append("5");
     page.click("Review changes");

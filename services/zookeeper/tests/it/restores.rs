@@ -82,7 +82,7 @@ fn a_restore_at_the_admin_server_frees_locks_and_keeps_all_tokens_rising() {
     assert_eq!(codes, [BAD_VERSION, BAD_VERSION, 0]);
 }
 
-/// A server of the last release has to get the same state from these entries.
+/// Stored logs of version 0 have to replay to the same state as when they were written.
 #[test]
 fn a_restore_keeps_its_earlier_result_while_the_version_of_the_commands_is_held_back() {
     let (servers, admin) = start(1, "maxCommandVersion=0");

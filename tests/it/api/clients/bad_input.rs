@@ -118,7 +118,7 @@ fn a_wrong_version_and_a_server_of_garbage_are_named() {
 #[test]
 fn an_old_client_is_told_to_upgrade() {
     let service = Service::one(&ServeOptions::new());
-    for version in [1, 2] {
+    for version in [1, 2, 3] {
         let mut old = Raw::connect(service.addresses[0]);
         old.send(&hello(version, 1));
         assert_eq!(old.next().expect("a hello").kind, 0xF7);
@@ -128,7 +128,7 @@ fn an_old_client_is_told_to_upgrade() {
         assert_eq!(
             String::from_utf8_lossy(&goodbye.body),
             format!(
-                "the client is too old (client protocol {version}): upgrade it to release 0.1.5 or newer"
+                "the client is too old (client protocol {version}): upgrade it to release 0.2.0 or newer"
             )
         );
         assert_eq!(old.next(), None);
@@ -143,7 +143,7 @@ fn an_old_node_is_named_at_once() {
         .timeout(Duration::MAX);
     let deadline = Instant::now() + crate::DEADLINE;
     // The length of a status in each version.
-    for (version, status_bytes) in [(1, 26), (2, 29)] {
+    for (version, status_bytes) in [(1, 26), (2, 29), (3, 29)] {
         for has_many_groups in [false, true] {
             let (listener, addr) = listen();
             let client = if has_many_groups {
@@ -163,7 +163,7 @@ fn an_old_node_is_named_at_once() {
                 assert!(Instant::now() < deadline, "the client does not give up");
             };
             let why = format!(
-                "{addr}: the node is too old (client protocol {version}): upgrade it through release 0.1.5"
+                "{addr}: the node is too old (client protocol {version}): upgrade it through release 0.2.0"
             );
             assert_eq!(result, Err(Error::Refused(why)));
         }

@@ -39,7 +39,7 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
     let options = Options::new().connection_timeout(Duration::MAX);
     let client = Client::new([addr], &options).expect("a client");
     let [first, second, third] = [(); 3].map(|()| client.propose(b"+"));
-    let mut node = Raw::accept(&listener, 3);
+    let mut node = Raw::accept(&listener, 4);
     let status = Status {
         cluster: 1,
         group: 0,
@@ -48,7 +48,6 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
         max_request_bytes: 99,
         role: Role::Leader,
         has_sessions: false,
-        takes_claims: false,
         generation: 0,
         uid: 0,
         origin: 0,

@@ -40,7 +40,7 @@ fn command(session: u64, first: u64) -> Vec<u8> {
 }
 
 /// The status of a leader with sessions.
-fn status(takes_claims: bool) -> Vec<u8> {
+fn status() -> Vec<u8> {
     let status = Status {
         cluster: 1,
         group: 0,
@@ -49,7 +49,6 @@ fn status(takes_claims: bool) -> Vec<u8> {
         max_request_bytes: 99,
         role: Role::Leader,
         has_sessions: true,
-        takes_claims,
         generation: 0,
         uid: 0,
         origin: 0,
@@ -78,7 +77,14 @@ fn next_claim(node: &mut Raw) -> (u32, Claim, usize) {
             Some((id, Call::Claim(claim))) => return (id, claim, reads),
             Some((_, Call::Read { .. })) => reads += 1,
             Some((id, Call::Keep { session: 0, .. })) => {
-                node.send(&answer(true, id, Outcome::Expired))
+                let no_expiry = Response {
+                    is_call: true,
+                    id,
+                    outcome: Outcome::Done,
+                    value: 0,
+                    bytes: &[],
+                };
+                node.send(&frame(wire::ANSWERS, |out| no_expiry.encode(out)));
             }
             other => assert_eq!(other, None),
         }
@@ -144,7 +150,6 @@ fn a_session_has_an_owner_although_a_member_has_been_down_since_the_start() {
     assert_owned(site.ports[0].addr, &client);
 }
 
-/// A client of 0.1.5 brings such a session from a node that took no claims.
 #[test]
 fn a_session_without_an_owner_is_served_until_its_client_claims_it() {
     let service = Service::one(&ServeOptions::new());
@@ -201,8 +206,8 @@ fn a_keep_alive_passes_the_reads_and_commands_that_wait_in_the_client() {
     let client = Client::new([addr], &options).expect("a client");
     (0..20).for_each(|_| drop(client.propose(b"+")));
     (0..2 * wire::MAX_CALLS).for_each(|_| drop(client.read(b"", Consistency::Stale)));
-    let mut node = Raw::accept(&listener, 3);
-    node.send(&status(true));
+    let mut node = Raw::accept(&listener, 4);
+    node.send(&status());
     // The node answers only claims, so the reads take all room for calls.
     let mut reads = 0;
     while reads < wire::MAX_CALLS {
@@ -262,16 +267,16 @@ fn the_node_keeps_a_session_while_a_long_request_arrives() {
 }
 
 #[test]
-fn a_client_repeats_its_first_claim_until_a_node_of_0_1_5_takes_it() {
+fn a_client_repeats_its_first_claim_until_the_node_takes_it() {
     let (listener, addr) = listen();
     let options = Options::new()
         .connection_timeout(Duration::MAX)
         .timeout(crate::DEADLINE);
     let client = Client::new([addr], &options).expect("a client");
     let pending = client.propose(b"+");
-    let mut node = Raw::accept(&listener, 3);
-    for (takes_claims, outcome) in [(false, Outcome::Unavailable), (true, Outcome::Done)] {
-        node.send(&status(takes_claims));
+    let mut node = Raw::accept(&listener, 4);
+    node.send(&status());
+    for outcome in [Outcome::Unavailable, Outcome::Done] {
         let (id, claim, _) = next_claim(&mut node);
         assert_eq!(claim.session, 0);
         node.send(&answer(true, id, outcome));
@@ -280,23 +285,6 @@ fn a_client_repeats_its_first_claim_until_a_node_of_0_1_5_takes_it() {
     node.send(&answer(false, 1, Outcome::Done));
     outcome(pending).expect("applied");
     assert_eq!(client.session(), Some(5));
-}
-
-#[test]
-fn a_timeout_names_a_node_of_0_1_5_that_takes_no_claims() {
-    let (listener, addr) = listen();
-    let options = Options::new()
-        .connection_timeout(Duration::MAX)
-        .timeout(OFTEN);
-    let client = Client::new([addr], &options).expect("a client");
-    let mut node = Raw::accept(&listener, 3);
-    node.send(&status(false));
-    until("it is connected", || client.node().is_some());
-    let result = outcome(client.propose(b"+"));
-    assert!(
-        matches!(&result, Err(Error::Unavailable(why)) if why.contains("heard from all members")),
-        "{result:?}"
-    );
 }
 
 #[test]

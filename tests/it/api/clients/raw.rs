@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use net::fuzzing::{OwnedFrame, decode_all};
 use ringraft::ServeOptions;
 use ringraft_client::Position;
-use ringraft_session::wire::{self, Call, Claim, Commands, FeedEvent, Fetch};
+use ringraft_session::wire::{self, Call, Claim, Commands, FeedEvent, Fetch, Status};
 
 use super::{Service, echo};
-use crate::DEADLINE;
+use crate::{DEADLINE, until_some};
 
 pub(super) struct Raw(pub(super) TcpStream);
 
@@ -116,7 +116,24 @@ fn a_node_answers_the_documented_bytes_with_the_documented_bytes() {
     let service = Service::start(1, &ServeOptions::new(), echo, |builder| {
         builder.cluster("0x4d")
     });
-    let (mut raw, answers) = (Raw::connect(service.addresses[0]), documented('<'));
+    let origin = until_some("the node knows the origin of its group", || {
+        let mut raw = Raw::connect(service.addresses[0]);
+        raw.send(&hello(4, 4));
+        let [_, status] = [(); 2].map(|()| raw.next().expect("a frame"));
+        let status = Status::decode(&status.body).expect("a status");
+        (status.origin != 0).then_some(status.origin)
+    });
+    // The origin is random, so it replaces the documented one, which ends a status.
+    let with_origin = |bytes: Vec<u8>| {
+        let mut answer = decode_all(&bytes, usize::MAX).0.remove(0);
+        if answer.kind != wire::STATUS {
+            return bytes;
+        }
+        *answer.body.last_chunk_mut().expect("an origin") = origin.to_le_bytes();
+        answer.encode(true)
+    };
+    let answers = Vec::from_iter(documented('<').into_iter().map(with_origin));
+    let mut raw = Raw::connect(service.addresses[0]);
     assert_eq!(answers.len(), 5);
     for (request, expected) in
         documented('>')

@@ -19,7 +19,7 @@ use crate::{DEADLINE, until};
 /// After the handshake with a host that lacks group 0.
 fn greeted(shards: &Shards) -> Raw {
     let mut raw = Raw::connect(shards.addresses[0]);
-    raw.send(&hello(3, 3));
+    raw.send(&hello(4, 4));
     assert_eq!(
         [(); 2].map(|()| raw.next().expect("a frame").kind),
         [0xF7, wire::NO_GROUP]

@@ -133,7 +133,7 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     let data_key = described("encryptedDataKey", 1_024)?.filter(|key| !key.is_empty());
     let style = parameters.style;
     let publish = Box::new(publish);
-    // The console's `casMd5` is for servers that know no fingerprints.
+    // A fingerprint covers the content too. The console of 0.2.0 sends `casMd5` beside it.
     if parameters.first("seen").is_some() {
         let change = ConfigIf {
             data_key: data_key.map(Arc::from),

@@ -50,8 +50,8 @@ type Hash = Secret<Arc<str>>;
 pub(crate) enum Change {
     /// Only if there is none yet.
     SetKey(Secret<[u8; 32]>),
-    /// The first user, who gets the role of administrators. Only stored logs and servers of 0.1.5
-    /// have this change.
+    /// The first user, who gets the role of administrators. Only stored logs of releases before
+    /// 0.2.0 have this change.
     AddFirstUser(Hash),
     AddUser {
         name: Arc<str>,
