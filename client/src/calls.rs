@@ -1,5 +1,17 @@
-//! Calls are the requests other than commands: reads, fetches, holds, and session requests. Each
-//! can be repeated without harm.
+//! The queue of *calls*, which are all requests other than commands: reads, fetches from the feed,
+//! holds on the log, and the requests that open, keep and close the session.
+//!
+//! A call can be repeated without harm, so it is retried until it succeeds, fails for good, or
+//! times out. Calls are not ordered with each other or with commands. Each call is in one of three
+//! states:
+//!
+//! - *Waiting*: it is in `waiting`, and is sent once its pause is over.
+//! - *Sent*: it has gone to the connected node, and has no answer yet.
+//! - *Parked*: its turn came while the node was unhealthy. [`Calls::resume`] makes it wait again.
+//!
+//! A call for the session is *urgent*: it is sent before all other calls, even beyond the limit of
+//! calls in flight. For example, a keep-alive passes 10,000 queued reads, which could otherwise
+//! delay it until the session expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +21,17 @@ use ringraft_session::wire::{self, Call, Consistency, Outcome, Response, Role, S
 use crate::error::{Done, Error};
 use crate::time::{Backoff, NEVER};
 
+/// A call that has no outcome yet.
 struct Slot<T> {
     tag: T,
+    /// The encoded call, which every attempt sends unchanged.
     body: Vec<u8>,
     kind: Kind,
     deadline_us: u64,
     is_sent: bool,
     backoff: Backoff,
-    /// Why the node could not serve the last attempt, if it has said so.
+    /// The last reason that a node gave for not serving the call. If the call times out, this is
+    /// its error.
     problem: Option<Error>,
 }
 
@@ -24,16 +39,16 @@ struct Slot<T> {
 enum Kind {
     Read {
         query_bytes: usize,
-        /// The read needs no leader.
+        /// The read accepts stale data, so a node without a leader can serve it.
         is_stale: bool,
     },
-    /// A fetch may wait at the node, and does not count as in flight.
+    /// A fetch may wait at the node for new entries, so it does not count as in flight.
     Fetch,
     Hold,
     Session,
 }
 
-/// A call that waits to be sent. The order is that in which calls are sent.
+/// A call that waits to be sent. Calls are sent in the order of these values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Waiting {
     /// The time from which the call may be sent.
@@ -42,19 +57,22 @@ struct Waiting {
 }
 
 pub(crate) struct Calls<T> {
-    /// By their numbers, which is also the order of their deadlines.
+    /// The calls by number. Invariant: a call with a higher number has no earlier deadline.
     slots: BTreeMap<u64, Slot<T>>,
     /// The number of the next call.
     pub(crate) next: u64,
-    /// Invariant: each has a slot that is not sent.
+    /// Invariant: each element has a slot, and that slot is not sent.
     waiting: BTreeSet<Waiting>,
-    /// The element of `waiting` for the last call of the session, which passes all others.
+    /// The element of `waiting` for the latest call of the session, which is sent first.
     urgent: Option<Waiting>,
-    /// The ids of cancelled fetches that the node still has.
+    /// The ids of cancelled fetches that still wait at the node, which has to be told.
     cancelled: Vec<u32>,
+    /// The total length of all slots' bodies.
     pub(crate) bytes: usize,
+    /// The number of sent calls, without fetches.
     pub(crate) in_flight: usize,
-    /// The most in flight: 1 after a discarded reply, and one more for each that arrives.
+    /// The limit of `in_flight`. It falls to 1 when the node discards a reply because the client
+    /// has too many unread answers, and each success raises it by 1.
     slow_start: usize,
 }
 
@@ -76,7 +94,9 @@ impl<T> Calls<T> {
         self.slots.len()
     }
 
-    /// `sent_us`: the time of the last chance to send. A call that was due then waits for an event.
+    /// The next time at which a call times out, or a pause ends. `sent_us` is the time of the last
+    /// chance to send. A call that was due then and still waits is blocked by a limit or by the
+    /// link, so it needs an event and no timer.
     pub(crate) fn due_us(&self, sent_us: u64) -> u64 {
         let retry_us = self
             .waiting
@@ -106,6 +126,13 @@ impl<T> Calls<T> {
             Call::Hold(_) => Kind::Hold,
             Call::Open | Call::Keep { .. } | Call::Close { .. } | Call::Claim(_) => Kind::Session,
         };
+        debug_assert!(
+            self.slots
+                .last_key_value()
+                .is_none_or(|(_, last)| last.deadline_us <= now_us + timeout_us),
+            "call {} has an earlier deadline than the call before it",
+            self.next
+        );
         let mut body = Vec::with_capacity(64);
         call.encode(self.next as u32, &mut body);
         self.bytes += body.len();
@@ -125,11 +152,15 @@ impl<T> Calls<T> {
         self.next += 1;
     }
 
-    /// Ends a fetch without an answer, unless it has ended already.
+    /// Ends a fetch without reporting an outcome. Does nothing if the fetch has ended already.
     pub(crate) fn cancel(&mut self, number: u64) {
         if !self.slots.contains_key(&number) {
             return;
         }
+        debug_assert!(
+            self.slots[&number].kind == Kind::Fetch,
+            "call {number} is not a fetch"
+        );
         if self.remove(number).is_sent {
             self.cancelled.push(number as u32);
         } else {
@@ -145,8 +176,9 @@ impl<T> Calls<T> {
         }
     }
 
-    /// Sends the next call that waits. Returns false if there is none, or it has to wait longer.
-    /// A node that is not fit gets only stale reads and holds; the other calls wait for
+    /// Sends, fails or parks the next waiting call. Returns false if no call can be sent yet.
+    ///
+    /// An unhealthy node gets only stale reads and holds. Any other call is parked until
     /// [`resume`](Calls::resume).
     pub(crate) fn send(
         &mut self,
@@ -188,6 +220,8 @@ impl<T> Calls<T> {
         true
     }
 
+    /// Ends the answered call, or schedules its retry after a pause. `Busy` ends a read, as
+    /// backpressure for the caller; any other call is retried.
     pub(crate) fn on_response(
         &mut self,
         response: &Response<'_>,
@@ -195,7 +229,7 @@ impl<T> Calls<T> {
         done: &mut impl Done<T>,
     ) {
         let number = response.number(self.next);
-        // The call may have timed out.
+        // Ignore the late answer to a call that has timed out or was cancelled.
         let Some(slot) = self.slots.get_mut(&number).filter(|slot| slot.is_sent) else {
             return;
         };
@@ -225,8 +259,11 @@ impl<T> Calls<T> {
         self.enqueue(from_us, number, kind);
     }
 
-    /// The node has room for another fetch. Before a pause is over, the feed that was answered
-    /// would take it again, each time.
+    /// Ends the pause of the oldest fetch, because an answer has freed the node's capacity for one.
+    ///
+    /// Otherwise a paused fetch could starve. For example, the node serves one fetch at a time, and
+    /// feeds X and Y share it. X gets its answer and fetches again at once, so Y would find the
+    /// node busy after each of its pauses.
     fn resume_oldest_fetch(&mut self, now_us: u64) {
         let first_paused = Waiting {
             from_us: now_us + 1,
@@ -240,8 +277,15 @@ impl<T> Calls<T> {
         }
     }
 
-    /// The calls in flight will get no answer.
+    /// Queues all sent calls again, since the lost link will not answer them.
     pub(crate) fn on_link_lost(&mut self) {
+        debug_assert_eq!(
+            self.in_flight,
+            self.slots
+                .values()
+                .filter(|it| it.is_sent && it.kind != Kind::Fetch)
+                .count()
+        );
         self.slots
             .values_mut()
             .for_each(|slot| slot.is_sent = false);
@@ -250,7 +294,8 @@ impl<T> Calls<T> {
         self.resume();
     }
 
-    /// Ends all pauses, because the reason for the failed attempts may be gone.
+    /// Makes every unsent call due at once, parked calls included. The link or the node's role has
+    /// changed, so the reason for the failed attempts may be gone.
     pub(crate) fn resume(&mut self) {
         self.waiting.clear();
         for (&number, slot) in &mut self.slots {
@@ -270,14 +315,14 @@ impl<T> Calls<T> {
         slots.any(|slot| slot.is_sent && matches!(slot.kind, Kind::Read { .. }))
     }
 
-    /// Lets no call time out before `until_us`.
+    /// Extends every deadline that is earlier than `until_us` to that time.
     pub(crate) fn postpone(&mut self, until_us: u64) {
         for slot in self.slots.values_mut() {
             slot.deadline_us = slot.deadline_us.max(until_us);
         }
     }
 
-    /// Ends with `Busy` the reads that wait to be sent, if their deadline is `until_us` or earlier.
+    /// Fails the waiting reads with `Busy`, if their deadline is `until_us` or earlier.
     pub(crate) fn shed(&mut self, until_us: u64, done: &mut impl Done<T>) {
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|&Waiting { number, .. }| {
@@ -291,7 +336,7 @@ impl<T> Calls<T> {
         self.waiting = waiting;
     }
 
-    /// Ends the calls whose deadline is `until_us` or earlier.
+    /// Fails the calls whose deadline is `until_us` or earlier, sent or not.
     pub(crate) fn give_up(
         &mut self,
         until_us: u64,

@@ -1,9 +1,12 @@
-//! A client that threads and tasks share. A thread of its own receives the answers.
+//! [`Client`]: a handle that threads and tasks share. A background thread drives its engine, and
+//! receives the answers. One mutex protects the engine.
 //!
-//! The caller writes a lone request to the socket itself. Further ones gather until that thread
-//! runs, and leave together.
+//! If no request is in flight, the caller writes its request to the socket itself, which saves the
+//! wake-up of the background thread. Otherwise the request is only queued, and the background
+//! thread sends all queued requests in one write.
 //!
-//! Invariant: no waker runs while the lock is held.
+//! Invariant: no task's waker runs while the mutex is held. A waker is user code, and may call the
+//! client again.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
@@ -20,7 +23,7 @@ use crate::options::Options;
 use crate::pending::{self, Pending, Promise};
 
 /// A client of one group: cheap to clone, `Send` and `Sync`. Clones share a connection, a session
-/// and a thread. Only the calls for holds block.
+/// and a thread. Only the methods for holds block.
 ///
 /// Dropping the last clone [closes](Client::close) it in the background.
 #[derive(Clone)]
@@ -28,11 +31,11 @@ pub struct Client(Arc<Handle>);
 
 struct Handle {
     thread: Thread,
-    /// The slot of its engine.
+    /// The slot of this client's engine in the hub; 0 if the thread drives only one engine.
     slot: usize,
 }
 
-/// The thread that drives one engine, or the engines of a cluster.
+/// A handle of the background thread, which drives one engine or a hub.
 #[derive(Clone)]
 pub(crate) struct Thread {
     state: Arc<Mutex<State>>,
@@ -41,13 +44,14 @@ pub(crate) struct Thread {
 
 struct State {
     driven: Driven<Promise>,
-    /// The thread takes its next turn by then; 0 once it was woken.
+    /// The time by which the thread takes its next turn without a wake-up. It is 0 once a request
+    /// has woken the thread, so that further requests do not wake it again.
     turn_us: u64,
 }
 
 impl Client {
-    /// A client of the nodes that serve at these addresses, each as `host:port`. It connects in the
-    /// background, and requests wait for that.
+    /// Creates a client of the nodes that serve at these addresses, each as `host:port`. The client
+    /// connects in the background, and requests wait for the connection.
     ///
     /// # Errors
     /// `InvalidInput` if there is no address, or an address or an option is invalid. Otherwise the
@@ -70,7 +74,8 @@ impl Client {
         self.inspect(|engine| engine.address(index))
     }
 
-    /// A client of the same group with only this address.
+    /// Creates a client of the same group that is *pinned* to this address, and uses no other node.
+    /// In a hub, it shares the hub's thread and connection.
     pub(crate) fn of_address(&self, address: &str) -> io::Result<Self> {
         let Handle { thread, slot } = &*self.0;
         if let Some(pinned) = thread.change(|driven| Some(driven.hub()?.add_pinned(*slot, address)))
@@ -84,8 +89,8 @@ impl Client {
         Ok(Self::on(thread, 0))
     }
 
-    /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker
-    /// is dropped under the lock.
+    /// Cancels the fetch with this number. The caller keeps the fetch's `Pending` until this
+    /// returns, so that the waker in it is not dropped under the mutex.
     pub(crate) fn cancel(&self, fetch: u64) {
         self.change(|engine| engine.cancel(fetch));
     }
@@ -113,11 +118,13 @@ impl Client {
         self.request(|engine, promise| engine.call(promise, Call::Read { consistency, query }))
     }
 
-    /// Takes no further request, also from clones, and ends the session after the commands in
-    /// flight. Wait for that before the process exits, or the session stays until it is evicted.
+    /// Refuses further requests, also from clones, and ends the session after the pending commands.
+    /// Wait for the result before the process exits, or the session stays until it is evicted.
     ///
-    /// The [lease](Client::lease) ends at once. The session stays until the work under it is
-    /// dropped, and each lease that has told its remaining time, or until it could expire.
+    /// The [lease](Client::lease) ends at once, but the session stays while a holder may still rely
+    /// on the lease: until all work under the lease is dropped, and so is each
+    /// [`SessionLease`](crate::SessionLease) that has told its remaining time. The close waits at
+    /// most until the session could expire.
     ///
     /// # Errors
     /// `Closed` at once; `Unavailable` and `Refused` by the [`Pending`].
@@ -137,18 +144,20 @@ impl Client {
         self.0.thread.set_addresses(addresses)
     }
 
-    /// The id of the node to which it is connected.
+    /// The id of the node to which the client is connected.
     pub fn node(&self) -> Option<u32> {
         self.inspect(Engine::node)
     }
 
-    /// The id of its session, as the state machine and the feed see it. The first command opens
-    /// one, if the group has sessions. `None` again once a keep-alive or a command has found that
-    /// the session has ended.
+    /// The id of the client's session, as the state machine and the feed see it. The first command
+    /// opens a session, if the group has sessions. The result is `None` again once a keep-alive or
+    /// a command has found that the session has ended.
     pub fn session(&self) -> Option<u64> {
         self.inspect(Engine::session)
     }
 
+    /// Queues a request through `add`. Sends it at once if nothing is in flight, and wakes the
+    /// thread only if it has to take a turn earlier than it had planned.
     pub(crate) fn request(
         &self,
         add: impl FnOnce(&mut Engine<Promise>, Promise) -> Result<(), Error>,
@@ -175,13 +184,13 @@ impl Client {
         Ok(Pending { promise, polls })
     }
 
-    /// Changes the engine, and wakes the thread for that.
+    /// Changes the engine, and wakes the thread so that it acts on the change.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Engine<Promise>)) {
         let Handle { thread, slot } = &*self.0;
         thread.change(|driven| change(driven.engine_mut(*slot)));
     }
 
-    /// Like [`change`](Client::change), for a drop.
+    /// Like [`change`](Client::change), for use in a `Drop`: it does not panic on a poisoned mutex.
     pub(crate) fn release(&self, release: impl FnOnce(&mut Engine<Promise>)) {
         let Handle { thread, slot } = &*self.0;
         thread.release(|driven| release(driven.engine_mut(*slot)));
@@ -206,14 +215,15 @@ impl Thread {
         Ok(Self { state, waker })
     }
 
-    /// Makes a change, and wakes the thread for it.
+    /// Changes the engine or the hub, and wakes the thread so that it acts on the change.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Driven<Promise>) -> R) -> R {
         let result = change(&mut lock(&self.state).driven);
         self.waker.wake();
         result
     }
 
-    /// Like [`change`](Thread::change), for a drop: it does nothing after a panic of the thread.
+    /// Like [`change`](Thread::change), for use in a `Drop`: it changes nothing if the thread has
+    /// panicked.
     pub(crate) fn release(&self, release: impl FnOnce(&mut Driven<Promise>)) {
         if let Ok(mut state) = self.state.lock() {
             release(&mut state.driven);
@@ -231,6 +241,7 @@ impl Thread {
     }
 }
 
+/// The loop of the background thread. It ends once the client is closed and has no request left.
 fn run(state: &Mutex<State>, mut poller: Poller) {
     let (mut wakers, mut idler) = (Vec::new(), lock(state).driven.idler());
     loop {
@@ -254,7 +265,8 @@ fn run(state: &Mutex<State>, mut poller: Poller) {
     }
 }
 
-/// Stores answers, and collects the wakers of their callers.
+/// Returns a callback that stores each outcome in its promise. It collects the callers' wakers,
+/// which are woken after the mutex is released.
 fn fulfil(wakers: &mut Vec<Waker>) -> impl Done<Promise> {
     |promise: Promise, result: Result<(u64, &[u8]), Error>| wakers.extend(promise.fulfil(result))
 }
@@ -266,7 +278,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.thread.release(|driven| {
-            // It may be closed already.
+            // The only error is that the client was closed before.
             let _ = driven.engine_mut(self.slot).close(Promise::default());
             if let Some(hub) = driven.hub() {
                 hub.release(self.slot);

@@ -1,4 +1,4 @@
-//! The clients of many groups, which share a thread and the connections.
+//! [`Cluster`]: the clients of many groups, which share one thread and one connection to each host.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,13 +13,13 @@ use crate::pending::Pending;
 /// A Multi-Raft client, for any group on hosts that call `Host::serve`: cheap to clone, `Send` and
 /// `Sync`. All groups share one thread, and one connection to each host.
 ///
-/// Each group has its own session, order, leader and limits, so a stalled one delays no other.
+/// Each group has its own session, order, leader and limits, so a stalled group delays no other.
 /// Commands of different groups are not ordered.
 ///
-/// It talks to one cluster: that of the first host that is fit for a group, or answers a request.
-/// From then on every group refuses the hosts of other clusters, also after
-/// [`set_addresses`](Cluster::set_addresses). A cluster that was restored from a backup is another
-/// one, also with the same name and addresses.
+/// It talks to one cluster only. The first host that is healthy for a group, or that answers a
+/// request, decides which. From then on every group refuses the hosts of other clusters, also after
+/// [`set_addresses`](Cluster::set_addresses). A cluster that was restored from a backup counts as
+/// another cluster, even with the same name and addresses.
 ///
 /// ```no_run
 /// use ringraft_client::{Cluster, Options};
@@ -33,7 +33,8 @@ use crate::pending::Pending;
 /// # Ok(()) }
 /// ```
 ///
-/// Dropping the last clone closes each client in the background, once that has no other clone.
+/// Dropping the last clone of the `Cluster` closes each group's client in the background, once that
+/// client has no other clone.
 #[derive(Clone)]
 #[doc(alias("multiraft", "shard", "multi_raft"))]
 pub struct Cluster(Arc<Handle>);
@@ -44,9 +45,9 @@ struct Handle {
 }
 
 impl Cluster {
-    /// A client of the hosts that serve at these addresses, each as `host:port`. List every host,
-    /// or a name that resolves to all: the hosts do not tell each other's addresses. It connects
-    /// when a group has its first request.
+    /// Creates a client of the hosts that serve at these addresses, each as `host:port`. List every
+    /// host, or a name that resolves to all: the hosts do not tell each other's addresses. The
+    /// client connects when a group has its first request.
     ///
     /// # Errors
     /// As [`Client::new`].
@@ -61,9 +62,9 @@ impl Cluster {
         })))
     }
 
-    /// The client of a group. Each call returns the same one, with the same session, until it is
-    /// [closed](Client::close). If no host serves the group, its requests end with
-    /// [`UnknownGroup`](crate::Error::UnknownGroup).
+    /// Returns the client of a group. Each call returns the same client, with the same session,
+    /// until that client is [closed](Client::close). If no host serves the group, the client's
+    /// requests end with [`UnknownGroup`](crate::Error::UnknownGroup).
     pub fn group(&self, group: u32) -> Client {
         let mut clients = self.clients();
         if let Some(client) = clients.get(&group).filter(|client| !client.is_closed()) {

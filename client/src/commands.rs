@@ -1,17 +1,28 @@
-//! The commands that have no outcome yet. They are kept so that they can be retried.
+//! The queue of commands that have no outcome yet. Each is kept until it *ends*, that is, until its
+//! reply or its error has gone to the caller, so that it can be retried.
 //!
 //! ```text
 //!   first                      cursor                 next()
 //!     ├── in flight, or ended ──┼── some wait to be sent ─┤
 //! ```
 //!
+//! Commands are numbered in the order of the calls. Each frame also carries `first`, as
+//! `acked_below`, which tells the group that all lower numbers have ended. A command is *in doubt*
+//! if an attempt may have applied it. A *gap* is a command that has ended without being applied.
+//!
 //! Invariants:
-//! - The number of a command is its sequence number, and it is sent in one session only. So the
-//!   group applies it at most once.
-//! - Without a session, a command that may have been applied is not sent again.
-//! - A command that may have been applied never ends with an error that says otherwise.
-//! - The group keeps the order of a claimed session. Without a session, a command is not sent again
-//!   once a later one may have been applied.
+//!
+//! - A command's number is its sequence number, and the command is sent in one session only. So the
+//!   group applies it at most once. For example, node A applies command 5 and crashes before it
+//!   replies. The client sends 5 again to node B, which answers with the stored reply.
+//! - Without a session, a command in doubt is never sent again. In the same example, command 5
+//!   fails with `Unknown`.
+//! - A command in doubt never ends with an error that says "not applied". If node B answers the
+//!   retry of command 5 with `Busy`, the client keeps retrying, and a timeout ends it with
+//!   `Unknown`.
+//! - Commands are applied in the order of their numbers. With a session, the group enforces that.
+//!   Without one, the client does not retry a command once a later command may have been applied:
+//!   if the node refuses 5 and applies 6, then 5 fails.
 
 use std::collections::VecDeque;
 
@@ -21,17 +32,22 @@ use ringraft_session::wire::{self, LENGTH_BYTES, Outcome, Response, Status};
 use crate::error::{Done, Error};
 use crate::time::{Backoff, NEVER};
 
-/// The most bytes of a frame with several commands.
+/// The most bytes of a frame with several commands. A longer command gets a frame of its own.
 const FRAME_BYTES: usize = 32 << 10;
 
+/// The client's view of its session.
 #[derive(Clone, Copy)]
 pub(crate) struct Session {
     pub(crate) id: u64,
+    /// The group accepts only numbers below `first + window`.
     pub(crate) window: u32,
-    /// Once it has expired: the first command that was proposed after the caller could know that.
-    /// Earlier ones fail with the session.
+    /// Set when a command has found that the session has expired: the number of the first command
+    /// that was proposed after that. All earlier commands fail with the session, because their
+    /// caller may have relied on it, for example for a lock. Later commands wait for a new session.
     pub(crate) ends_at: Option<u64>,
-    /// The group has said that it has ended. It stays here until a command has reported that.
+    /// The group has said that the session has ended. The session is kept until a command has
+    /// failed with `Expired`, so that the caller learns of the end even if a keep-alive found it
+    /// first.
     pub(crate) has_ended: bool,
 }
 
@@ -46,14 +62,16 @@ impl Session {
     }
 }
 
+/// One command in the queue.
 struct Slot<T> {
-    /// `None`: the command has ended.
+    /// The caller's tag. `None`: the command has ended.
     tag: Option<T>,
     /// The command's offset among all bytes that were ever packed.
     offset: u64,
     len: u32,
+    /// An attempt is in flight.
     is_sent: bool,
-    /// An earlier attempt may have applied it.
+    /// An earlier attempt may have applied the command.
     in_doubt: bool,
     /// The command has ended, and was not applied.
     is_gap: bool,
@@ -61,23 +79,30 @@ struct Slot<T> {
 
 pub(crate) struct Commands<T> {
     pub(crate) session: Option<Session>,
+    /// The commands from `first` on, by number.
     slots: VecDeque<Slot<T>>,
     /// The number of the first slot. All commands below it have ended.
     pub(crate) first: u64,
+    /// The number at which the search for the next command to send begins. A failed attempt sets it
+    /// back to `first`.
     cursor: u64,
+    /// The number of slots with `is_sent`.
     pub(crate) in_flight: usize,
-    /// The commands as frames have them, and the offset of the first byte.
+    /// The commands in their wire encoding, back to back, so that a frame needs a single copy.
     packed: Vec<u8>,
+    /// The offset of the first byte of `packed`, among all bytes that were ever packed.
     packed_offset: u64,
-    /// The commands below each number end at its time. The clock is read for a batch, not for a
-    /// command.
+    /// Pairs of a number and a time, both ascending: the commands below the number time out at that
+    /// time. So the clock is read once for a batch, not for each command.
     deadlines: VecDeque<(u64, u64)>,
-    /// After a failed attempt nothing is sent until then.
+    /// After a failed attempt, no command is sent until this time.
     paused_until_us: Option<u64>,
     backoff: Backoff,
-    /// Limits the window: 1 after a failed attempt, and one more for each reply.
+    /// Only numbers below `first + slow_start` are sent. It falls to 1 after a failed attempt, and
+    /// each reply raises it by 1.
     slow_start: u64,
-    /// An attempt without a session has failed, and later commands may have overtaken it.
+    /// An attempt without a session has failed, so a later command in flight may be applied before
+    /// the retry. Nothing is sent until all commands in flight are answered.
     may_be_overtaken: bool,
 }
 
@@ -103,12 +128,14 @@ impl<T> Commands<T> {
         self.slots.len()
     }
 
+    /// The bytes of the commands from `first` on.
     pub(crate) fn bytes(&self) -> usize {
         self.slots
             .front()
             .map_or(0, |slot| self.packed.len() - self.start_of(slot))
     }
 
+    /// The next time at which a command times out, or the pause ends.
     pub(crate) fn due_us(&self) -> u64 {
         let deadline_us = self.deadlines.front().map_or(NEVER, |(_, at_us)| *at_us);
         deadline_us.min(self.paused_until_us.unwrap_or(NEVER))
@@ -133,7 +160,8 @@ impl<T> Commands<T> {
         wire::put_bytes(&mut self.packed, command);
     }
 
-    /// Begins the time of the new commands, and ends a pause that is over.
+    /// Starts the timeout of the commands that were pushed since the last call, and ends a pause
+    /// that is over.
     pub(crate) fn on_time(&mut self, now_us: u64, timeout_us: u64) {
         if self
             .deadlines
@@ -146,8 +174,8 @@ impl<T> Commands<T> {
         self.paused_until_us.take_if(|until_us| now_us >= *until_us);
     }
 
-    /// Sends a frame with the next commands that wait. Returns false if there are none, or they
-    /// have to wait longer.
+    /// Sends one frame with the next waiting commands, or fails a command that is too long for the
+    /// node. Returns false if no command can be sent yet.
     pub(crate) fn send(
         &mut self,
         node: &Status,
@@ -177,7 +205,9 @@ impl<T> Commands<T> {
         };
         let waits = |slot: &Slot<T>| slot.tag.is_some() && !slot.is_sent;
         while self.cursor < end && !waits(&self.slots[(self.cursor - self.first) as usize]) {
-            // The group would refuse the later commands, until `acked_below` has passed the gap.
+            // Stop at a gap. The group applies a command only if its predecessor was applied or is
+            // below `acked_below`. For example, if 5 is in flight and 6 has failed with `Busy`,
+            // then 7 waits until 5 has ended and `first` has passed 6.
             if node.has_sessions && self.slots[(self.cursor - self.first) as usize].is_gap {
                 return false;
             }
@@ -220,9 +250,11 @@ impl<T> Commands<T> {
         true
     }
 
-    /// Ends the commands that wait before one that may have been applied.
+    /// Fails the waiting commands that a later command has overtaken, since a retry would reorder
+    /// them.
     #[cold]
     fn fail_overtaken(&mut self, done: &mut impl Done<T>) {
+        debug_assert_eq!(self.in_flight, 0, "an answer may still change the order");
         self.may_be_overtaken = false;
         let may_be_applied = |slot: &Slot<T>| slot.tag.is_none() && !slot.is_gap;
         let count = self.slots.iter().rposition(may_be_applied).unwrap_or(0);
@@ -233,7 +265,8 @@ impl<T> Commands<T> {
         self.release();
     }
 
-    /// Call [`release`](Commands::release) after the last one.
+    /// Takes the answer to a command. Call [`release`](Commands::release) after the last answer of
+    /// a batch.
     #[inline]
     pub(crate) fn on_response(
         &mut self,
@@ -242,7 +275,7 @@ impl<T> Commands<T> {
         done: &mut impl Done<T>,
     ) {
         let at = response.number(self.next()).wrapping_sub(self.first) as usize;
-        // The command may have timed out.
+        // Ignore the late answer to a command that has timed out.
         let Some(slot) = self.slots.get_mut(at).filter(|slot| slot.is_sent) else {
             return;
         };
@@ -258,6 +291,7 @@ impl<T> Commands<T> {
         }
     }
 
+    /// Handles an answer other than `Done`: fails the command, or schedules its retry.
     #[cold]
     fn on_failure(
         &mut self,
@@ -269,14 +303,18 @@ impl<T> Commands<T> {
         let (next, slot) = (self.next(), &mut self.slots[at]);
         self.cursor = self.first;
         match (response.outcome, &mut self.session) {
+            // The command may have been applied. The session makes a retry safe.
             (Outcome::Unknown | Outcome::Discarded, Some(_)) => slot.in_doubt = true,
+            // `Busy` would tell the caller that the command was not applied, so retry instead.
             (Outcome::Busy, _) if slot.in_doubt => {}
-            // The group has reduced the window since the session was opened.
+            // The group has reduced the window since the session was opened. Halve it only once for
+            // each pause, although every command beyond it gets this answer.
             (Outcome::TooFar, Some(session)) if self.paused_until_us.is_none() => {
                 session.window = session.window.div_ceil(2)
             }
             (Outcome::Unavailable | Outcome::NotLeader | Outcome::TooFar, _) => {}
-            // Without a pause: the oldest command is never out of order.
+            // An earlier command has failed, and is retried or given up first. This needs no pause
+            // of its own: the oldest command is never out of order, so the retries make progress.
             (Outcome::OutOfOrder, Some(_)) => {
                 self.slow_start = 1;
                 return;
@@ -299,14 +337,20 @@ impl<T> Commands<T> {
             .get_or_insert_with(|| now_us + self.backoff.next_pause_us());
     }
 
-    /// Ends the pause, because the reason for the failed attempts may be gone.
+    /// Ends the pause. The link or the node's role has changed, so the reason for the failed
+    /// attempts may be gone.
     pub(crate) fn resume(&mut self) {
         self.paused_until_us = None;
         self.backoff = Backoff::default();
     }
 
-    /// The commands in flight will get no answer.
+    /// Puts the commands in flight in doubt, since the lost link will not answer them. With a
+    /// session they are sent again; without one they fail with `Unknown`.
     pub(crate) fn on_link_lost(&mut self, done: &mut impl Done<T>) {
+        debug_assert_eq!(
+            self.in_flight,
+            self.slots.iter().filter(|slot| slot.is_sent).count()
+        );
         for slot in self.slots.iter_mut().filter(|slot| slot.is_sent) {
             (slot.is_sent, slot.in_doubt) = (false, true);
             if self.session.is_none() {
@@ -319,7 +363,8 @@ impl<T> Commands<T> {
         self.release();
     }
 
-    /// Ends the commands whose deadline is `until_us` or earlier.
+    /// Fails the commands whose deadline is `until_us` or earlier. A command that is in flight or
+    /// in doubt fails with `Unknown`, and any other with `error`.
     pub(crate) fn give_up(
         &mut self,
         until_us: u64,
@@ -343,8 +388,8 @@ impl<T> Commands<T> {
         }
     }
 
-    /// Ends with `Busy` the commands that have had no effect and wait to be sent, if their deadline
-    /// is `until_us` or earlier.
+    /// Fails the unsent commands with `Busy`, if their deadline is `until_us` or earlier. A command
+    /// in doubt stays, since a retry can still find out its outcome.
     pub(crate) fn shed(&mut self, until_us: u64, done: &mut impl Done<T>) {
         let due = self
             .deadlines
@@ -359,16 +404,28 @@ impl<T> Commands<T> {
         self.release();
     }
 
-    /// Forgets the first commands, as far as they have ended.
+    /// Removes the ended commands at the front of the queue, and advances `first`. Also forgets an
+    /// expired session once its last command has ended, so that the next command opens a new one.
     pub(crate) fn release(&mut self) {
         let ended = self
             .slots
             .iter()
             .take_while(|slot| slot.tag.is_none())
             .count();
+        debug_assert!(
+            self.slots.range(..ended).all(|slot| !slot.is_sent),
+            "one of the {ended} ended commands from {} on is in flight",
+            self.first
+        );
         self.slots.drain(..ended);
         self.first += ended as u64;
         self.cursor = self.cursor.max(self.first);
+        debug_assert!(
+            self.cursor <= self.next(),
+            "the cursor {} is beyond the next number {}",
+            self.cursor,
+            self.next()
+        );
         while self
             .deadlines
             .front()
@@ -378,6 +435,7 @@ impl<T> Commands<T> {
         }
         self.session
             .take_if(|session| session.ends_at.is_some_and(|end| end <= self.first));
+        // Compact the buffer only when half of it is unused, so that the copying is amortized.
         let unused = self.packed.len() - self.bytes();
         if unused >= self.bytes() {
             self.packed.drain(..unused);
@@ -385,16 +443,20 @@ impl<T> Commands<T> {
         }
     }
 
+    /// The number that the next command gets.
     fn next(&self) -> u64 {
         self.first + self.slots.len() as u64
     }
 
+    /// The position of a command's encoding in `packed`.
     fn start_of(&self, slot: &Slot<T>) -> usize {
         (slot.offset - self.packed_offset) as usize
     }
 }
 
 impl<T> Slot<T> {
+    /// Ends the command with an error, unless it has ended already. For a command in doubt, an
+    /// error that says "not applied" becomes `Unknown`.
     fn fail(&mut self, error: Error, done: &mut impl Done<T>) {
         if let Some(tag) = self.tag.take() {
             self.is_gap = !self.in_doubt && error.definitely_not_applied();

@@ -1,34 +1,42 @@
-//! A connection to one port: its frames, and the pings that show whether it is alive.
+//! A TCP connection to one node's port for clients: its frames, and the pings that show whether the
+//! node is alive.
+//!
+//! After a second of silence, the client sends a ping. If no byte at all arrives within the
+//! connection timeout after that, the connection is lost. Any byte counts, so a reply that takes a
+//! minute on a slow link does not end the connection.
 
 use net::channel::{Channel, ChannelError, Outbox, Ready, Socket, Terms};
 use ringraft_session::wire;
 
 use crate::options::Options;
 
-/// A ping follows so long a silence.
+/// The silence after which the client sends a ping.
 const PING_INTERVAL_US: u64 = 1_000_000;
-/// Further requests wait while the socket has not taken so many bytes.
+/// No further request is written while this many bytes wait for the socket.
 const MAX_UNSENT_BYTES: usize = 256 << 10;
 
 pub(crate) struct Connection {
     channel: Channel,
-    /// The number of its socket.
+    /// The number by which the poller's events name the socket.
     socket: usize,
-    /// The port has sent its first frame after the handshake.
+    /// The node has sent its first frame after the handshake.
     pub(crate) is_greeted: bool,
     timeout_us: u64,
-    /// The port has to say something by `due_us`. Otherwise that is the time of the next ping.
+    /// The client waits for the greeting, or for the answer to a ping.
     is_awaited: bool,
+    /// If `is_awaited`, the time at which the connection is lost. Otherwise the time of the next
+    /// ping.
     due_us: u64,
 }
 
-/// A frame of the port.
+/// A frame from the node.
 pub(crate) struct Frame<'a> {
     pub(crate) stream: u32,
     pub(crate) kind: u8,
     pub(crate) body: &'a [u8],
 }
 
+/// The client's side of the handshake.
 pub(crate) fn terms(options: &Options) -> Terms {
     Terms {
         guard: options.guard.clone(),
@@ -56,7 +64,7 @@ impl Connection {
         }
     }
 
-    /// When [`receive`](Connection::receive) has to be called without an event.
+    /// The time at which [`receive`](Connection::receive) has to be called, even without an event.
     pub(crate) fn due_us(&self) -> u64 {
         if self.channel.is_readable() {
             0
@@ -71,8 +79,11 @@ impl Connection {
         }
     }
 
-    /// Passes the frames that have arrived to `take`. Returns whether long frames are moving: a
-    /// part of one has arrived, or the frame by which the port says that it receives requests.
+    /// Passes the frames that have arrived to `take`, and sends a ping if one is due.
+    ///
+    /// Returns whether a long frame is making progress. That is so if bytes have arrived that are
+    /// neither a complete answer nor the response to a ping. They are a part of a long reply, or
+    /// the status that a node sends unasked while it receives a long request.
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
@@ -108,12 +119,12 @@ impl Connection {
         Ok(has_heard && !is_answer)
     }
 
-    /// The outbox for a short frame that does not wait for room.
+    /// The outbox, whether or not it is full. Use it only for short control frames.
     pub(crate) fn outbox(&mut self) -> &mut Outbox {
         &mut self.channel.outbox
     }
 
-    /// The outbox, unless the socket takes nothing more.
+    /// The outbox, or `None` if it is still full after an attempt to write it to the socket.
     pub(crate) fn room(&mut self) -> Result<Option<&mut Outbox>, ChannelError> {
         if self.channel.outbox.unsent_bytes() >= MAX_UNSENT_BYTES {
             self.flush()?;

@@ -1,5 +1,8 @@
-//! The part of a client that a thread drives: one engine with its own connections, or a hub with an
-//! engine for each group. A *slot* names an engine of a hub.
+//! [`Driven`] is the part of a client that a thread drives: either one engine with its own
+//! connections, or a hub with an engine for each group. `Client` and `Pipeline` use both kinds
+//! through this one interface.
+//!
+//! A *slot* is the index of an engine in a hub. With one engine, the slot is ignored.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +18,8 @@ pub(crate) enum Driven<T> {
     Many(Box<Hub<T>>),
 }
 
-/// Waits for events or a wake-up, for `limit` at most: awake while an answer is expected, and then
-/// asleep.
+/// Waits for socket events or a wake-up, for at most `limit`. While a quick answer is `expected`,
+/// the thread first busy-polls, which saves the latency of a wake-up. Then it sleeps.
 pub(crate) fn wait(
     poller: &mut Poller,
     idler: &mut Idler,
@@ -64,7 +67,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// Does all that is due after a wait of the poller.
+    /// Handles the poller's events and the expired timers, and sends the waiting requests.
     pub(crate) fn turn(&mut self, poller: &Poller, done: &mut impl Done<T>) {
         match self {
             Self::One(engine) => {
@@ -77,7 +80,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// Sends the requests that wait, as far as there is room.
+    /// Sends the waiting requests, as far as the limits and the sockets allow.
     pub(crate) fn send(&mut self, done: &mut impl Done<T>) {
         match self {
             Self::One(engine) => engine.send(done),
@@ -85,7 +88,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// Whether no answer is about to arrive.
+    /// Whether no request is in flight, apart from fetches.
     pub(crate) fn is_quiet(&self) -> bool {
         match self {
             Self::One(engine) => engine.is_quiet(),
@@ -93,7 +96,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// The idle state for the thread that drives it.
+    /// Creates the state with which the driving thread decides between polling and sleeping.
     pub(crate) fn idler(&self) -> Idler {
         Idler::new(match self {
             Self::One(engine) => engine.options.idle,
@@ -101,7 +104,8 @@ impl<T> Driven<T> {
         })
     }
 
-    /// What the thread expects, if a quick request has advanced since the last call.
+    /// Returns whether the thread should poll for an answer. `None` unless a quick request was sent
+    /// or answered since the last call.
     pub(crate) fn take_expected(&mut self) -> Option<Expect> {
         match self {
             Self::One(engine) => engine.expected.take(),
@@ -109,7 +113,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// When the next [`turn`](Driven::turn) is due without an event.
+    /// The time at which the next [`turn`](Driven::turn) is due, even without an event.
     pub(crate) fn due_us(&self) -> u64 {
         match self {
             Self::One(engine) => engine.due_us(),
@@ -137,7 +141,7 @@ impl<T> Driven<T> {
         Duration::from_micros(until_us.saturating_sub(self.sent_us()))
     }
 
-    /// Whether it was closed, and all requests have ended.
+    /// Whether the client was closed, and all its requests have ended.
     pub(crate) fn has_ended(&self) -> bool {
         match self {
             Self::One(engine) => engine.has_ended(),
@@ -145,7 +149,7 @@ impl<T> Driven<T> {
         }
     }
 
-    /// Closes all connections, once it has ended.
+    /// Closes all connections. Call it only after [`has_ended`](Driven::has_ended).
     pub(crate) fn disconnect(&mut self) {
         match self {
             Self::One(engine) => engine.disconnect(),

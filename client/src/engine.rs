@@ -1,9 +1,14 @@
-//! The engine of both `Client` and `Pipeline`, for one group: the requests, the link that carries
-//! them, and the session. No call blocks.
+//! The *engine* is the client of one group, behind both `Client` and `Pipeline`. It owns the queues
+//! of requests, the link to the connected node, and the session. No method blocks.
 //!
-//! When a better node is found, the present one first answers the requests in flight. So a move
-//! puts no outcome in doubt. It is left earlier if it cannot serve, or if it makes no progress with
-//! requests that can be repeated.
+//! Each *turn* receives answers, advances the search for a better node, fails the requests that
+//! have timed out, and sends the waiting requests.
+//!
+//! A better node that the finder has found is the *successor*. While there is one, the engine sends
+//! nothing, and lets the connected node answer the requests in flight. So a move normally puts no
+//! command in doubt. For example, the client is connected to follower A, and finds leader B. It
+//! waits for A's answers, and then sends the next requests to B. [`Engine::move_us`] has the cases
+//! in which the client leaves A earlier.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,51 +27,62 @@ use crate::link::Link;
 use crate::options::Options;
 use crate::time::{NEVER, micros};
 
-/// `T` is the caller's tag of a request.
+/// The client of one group. `T` is the tag by which the caller recognizes a request's outcome.
 pub(crate) struct Engine<T> {
     pub(crate) options: Options,
+    /// The moment from which all times in microseconds count.
     epoch: Instant,
     /// The time of the last [`send`](Engine::send).
     pub(crate) sent_us: u64,
     finder: Finder,
+    /// The link to the connected node, which gets all requests.
     link: Option<Box<Link>>,
-    /// A better node, and the time at which it was found.
+    /// The link to a node with a better role, and the time at which that node was found.
     successor: Option<(Box<Link>, u64)>,
-    /// When a request in flight was last answered, or a long frame has moved.
+    /// The last time at which a request in flight was answered, or a long frame made progress.
     progress_us: u64,
-    /// When a command or a read was last carried out.
+    /// The last time at which a request in flight succeeded. [`shed`](Engine::shed) clears it.
     served_us: Option<u64>,
-    /// It is for one address. The timeout of a call counts from the last bytes of a long frame.
+    /// The engine is *pinned*: it has a single address, for a hold or for a feed's detour. Its
+    /// timeout is short, so the timeout of a call starts again while a long frame makes progress.
     pub(crate) is_pinned: bool,
     commands: Commands<T>,
-    /// A call without a tag opens or keeps the session.
+    /// The calls. A call without a tag is the keeper's own: it opens or keeps the session.
     calls: Calls<Option<T>>,
     keeper: Keeper,
-    /// Made for the first caller that waits for the lease.
+    /// Created when the first caller waits for a change of the lease.
     lease_watch: Option<Box<LeaseWatch<T>>>,
+    /// The caller has closed the client, so new requests are refused.
     pub(crate) is_closed: bool,
-    /// The request to close, while it waits for the commands.
+    /// The tag of the close request, while the close waits for the commands and the lease's
+    /// holders.
     closing: Option<T>,
-    /// The holders that rely on the lease. The close waits for them too, until `expires_us`.
+    /// The number of holders that rely on the lease. The close waits for them, because closing the
+    /// session releases their locks.
     pub(crate) reliances: u32,
+    /// The time at which the session could expire anyway. The close waits for no holder beyond it.
     expires_us: u64,
+    /// Measures whether commands are answered quickly enough to poll for the answers.
     command_times: Turnaround,
+    /// The same measure for calls.
     call_times: Turnaround,
-    /// What follows the last step of a quick request, until the thread takes it.
+    /// Whether the thread should poll after the last step of a quick request. The thread takes the
+    /// value before it waits.
     pub(crate) expected: Option<Expect>,
 }
 
 /// The callers that wait for the next change of the lease.
 struct LeaseWatch<T> {
     waiting: Vec<T>,
-    /// The session, the verdict on its lease, and the time of its renewal, as of the last look.
+    /// The session, the error of its lease if any, and the time of the lease's renewal, as of the
+    /// last check. The waiting callers are woken when this value changes.
     seen: Option<(u64, Option<LeaseError>, u64)>,
-    /// When the lease lapses.
+    /// The time at which the lease lapses, unless it is renewed.
     due_us: u64,
 }
 
 impl<T> Engine<T> {
-    /// An engine with connections of its own.
+    /// Creates an engine with connections of its own, and the poller for them.
     pub(crate) fn new(
         addresses: impl IntoIterator<Item: ToString>,
         options: &Options,
@@ -111,8 +127,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// An engine for the same group with only one of the addresses. It gives up as soon as that
-    /// node counts as silent, or lacks the group.
+    /// Creates an engine for the same group that uses only `address`. Its requests time out after
+    /// the connection timeout, and fail at once if that host lacks the group.
     pub(crate) fn pinned_to(&self, address: &str, way: Way) -> Self {
         let options = self
             .options
@@ -126,7 +142,7 @@ impl<T> Engine<T> {
         engine
     }
 
-    /// The group, if the engine uses streams.
+    /// The group's number, if the engine belongs to a hub.
     pub(crate) fn group(&self) -> Option<u32> {
         match self.finder.way {
             Way::Sockets(_) => None,
@@ -134,6 +150,8 @@ impl<T> Engine<T> {
         }
     }
 
+    /// All links: to the connected node, to the successor, and to the node that the finder is
+    /// trying.
     pub(crate) fn links(&mut self) -> impl Iterator<Item = &mut Box<Link>> {
         let successor = self.successor.as_mut().map(|(link, _)| link);
         self.link
@@ -146,6 +164,8 @@ impl<T> Engine<T> {
         self.finder.address(index).map(String::from)
     }
 
+    /// Replaces the addresses. An unlisted successor is dropped. An unlisted connected node stays
+    /// until the finder has found a healthy listed one.
     pub(crate) fn set_addresses(&mut self, addresses: Vec<String>) {
         let successor = self.successor.as_mut().map(|(link, _)| link);
         let links = self.link.iter_mut().chain(successor);
@@ -170,7 +190,7 @@ impl<T> Engine<T> {
         self.keeper.want_lease();
     }
 
-    /// The rest of the lease of `session`.
+    /// The remaining time of the lease of `session`.
     pub(crate) fn lease(&self, session: u64) -> Result<Duration, LeaseError> {
         if self.is_closed || self.session() != Some(session) {
             return Err(LeaseError::Ended);
@@ -178,8 +198,8 @@ impl<T> Engine<T> {
         self.keeper.lease(session, self.now_us()).0
     }
 
-    /// Answers the tag when the lease is renewed, lapses or ends. Forgets the tags for which
-    /// nobody waits any more.
+    /// Reports `tag` as done the next time that the lease is renewed, lapses or ends. Before the
+    /// list of tags grows, it drops those whose caller has gone, as `is_awaited` tells.
     pub(crate) fn watch_lease(&mut self, tag: T, is_awaited: fn(&T) -> bool) -> Result<(), Error> {
         self.admit(&[], 0, 0)?;
         let watch = self.lease_watch.get_or_insert_with(|| {
@@ -197,6 +217,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    /// Wakes the callers that wait for the lease, if its state has changed.
     fn report_lease(&mut self, done: &mut impl Done<T>) {
         let session = self.session().filter(|_| !self.is_closed);
         let Some(watch) = &mut self.lease_watch else {
@@ -213,7 +234,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether no answer is about to arrive.
+    /// Whether no request is in flight, apart from fetches.
     pub(crate) fn is_quiet(&self) -> bool {
         self.in_flight() == 0
     }
@@ -222,13 +243,14 @@ impl<T> Engine<T> {
         self.commands.in_flight + self.calls.in_flight
     }
 
-    /// Whether it was closed, and all requests have ended.
+    /// Whether the engine was closed, and all its requests have ended.
     pub(crate) fn has_ended(&self) -> bool {
         self.is_closed && self.closing.is_none() && self.calls.len() == 0
     }
 
-    /// Closes all connections, once it has ended.
+    /// Drops all links, and stops the search. Call it only after the engine has ended.
     pub(crate) fn disconnect(&mut self) {
+        debug_assert!(self.has_ended(), "{} calls are left", self.calls.len());
         self.link = None;
         self.successor = None;
         self.finder.stop();
@@ -241,6 +263,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    /// Queues a call. Only reads count against the limits of pending requests.
     pub(crate) fn call(&mut self, tag: T, call: Call<'_>) -> Result<(), Error> {
         match call {
             Call::Read { query, .. } => self.admit(query, self.calls.len(), self.calls.bytes)?,
@@ -260,6 +283,7 @@ impl<T> Engine<T> {
         self.calls.cancel(fetch);
     }
 
+    /// Refuses further requests. `tag` is reported once the session is closed.
     pub(crate) fn close(&mut self, tag: T) -> Result<(), Error> {
         self.admit(&[], 0, 0)?;
         self.expires_us = self.keeper.expires_us();
@@ -268,11 +292,13 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// The time until which the close waits for the holders of the lease.
+    /// The time until which the close waits for the holders of the lease; `None` if it need not
+    /// wait.
     fn held_until_us(&self) -> Option<u64> {
         Some(self.expires_us).filter(|end_us| self.reliances > 0 && self.sent_us < *end_us)
     }
 
+    /// Refuses a request if the client is closed, the request is too long, or its queue is full.
     #[inline]
     fn admit(&self, request: &[u8], pending: usize, pending_bytes: usize) -> Result<(), Error> {
         if self.is_closed {
@@ -290,7 +316,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// When the next [`turn`](Engine::turn) is due without an event.
+    /// The time at which the next [`turn`](Engine::turn) is due, even without an event.
     pub(crate) fn due_us(&self) -> u64 {
         let search_us = match &self.successor {
             Some((link, _)) => link.due_us().min(self.move_us()),
@@ -307,8 +333,9 @@ impl<T> Engine<T> {
             .min(self.calls.due_us(self.sent_us))
     }
 
-    /// Whether the search waits for the next request. Many idle groups without a node would
-    /// otherwise keep the hosts busy.
+    /// Whether the search is suspended until the next request. That is so for a hub's engine that
+    /// has no healthy node and no request. Otherwise thousands of idle groups would keep the hosts
+    /// busy with their searches.
     fn is_resting(&self) -> bool {
         self.role() < Some(Role::Follower)
             && self.group().is_some()
@@ -316,7 +343,7 @@ impl<T> Engine<T> {
             && self.finder.is_between_attempts()
     }
 
-    /// Does all that is due, after its links have got their events.
+    /// Does all work that is due. The caller has passed the poller's events to the links before.
     pub(crate) fn turn(&mut self, done: &mut impl Done<T>) {
         let now_us = self.now_us();
         if let Err(why) = self.receive(now_us, done) {
@@ -327,16 +354,21 @@ impl<T> Engine<T> {
         self.send(done);
     }
 
+    /// Takes the connected node's answers and status. An error means that the link has to be
+    /// dropped.
     fn receive(&mut self, now_us: u64, done: &mut impl Done<T>) -> Result<(), ChannelError> {
         let (role, in_flight) = (self.role(), self.in_flight());
         let Some(link) = &mut self.link else {
             return Ok(());
         };
-        // Another group may have chosen the cluster since the last turn.
+        // The engines of a hub share one cluster, and another engine may have chosen it since the
+        // last turn. So check the node again before taking its answers.
         link.status
             .iter()
             .try_for_each(|status| self.finder.check(status, false))?;
-        // Only an empty node can change its cluster, and its answers have the index 0.
+        // An answer with an index above 0 proves that the node's log is not empty. Only an empty
+        // node can still change its cluster, so such an answer binds the client to the node's
+        // cluster.
         let mut has_entries = false;
         let mut has_done_command = false;
         let mut has_done_call = false;
@@ -365,6 +397,8 @@ impl<T> Engine<T> {
             self.progress_us = now_us;
         }
         if has_done_command && let Some(deadline_us) = first_deadline_us {
+            // No command that was just applied is older than the oldest pending one, so this time
+            // is a safe lower bound for the session's last use.
             let proposed_us = deadline_us - micros(self.options.timeout);
             self.keeper.on_command_applied(proposed_us);
         }
@@ -381,9 +415,11 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    /// Advances the search for a better node, and moves to the successor when that is due.
     fn search(&mut self, now_us: u64, done: &mut impl Done<T>) {
         let role = self.rank();
-        // The successor may wait for long, so it gets pings too, and has to stay the better node.
+        // The move may be a long time away. Meanwhile the successor's link is served and pinged
+        // too, and is dropped if it fails, or if its node is no longer the better one.
         self.successor.take_if(|(link, _)| {
             link.receive(now_us, |_| ()).is_err()
                 || link.flush().is_err()
@@ -405,7 +441,14 @@ impl<T> Engine<T> {
         }
     }
 
-    /// When the successor replaces the connected node.
+    /// The time at which the successor replaces the connected node. The first matching row decides:
+    ///
+    /// | the connected node | the client moves |
+    /// |---|---|
+    /// | has no request in flight | at once |
+    /// | is unhealthy, and the client has a session | at once |
+    /// | is healthy, and has reads in flight, or commands without a session | after their answers |
+    /// | any other case | after a connection timeout without progress |
     fn move_us(&self) -> u64 {
         let Some((_, found_us)) = self.successor else {
             return NEVER;
@@ -415,20 +458,23 @@ impl<T> Engine<T> {
             self.commands.session.is_some(),
         );
         if self.is_quiet() || !has_leader && has_session {
-            // A node without a leader may take long to answer, and a session needs no answers.
+            // A node without a leader may take long to answer, and with a session the commands in
+            // flight can safely be retried on the successor.
             0
         } else if has_leader
             && (!has_session && self.commands.in_flight > 0 || self.calls.has_read_in_flight())
         {
-            // Only this node can tell the outcomes, and a long query would stall the next leader
-            // too. The node answers within its own timeout.
+            // Without a session, only this node can tell the commands' outcomes. And a slow query
+            // that is repeated would stall the next leader too. The wait is bounded, because the
+            // node answers within its own timeout.
             NEVER
         } else {
             found_us.max(self.progress_us) + micros(self.options.connection_timeout)
         }
     }
 
-    /// Ends the requests that have timed out; or all, if every node refuses the client.
+    /// Fails the requests that have timed out. Fails all requests at once if the engine has no
+    /// link, and every address has refused the client in the search's last round.
     fn give_up(&mut self, now_us: u64, done: &mut impl Done<T>) {
         let awaits_group = self.finder.first.is_some() && !self.is_pinned;
         let refusal = self.finder.take_refusal(awaits_group);
@@ -445,9 +491,13 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Sheds load after a request has timed out in flight, although the node serves others. The
-    /// queue is then too long: each further request would be sent just before its deadline, and the
-    /// link would carry only requests whose answers come too late.
+    /// Sheds load after a request has timed out in flight. If another request has succeeded within
+    /// the last half timeout, the node works, and the client's queue is too long. The unsent
+    /// commands and reads with less than half of their time left then fail with `Busy`.
+    ///
+    /// For example, the timeout is 30 s, and the queue holds 40 s of work for a slow link. Without
+    /// shedding, each request would be sent just before its deadline, and every answer would come
+    /// too late.
     fn shed(&mut self, now_us: u64, done: &mut impl Done<T>) {
         let half_us = micros(self.options.timeout) / 2;
         if self
@@ -461,7 +511,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Sends the requests that wait, as far as there is room.
+    /// Sends the waiting requests, as far as the limits and the link allow.
     pub(crate) fn send(&mut self, done: &mut impl Done<T>) {
         self.sent_us = self.now_us();
         self.commands
@@ -474,6 +524,7 @@ impl<T> Engine<T> {
         self.note_step();
     }
 
+    /// Updates the measures of how quick requests are, and tells the thread whether to poll.
     fn note_step(&mut self) {
         let (now_us, first, next) = (self.sent_us, self.commands.first, self.calls.next);
         let (commands, calls) = (self.commands.len() as u64, self.calls.len() as u64);
@@ -484,13 +535,13 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether a quick request is in flight, and may be polled for.
+    /// Whether a quick request is in flight, so that polling for its answer is worthwhile.
     pub(crate) fn expects_step(&self) -> bool {
         self.options.idle != IdleStrategy::Park
             && (self.command_times.expects_step() || self.call_times.expects_step())
     }
 
-    /// Opens a session for the first command, keeps it, and closes it after the last one.
+    /// Opens a session for the first command, keeps it alive, and closes it after the last command.
     fn tend_session(&mut self, done: &mut impl Done<T>) {
         let (now_us, timeout_us) = (self.sent_us, micros(self.options.timeout));
         self.keeper.update(&mut self.commands.session);
@@ -510,6 +561,9 @@ impl<T> Engine<T> {
         }
     }
 
+    /// Writes calls and commands to the link, alternating, until it is full or nothing is left.
+    /// Writes no request while a successor waits. An unhealthy node gets requests only after the
+    /// finder has tried all other addresses.
     fn write(&mut self, done: &mut impl Done<T>) -> Result<(), ChannelError> {
         let Some(link) = &mut self.link else {
             return Ok(());
@@ -538,6 +592,7 @@ impl<T> Engine<T> {
         link.flush()
     }
 
+    /// Drops the link to the connected node, and prepares its requests in flight for a retry.
     fn lose_link(&mut self, why: ChannelError, done: &mut impl Done<T>) {
         if let Some(link) = self.link.take() {
             self.finder.note_loss(&link, why);
@@ -547,8 +602,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// The role that another node has to exceed. Any fit node replaces one that is no longer
-    /// listed.
+    /// The role that another node has to exceed to become the successor. A connected node that is
+    /// no longer listed counts as leaderless at best, so any healthy node replaces it.
     fn rank(&self) -> Option<Role> {
         match self.link.as_ref()?.address {
             Some(_) => self.role(),

@@ -4,7 +4,8 @@ use std::fmt;
 
 use ringraft_session::wire::{MAX_REPLY_BYTES, Outcome, Response};
 
-/// Takes the tag of a request that has ended, with index and reply or with the error.
+/// The callback for a request that has ended. It takes the request's tag, and either the index and
+/// the reply, or the error.
 pub(crate) trait Done<T>: FnMut(T, Result<(u64, &[u8]), Error>) {}
 
 impl<T, F: FnMut(T, Result<(u64, &[u8]), Error>)> Done<T> for F {}
@@ -31,8 +32,8 @@ pub enum Error {
     /// **The command may have been applied, or may still be**, at most once. The timeout has
     /// passed; or the group has no sessions, and the connection or the leader was lost.
     Unknown,
-    /// The session has ended, and with it whatever the state machine ties to it. The next command
-    /// opens a new one.
+    /// The session has ended, and with it everything that the state machine ties to the session,
+    /// such as locks. The next command opens a new session.
     Expired {
         /// **An earlier attempt may have applied the command.**
         in_doubt: bool,
@@ -48,16 +49,16 @@ pub enum Error {
         /// The first entry from which one of the nodes has the feed.
         first: u64,
     },
-    /// The position is of another cluster or group, or from before a restore or a reset. Read the
-    /// state anew.
+    /// The position belongs to another cluster or group, or is from before a restore or a reset.
+    /// Read the state again.
     OtherHistory,
     /// The client was closed.
     Closed,
-    /// A node does not grant the hold: it is beyond the node's bound, its name is invalid, or
-    /// there are too many.
+    /// A node does not grant the hold: the hold exceeds the node's bound, its name is invalid, or
+    /// the node has too many holds.
     HoldRefused(String),
     /// Every address leads to a host that does not serve the group. A client that has reached the
-    /// group before waits for it instead, and reports `Unavailable`.
+    /// group before does not report this error: it waits for the group, and reports `Unavailable`.
     UnknownGroup {
         /// The number of the group.
         group: u32,
@@ -74,7 +75,7 @@ impl Error {
         )
     }
 
-    /// The error for an attempt that has not succeeded.
+    /// The error that a node's answer stands for, if the client does not retry the request.
     pub(crate) fn of(response: &Response<'_>) -> Self {
         let text = || String::from_utf8_lossy(response.bytes).into_owned();
         match response.outcome {
@@ -127,7 +128,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// The sentence of `Display`, which a `main` that returns the error shows.
+/// Prints the same sentence as `Display`, because a `main` that returns the error shows this form.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,5 +1,13 @@
-//! Follows the feed of a group. Each batch is fetched by its position, so any node can serve the
-//! next one.
+//! Follows the *feed* of a group: its applied commands, fired timers, ended sessions and outputs,
+//! in log order. Each *fetch* asks for the batch after a position, so the nodes keep no state for
+//! the reader, and any node can serve the next batch.
+//!
+//! Nodes compact their logs independently. If the connected node lacks the next entries, the feed
+//! makes a *detour*: it tries each address in turn, through a client that is pinned to it.
+//!
+//! For example, the reader is at entry 100. The connected node A has the feed from 500 on, and node
+//! B from 50 on. The feed fetches from B until it reaches 500, and then returns to A. The reader
+//! gets `Compacted` only if no node has entry 100.
 
 use std::time::Duration;
 
@@ -10,9 +18,10 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::pending::{Pending, block_on};
 
-/// The longest time for which a fetch waits at the node.
+/// The longest time for which a fetch waits at the node for new items.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// The wait of a feed that has not caught up, so that it soon learns if it has.
+/// The wait of a fetch while the feed is not known to have caught up. It is short, so that
+/// [`Feed::is_caught_up`] soon becomes true in an idle group.
 const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 impl Client {
@@ -41,8 +50,8 @@ impl Client {
 }
 
 /// A reader of the feed (change data capture), from [`Client::subscribe_at`]. The node sends a
-/// batch only when it is asked for one, so a slow reader costs it nothing. After an error, the next
-/// call tries the same position again. Dropping it cancels its request.
+/// batch only on request, so a slow reader costs the node nothing. After an error, the next call
+/// tries the same position again. Dropping the `Feed` cancels its request.
 #[derive(Debug)]
 #[must_use = "it fetches nothing until it is asked for a batch"]
 #[doc(alias("cdc", "change_feed"))]
@@ -50,17 +59,18 @@ pub struct Feed {
     client: Client,
     position: Position,
     outputs_only: bool,
-    /// The commit index in the last answer; 0 if the node has not told it. `None` at first, and
-    /// after an error.
+    /// The node's commit index in the last answer; 0 if that node was unhealthy. `None` before the
+    /// first answer, and after an error.
     committed: Option<u64>,
+    /// The fetch in flight. It is kept here, so that a cancelled `next_batch` loses no batch.
     fetch: Option<OpenFetch>,
     detour: Option<Detour>,
 }
 
-/// A fetch, which is cancelled if it is dropped without its answer.
+/// A fetch in flight. Dropping it before its answer cancels it.
 #[derive(Debug)]
 struct OpenFetch {
-    /// `None` once it is answered.
+    /// The client that has the fetch. `None` once the fetch is answered.
     client: Option<Client>,
     number: u64,
     answer: Pending,
@@ -74,18 +84,20 @@ impl Drop for OpenFetch {
     }
 }
 
-/// The connected node has dropped the next entries or cannot read them, so the feed asks each
-/// address in turn.
+/// The state of a detour: the connected node has compacted the next entries or cannot read them, so
+/// the feed asks each address in turn.
 #[derive(Debug)]
 struct Detour {
-    /// A client of only the address at `address_index`.
+    /// A client that is pinned to the address at `address_index`.
     client: Client,
     address_index: usize,
-    /// The entry from which the connected node has the feed.
+    /// The index from which the connected node has the feed. The detour ends there.
     until: u64,
-    /// The earliest entry after the position that any node has offered.
+    /// The lowest index from which a node that was asked has the feed. It goes into `Compacted` if
+    /// no node has the position.
     first: u64,
-    /// The error of the connected node, if its log is damaged.
+    /// The error of the connected node, if its log is damaged. It is reported if no other node
+    /// helps.
     damage: Option<Error>,
 }
 
@@ -112,8 +124,8 @@ impl Feed {
         self.position
     }
 
-    /// Whether the feed has returned everything that its node knew to be committed when it was last
-    /// asked. False before the first answer, and after an error. It can become true without a
+    /// Whether the feed has returned everything that its node knew to be committed at the last
+    /// fetch. It is false before the first answer, and after an error. It can become true without a
     /// batch, so wait with a limit.
     pub fn is_caught_up(&self) -> bool {
         self.committed
@@ -192,8 +204,8 @@ impl Feed {
         })
     }
 
-    /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there
-    /// is no other way.
+    /// Begins a detour after a failed fetch, or moves the detour to the next address. Returns the
+    /// error for the caller if a detour cannot help, or no address is left.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
         let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
         let (address_index, until, first) = match (self.detour.take(), error) {
@@ -203,8 +215,8 @@ impl Feed {
                 (0, self.position.index().saturating_add(1), u64::MAX)
             }
             (None, error) | (_, error @ Error::OtherHistory) => return Err(error),
-            // The search begins anew, because a node that was passed over has the feed from here
-            // on.
+            // End the detour, so that the search begins again with the connected node. The position
+            // has advanced, and a node that lacked the old position has the new one.
             (Some(it), _) if self.position.index() > it.first => return Ok(()),
             (Some(it), Error::Compacted { first }) => {
                 (it.address_index + 1, it.until, first.min(it.first))

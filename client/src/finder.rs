@@ -1,8 +1,30 @@
-//! Finds a node with a better role than the connected one: tries the addresses in turn, with a
-//! pause after each round.
+//! Finds a node with a better role than the connected node, and keeps the client within one
+//! cluster.
 //!
-//! Nodes do not know each other's ports for clients, so there are no redirects. That also works
-//! behind a load balancer.
+//! # The search
+//!
+//! The finder tries one address at a time: it connects, and reads the node's status. A *round*
+//! tries all addresses, and is followed by a pause that doubles. The search stops while the
+//! connected node has the wanted role. Nodes do not know each other's ports for clients, so there
+//! are no redirects. That also works behind a load balancer.
+//!
+//! # One cluster
+//!
+//! A node is *used* once it has been healthy, or has answered with a log index. The first used node
+//! binds the client to its cluster. From then on, the client refuses a node of another cluster or
+//! group, and passes over a node with an earlier *generation* of the group. The generation rises
+//! when a group is deleted and created again.
+//!
+//! A restored copy has the same cluster id as its original, so two more values are compared:
+//!
+//! - A group's *origin* is a random number that its bootstrap or its restore has drawn.
+//! - A cluster's *uid* is the number of one group, the *anchor*, with a random number
+//!   (`net/src/uid.rs`). Two uids with the same anchor and different numbers *conflict*, which
+//!   proves two clusters. Different anchors prove nothing. A node with a single group has no uid.
+//!
+//! For example, a client has used node A, and an operator restores a backup at the address of node
+//! B. B reports another origin for the same generation, so the client refuses B. Otherwise the
+//! client would alternate between two states that have diverged.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,40 +42,46 @@ use crate::names::{self, Lookup};
 use crate::options::Options;
 use crate::time::{NEVER, micros};
 
+/// The first pause between two rounds, short enough not to delay a failover.
 const FIRST_PAUSE_US: u64 = 10_000;
-/// The longest pause while requests cannot be served, and while a follower serves them.
+/// The longest pause between two rounds while the client has no healthy node.
 const MAX_URGENT_PAUSE_US: u64 = 200_000;
+/// The longest pause between two rounds while a follower serves the requests.
 const MAX_PAUSE_US: u64 = 5_000_000;
 
 /// How a finder reaches an address.
 pub(crate) enum Way {
-    /// By a connection of its own, to the group that the port chooses.
+    /// By a connection of its own. The node's port chooses the group.
     Sockets(Registry),
     /// By a stream to this group, which the hub opens on a shared connection.
     Streams(u32),
 }
 
-/// The cluster that a client talks to, once a node was fit or has answered a request. The engines
-/// of all its groups share it.
+/// The cluster to which a client is bound, once it has used a node. The engines of all its groups
+/// share this value.
 #[derive(Clone, Default)]
 pub(crate) struct OwnCluster(Arc<UsedCluster>);
 
 #[derive(Default)]
 struct UsedCluster {
+    /// The cluster id of the first used node.
     id: OnceLock<u64>,
     uids: Mutex<Uids>,
 }
 
 #[derive(Default)]
 struct Uids {
+    /// The uids of all used nodes.
     used: UsedUids,
-    /// The uid of the first node that was used, as that node's group has it now.
+    /// The uid of the first used node that had one. It follows that node's group if the group's
+    /// hosts take a uid with another anchor.
     first: ClusterUid,
-    /// The uids of nodes with another history of a group that the client has used.
+    /// The uids of nodes that had another origin for a group that the client has used. Every other
+    /// group refuses these uids too.
     foreign: Vec<ClusterUid>,
 }
 
-/// The fields of a status that tell the groups of two clusters with one name apart.
+/// The fields of a status that tell a group from the same group in another cluster of that name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Descent {
     uid: ClusterUid,
@@ -63,9 +91,9 @@ struct Descent {
 
 struct Address {
     name: String,
-    /// The problem of the last attempt.
+    /// The error of the last attempt at this address.
     problem: Option<ChannelError>,
-    /// That problem is a host without the group, which has this number.
+    /// The group's number, if the last attempt has found a host that does not serve the group.
     lacks: Option<u32>,
 }
 
@@ -74,33 +102,40 @@ pub(crate) struct Finder {
     terms: Terms,
     timeout_us: u64,
     addresses: Vec<Address>,
-    /// The index of the address that is being tried, and its socket addresses that are left.
+    /// The index of the address that is being tried.
     at: usize,
+    /// The socket addresses of that address's name that are still to be tried, the next one last.
     resolved: Vec<SocketAddr>,
     step: Step,
+    /// The pause after the present round.
     pause_us: u64,
-    /// The number of the last socket.
+    /// The number of the last dialed socket. Each has a new number, so that no link takes the
+    /// events of a closed socket.
     socket: usize,
     /// The role of the connected node at the last poll.
     connected: Option<Role>,
-    /// The role with which the search ends.
+    /// The search stops while the connected node has at least this role.
     pub(crate) wanted: Role,
     pub(crate) cluster: OwnCluster,
-    /// The descent of the last node that was accepted as one of the cluster.
+    /// The descent of the last node that was accepted as part of the client's cluster.
     descent: Option<Descent>,
-    /// A node of the cluster has answered for this group in the present round.
+    /// A node that is known to be of the client's cluster has answered for this group in the
+    /// present round.
     has_met_cluster: bool,
-    /// No such node has answered since the last round began.
+    /// No such node has answered in the last full round, or since. A node whose cluster is unproven
+    /// is then accepted as the last resort.
     is_last_resort: bool,
-    /// The first node that knew a leader. Every other one has to be of its group, and of no earlier
-    /// generation. The generation is the latest that such a node has had.
+    /// The status of the first healthy node, or of the first healthy node with the latest
+    /// generation. Every other node has to serve the same group, in no earlier generation.
     pub(crate) first: Option<Status>,
-    /// The addresses to try before an unfit node that was just found is the last resort.
+    /// How many addresses are still to be tried before the connected node, which was unhealthy when
+    /// it was found, gets any request.
     untried: usize,
-    /// A round has ended since [`take_refusal`](Finder::take_refusal).
+    /// A round has ended since the last call of [`take_refusal`](Finder::take_refusal).
     has_ended_round: bool,
 }
 
+/// The stage of the attempt at the present address.
 enum Step {
     Pause { until_us: u64 },
     Lookup { result: Lookup, until_us: u64 },
@@ -124,6 +159,7 @@ impl Finder {
         way: Way,
         cluster: OwnCluster,
     ) -> Self {
+        assert!(!addresses.is_empty(), "`parse` refuses an empty list");
         Self {
             way,
             terms: connection::terms(options),
@@ -150,7 +186,7 @@ impl Finder {
         }
     }
 
-    /// Refuses the nodes that `other` would refuse for their group, generation or history.
+    /// Makes this finder refuse the same groups, generations and origins as `other` does.
     pub(crate) fn keep_to_group_of(&mut self, other: &Self) {
         (self.first, self.descent) = (other.first, other.descent);
     }
@@ -159,13 +195,15 @@ impl Finder {
         Some(&self.addresses.get(index)?.name)
     }
 
-    /// Replaces the addresses, and renumbers those of the `links`. An attempt at an address that is
-    /// still listed goes on, so that frequent calls cannot keep the search at a hung node.
+    /// Replaces the addresses, and updates the address indexes of the `links`. An attempt at an
+    /// address that is still listed goes on. If each call restarted the round, frequent calls could
+    /// keep the search at a hung first node for ever.
     pub(crate) fn set_addresses<'a>(
         &mut self,
         addresses: Vec<String>,
         links: impl Iterator<Item = &'a mut Box<Link>>,
     ) {
+        assert!(!addresses.is_empty(), "`parse` refuses an empty list");
         let present = BTreeSet::from_iter(self.addresses.iter().map(|it| &it.name));
         if present == BTreeSet::from_iter(&addresses) {
             return;
@@ -192,7 +230,8 @@ impl Finder {
         self.pause_us = FIRST_PAUSE_US;
     }
 
-    /// Whether the connected node has been fit, or each other address was tried since it was found.
+    /// Whether the connected node may get requests even while it is unhealthy. That is so once it
+    /// has been healthy, or once every other address was tried since it was found.
     pub(crate) fn has_searched(&self) -> bool {
         self.untried == 0
     }
@@ -209,7 +248,8 @@ impl Finder {
         matches!(self.step, Step::Pause { .. })
     }
 
-    /// Forgets the problems of the addresses, which will be outdated when the search goes on.
+    /// Forgets the errors of all addresses. The search is suspended, and they will be outdated when
+    /// it goes on.
     pub(crate) fn forget_problems(&mut self) {
         for address in &mut self.addresses {
             address.problem = None;
@@ -217,7 +257,7 @@ impl Finder {
         }
     }
 
-    /// When [`poll`](Finder::poll) has to be called without an event.
+    /// The time at which [`poll`](Finder::poll) has to be called, even without an event.
     pub(crate) fn due_us(&self, connected: Option<Role>) -> u64 {
         match &self.step {
             _ if connected != self.connected => 0,
@@ -227,7 +267,8 @@ impl Finder {
         }
     }
 
-    /// Takes the next step. Returns a connection to a node whose role is better than `connected`.
+    /// Advances the search. Returns a link if it has found a node whose role is better than
+    /// `connected`, the role of the connected node. A change of that role shortens the pause.
     pub(crate) fn poll(&mut self, now_us: u64, connected: Option<Role>) -> Option<Box<Link>> {
         if mem::replace(&mut self.connected, connected) != connected {
             self.pause_us = FIRST_PAUSE_US;
@@ -254,7 +295,8 @@ impl Finder {
         }
     }
 
-    /// Returns whether a node has told its status.
+    /// Advances the attempt at the present address. Returns true once an acceptable node has sent
+    /// its status, and an error if the attempt has failed.
     fn advance(&mut self, now_us: u64) -> Result<bool, ChannelError> {
         let lost = |error: io::Error| ChannelError::Lost(error.to_string());
         match &mut self.step {
@@ -287,6 +329,7 @@ impl Finder {
         Ok(false)
     }
 
+    /// Begins an attempt at the present address: opens a stream, dials, or looks the name up.
     fn begin(&mut self, now_us: u64) -> io::Result<Step> {
         let name = self.addresses[self.at].name.clone();
         let Way::Sockets(registry) = &self.way else {
@@ -312,7 +355,8 @@ impl Finder {
         Ok(Step::Handshake(Box::new(Link::own(connection, self.at))))
     }
 
-    /// Returns the step that has ended.
+    /// Moves on to the name's next socket address, or else to the next address. After the last
+    /// address, it ends the round and begins the pause. Returns the step that has ended.
     fn next_address(&mut self, now_us: u64) -> Step {
         let mut until_us = now_us;
         if self.resolved.is_empty() {
@@ -333,13 +377,23 @@ impl Finder {
         mem::replace(&mut self.step, Step::Pause { until_us })
     }
 
-    /// Refuses a node of another cluster with the same name. `is_used`: the node decides, if no
-    /// other has.
+    /// Refuses a node of another cluster with the same cluster id. `is_used` says that the node is
+    /// used, so that its uid and its origin bind the client. The first matching row decides:
     ///
-    /// Two uids may prove nothing (`net/src/uid.rs`), and a node with a single group has none. The
-    /// origin of the group decides then. If the group or its generation is new to the client, such
-    /// a node is the last resort: it may be one of further hosts, which share no group with the
-    /// first ones.
+    /// | the node | result |
+    /// |---|---|
+    /// | has neither a uid nor an origin | accepted: it is empty |
+    /// | has a uid that conflicts with a used uid, or is listed as foreign | refused |
+    /// | has the uid that is known for this group, or no origin yet for a known group | accepted |
+    /// | has the known generation of this group | accepted only with the known origin |
+    /// | has the client's first uid, or the client knows no uid | accepted |
+    /// | any other case | accepted only as the last resort |
+    ///
+    /// In the last case, the group or its generation is new to the client, and the uids prove
+    /// nothing. For example, the client has used group 0 on hosts A and B, and now looks for group
+    /// 7. Host C offers group 7 under a uid with anchor 7. C may belong to the same cluster and
+    /// share no group with A and B, or it may be part of a copy. So the client takes C only after a
+    /// whole round in which no host with a proven uid has answered for group 7.
     fn check_descent(&mut self, status: &Status, is_used: bool) -> Result<(), ChannelError> {
         let (uid, generation, origin) = (ClusterUid(status.uid), status.generation, status.origin);
         let descent = Descent {
@@ -347,11 +401,12 @@ impl Finder {
             generation,
             origin,
         };
-        // An empty node proves nothing, so it must not keep the client from further hosts.
+        // An empty node proves nothing. It does not count as a node of the client's cluster, since
+        // that would keep the client from its last resort.
         if status.uid == 0 && origin == 0 {
             return Ok(());
         }
-        // This spares each turn the lock.
+        // Every turn checks the connected node, so the usual case must not take the lock.
         if self.descent == Some(descent) {
             (self.has_met_cluster, self.is_last_resort) = (true, false);
             return Ok(());
@@ -405,9 +460,13 @@ impl Finder {
         Ok(())
     }
 
-    /// Refuses a node of another group or cluster than the client has used so far, and an outdated
-    /// one. An empty node may still change its cluster. `has_entries`: its answers show that it is
-    /// not empty.
+    /// Checks a node's status, and binds the client to the node's cluster and group if the node is
+    /// the first used one. Refuses a node of another group or cluster, and passes over a node with
+    /// an earlier generation.
+    ///
+    /// An unhealthy node may be empty, and an empty node may still change its cluster. So it binds
+    /// the client only with `has_entries`, which says that its answers show a log that is not
+    /// empty.
     pub(crate) fn check(&mut self, status: &Status, has_entries: bool) -> Result<(), ChannelError> {
         let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
         let is_used = has_entries || status.role >= Role::Follower;
@@ -446,14 +505,18 @@ impl Finder {
         self.step = Step::Pause { until_us: NEVER };
     }
 
+    /// Records why the link to the connected node was lost, for error messages.
     pub(crate) fn note_loss(&mut self, link: &Link, why: ChannelError) {
         if let Some(index) = link.address {
             self.addresses[index].problem = Some(why);
         }
     }
 
-    /// The error for all requests, if a round has just ended in which every address has refused.
-    /// `awaits_group`: a host without the group does not count, since the group may return.
+    /// Returns the error for all pending requests, if a round has just ended in which every address
+    /// has refused the client or lacked the group.
+    ///
+    /// `awaits_group` says that the client has reached the group before. A host without the group
+    /// then does not count as refusing, since the group may be moving or restarting.
     pub(crate) fn take_refusal(&mut self, awaits_group: bool) -> Option<Error> {
         let refuses = |address: &Address| match address.lacks {
             Some(_) => !awaits_group,
@@ -469,7 +532,8 @@ impl Finder {
         })
     }
 
-    /// Says why requests are not served.
+    /// Describes the connected node and the error of each address, for a request that has timed
+    /// out.
     pub(crate) fn problems(&self) -> String {
         let connected = self.connected.map(|role| match role {
             Role::OutOfService => "the connected node is no member, or is stopping",
@@ -494,7 +558,7 @@ impl Finder {
     }
 }
 
-/// Checks the addresses that a caller has given.
+/// Checks that the caller has given at least one address, and that each has the form `host:port`.
 pub(crate) fn parse(addresses: impl IntoIterator<Item: ToString>) -> io::Result<Vec<String>> {
     let refuse = |problem: String| Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
     let addresses = Vec::from_iter(addresses.into_iter().map(|address| address.to_string()));
@@ -529,8 +593,8 @@ mod tests {
         }
     }
 
-    /// Whether a client that has used group 0 takes group 7 from hosts with another anchor, in the
-    /// second round. Each round also meets the `other` node.
+    /// Whether a client that has used group 0 accepts group 7 from a host with another anchor, in
+    /// the second round. Each round also meets the `other` node.
     fn takes_further_hosts_beside(other: Status) -> bool {
         let cluster = OwnCluster::default();
         let finder = |group| {

@@ -1,5 +1,6 @@
-//! Named holds, which keep the log for a subscriber. Each node has its own, so a change goes to
-//! every address.
+//! A *hold* keeps a node from compacting the log that a subscriber of the feed still needs. Holds
+//! are not replicated: each node stores its own. So the client sends a change to every address,
+//! each through a client that is pinned to that address.
 
 use std::net::ToSocketAddrs;
 
@@ -11,15 +12,16 @@ use crate::error::Error;
 use crate::names::nodes_of;
 
 impl Client {
-    /// Makes the node at each address keep the feed from a position on: at most `max_bytes` of log
-    /// more than it would keep anyway. The hold lasts until [`release_hold`](Client::release_hold),
-    /// across restarts of client and nodes. All clients share the names, of 1 to 48 bytes.
+    /// Makes the node at each address keep the feed from a position on. A node keeps at most
+    /// `max_bytes` of log more than it would keep anyway. The hold lasts until
+    /// [`release_hold`](Client::release_hold), across restarts of the client and the nodes. A name
+    /// has 1 to 48 bytes, and all clients share the names.
     ///
     /// Call it again from time to time with the stored position. A hold that is never moved keeps
-    /// the last `max_bytes`; 0 releases it.
+    /// the last `max_bytes` of the log. A `max_bytes` of 0 releases the hold.
     ///
-    /// In a [`Cluster`](crate::Cluster), the hosts without the group are passed over. A replica
-    /// that is added later has no hold until the next call.
+    /// In a [`Cluster`](crate::Cluster), the hosts without the group are skipped. A replica that is
+    /// added later has no hold until the next call.
     ///
     /// **Blocks** while it resolves the names, and while it connects to each address, for about
     /// [`connection_timeout`](crate::Options::connection_timeout) at most.
@@ -54,7 +56,9 @@ impl Client {
         let results = Vec::from_iter(requests)
             .into_iter()
             .map(|request| request.and_then(|it| it.wait()).map(drop));
-        // A caller may tolerate a node that is down, and must not miss a refusal for that.
+        // Report the most serious result. A caller may tolerate `Unavailable` from a node that is
+        // down, so that error must not hide another node's refusal. A host without the group counts
+        // only if no host has the group.
         let urgency = |result: &Result<(), Error>| match result {
             Err(Error::UnknownGroup { .. }) => 3,
             Ok(()) => 2,
@@ -68,7 +72,7 @@ impl Client {
     /// [`hold_log`](Client::hold_log).
     ///
     /// # Errors
-    /// As there.
+    /// As [`hold_log`](Client::hold_log).
     pub fn release_hold(&self, name: &str) -> Result<(), Error> {
         self.hold_log(name, Position::at(1), 0)
     }

@@ -1,7 +1,10 @@
-//! The connections of a hub: at most one to each host, with the streams of all groups.
+//! The connections of a hub. Each host has at most one connection, which carries a *stream* for
+//! each engine that uses or tries that host.
 //!
-//! A stream never waits for a connection. It fails at once, while the host is dialed, and the
-//! search of its group returns in its next round. So a dead host delays no search.
+//! Opening a stream never waits for a connection. If the host has none, the hub dials it in the
+//! background, and the stream fails at once. The group's search then tries the next address, and
+//! returns in its next round. For example, if host A is dead, a thousand groups go on to B and C
+//! without waiting, and only one connection attempt waits for A's timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,9 +17,11 @@ use crate::options::Options;
 use crate::stream::{Stream, StreamId};
 use crate::time::{NEVER, micros};
 
-/// The pause before a host is dialed again, however many groups search.
+/// The pause before a host is dialed again, however many groups are searching.
 const REDIAL_US: u64 = 50_000;
-/// A refusal fails requests, so it counts only for so long: several rounds of a search.
+/// How long a host's refusal is passed on to new streams. Refusals by all hosts fail the pending
+/// requests, so an old refusal counts only as a lost connection. This covers several rounds of a
+/// search.
 const REFUSAL_US: u64 = 1_000_000;
 
 pub(crate) struct Hosts {
@@ -25,16 +30,18 @@ pub(crate) struct Hosts {
     terms: Terms,
     timeout_us: u64,
     by_address: BTreeMap<String, Host>,
-    /// By the numbers of their sockets.
+    /// The connections, by the numbers of their sockets.
     connections: BTreeMap<usize, SharedConnection>,
     last_socket: usize,
 }
 
 #[derive(Default)]
 struct Host {
+    /// The socket number of the host's connection, if it has one.
     socket: Option<usize>,
     last_end: Option<End>,
-    /// The number of connections that have ended before their greeting.
+    /// The number of connections that have ended before the host's greeting. It selects the next
+    /// socket address of the host's name.
     failed_attempts: usize,
 }
 
@@ -47,22 +54,26 @@ struct End {
 struct SharedConnection {
     connection: Connection,
     address: String,
-    /// The client's list has the address. Otherwise the connection ends with its last stream.
+    /// The client's list has this address. Otherwise the connection is closed after its last
+    /// stream.
     is_listed: bool,
-    /// The slots of the engines, by the numbers of their streams.
+    /// The slot of each stream's engine, by the stream's number.
     streams: BTreeMap<u32, usize>,
+    /// The number of the last opened stream. Each stream gets a new number, since frames for a
+    /// closed stream may still arrive.
     last_stream: u32,
-    /// The streams that have frames to send, in the order of their turns.
+    /// The streams that have frames to send. They take turns in this order, so that a busy group
+    /// cannot starve the others.
     senders: VecDeque<u32>,
-    /// When long frames have moved last.
+    /// The last time at which a long frame made progress on this connection.
     moved_us: u64,
 }
 
-/// The engines of a hub, as the connections see them.
+/// The engines' ends of the streams, as the connections see them.
 pub(crate) trait Ends {
-    /// The stream, unless its engine has dropped it.
+    /// Returns the stream, unless its engine has dropped it.
     fn stream(&mut self, slot: usize, id: StreamId) -> Option<&mut Stream>;
-    /// Gives the engine a turn.
+    /// Schedules a turn of the engine.
     fn wake(&mut self, slot: usize);
 }
 
@@ -79,6 +90,7 @@ impl Hosts {
         }
     }
 
+    /// Takes a new list of addresses, and forgets the unlisted hosts that have no connection.
     pub(crate) fn on_listed(&mut self, addresses: &[String]) {
         for shared in self.connections.values_mut() {
             shared.is_listed = addresses.contains(&shared.address);
@@ -103,7 +115,8 @@ impl Hosts {
         self.by_address.clear();
     }
 
-    /// Opens a stream for the engine in `slot`.
+    /// Opens a stream to `group` for the engine in `slot`. Fails at once if the host has no
+    /// connection that is ready.
     pub(crate) fn open(
         &mut self,
         address: &str,
@@ -127,7 +140,8 @@ impl Hosts {
         Ok(StreamId { socket, number })
     }
 
-    /// Returns the socket of a connection that takes streams. Dials if the host has none.
+    /// Returns the socket number of the host's connection, if the host has greeted. Otherwise dials
+    /// the host if that is due, and returns the host's last error.
     fn connect(&mut self, address: &str, now_us: u64) -> Result<usize, ChannelError> {
         let host = self.by_address.entry(address.into()).or_default();
         let is_pausing = matches!(&host.last_end, Some(end) if now_us < end.at_us + REDIAL_US);
@@ -173,21 +187,22 @@ impl Hosts {
         }
     }
 
-    /// Gives a stream with frames a turn at its connection.
+    /// Queues a stream that has frames to send at its connection.
     pub(crate) fn queue(&mut self, id: StreamId) {
         if let Some(shared) = self.connections.get_mut(&id.socket) {
             shared.senders.push_back(id.number);
         }
     }
 
-    /// When long frames have moved last on the connection of a stream.
+    /// The last time at which a long frame made progress on the connection of a stream.
     pub(crate) fn moved_us(&self, id: StreamId) -> u64 {
         self.connections.get(&id.socket).map_or(0, |it| it.moved_us)
     }
 
     /// Reads each connection once, and hands the frames to their streams.
     pub(crate) fn receive(&mut self, now_us: u64, ends: &mut impl Ends) {
-        // The list may be about to get the host of a new group.
+        // A name that is being looked up may yield further hosts, and one of them may have the
+        // group. Until then, "no group" counts as a lost stream, which causes no `UnknownGroup`.
         let may_grow = self.names.lookups > 0;
         self.visit(now_us, ends, |socket, shared, ends| {
             shared.receive(socket, now_us, may_grow, ends)
@@ -201,7 +216,8 @@ impl Hosts {
         });
     }
 
-    /// Works on each connection, and ends those for which that fails.
+    /// Calls `work` for each connection. Closes a connection if that fails, or if the connection is
+    /// unlisted and has no stream, and tells the engines of its streams.
     fn visit<E: Ends>(
         &mut self,
         now_us: u64,
@@ -253,7 +269,8 @@ impl SharedConnection {
         let was_greeted = self.connection.is_greeted;
         let is_moving = self.connection.receive(now_us, |frame| {
             let number = frame.stream;
-            // The port may not know yet that the stream was closed.
+            // Drop the frames of a closed stream: the node sent them before it learned of the
+            // close.
             if let Some(&slot) = self.streams.get(&number)
                 && let Some(stream) = ends.stream(slot, StreamId { socket, number })
             {
@@ -270,6 +287,8 @@ impl SharedConnection {
             self.moved_us = now_us;
         }
         if self.connection.is_greeted && !was_greeted {
+            // The handshake has opened stream 0 for the port's default group. A hub does not use
+            // it.
             self.connection.outbox().on(0).frame(wire::CLOSE_STREAM);
         }
         Ok(())

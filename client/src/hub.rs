@@ -1,11 +1,13 @@
-//! A hub drives an engine for each group, on connections that they share. No call blocks.
+//! A *hub* drives an engine for each group, over connections that the engines share. No method
+//! blocks. A *slot* is the index of an engine in the hub.
 //!
 //! ```text
 //!   hosts ─▶ inboxes of streams ─▶ engines that are due ─▶ outboxes of streams ─▶ hosts
 //! ```
 //!
-//! An engine gets a turn only for a request, a frame or its timer, so an idle group costs no time.
-//! Each connection gets one write for all of them.
+//! An engine is *due*, and gets a turn, only after a new request, a received frame, or the expiry
+//! of its timer. So an idle group costs no time. After the turns, each connection gets one write
+//! with the frames of all engines.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -28,36 +30,42 @@ pub(crate) struct Hub<T> {
     /// The time of the last [`send`](Hub::send).
     pub(crate) sent_us: u64,
     hosts: Hosts,
-    /// The list of the engines: an address for each host.
+    /// The address list that the engines have, with one address for each host.
     addresses: Vec<String>,
     cluster: OwnCluster,
     members: Members<T>,
-    /// The time at which an engine is due at the latest, and its slot.
+    /// For each engine, a time no later than its next deadline, and its slot.
     timers: BTreeSet<(u64, usize)>,
-    /// The number of engines that expect an answer.
+    /// The number of engines that have requests in flight.
     busy: usize,
-    /// What follows the last step of an engine, until the thread takes it.
+    /// Whether the thread should poll after the last step of an engine. The thread takes the value
+    /// before it waits.
     pub(crate) expected: Option<Expect>,
-    /// It ends with its last engine.
+    /// The owner has dropped the hub, which ends once its last engine is freed.
     is_closed: bool,
 }
 
+/// The hub's engines. These are not the members of a Raft group.
 struct Members<T> {
     slots: Vec<Option<Box<Member<T>>>>,
+    /// The empty slots, for reuse.
     free: Vec<usize>,
-    /// The slots that get a turn next.
+    /// The slots that get a turn next. Invariant: a slot is listed once if its `is_due` is set, and
+    /// otherwise not at all.
     due: VecDeque<usize>,
 }
 
 struct Member<T> {
     engine: Engine<T>,
-    /// The streams that the engine had after its last turn.
+    /// The streams that the engine had after its last turn. The hub closes those that the engine
+    /// has dropped since.
     streams: Vec<StreamId>,
-    /// Its time in `timers`.
+    /// The engine's time in `timers`; `NEVER` if it has none.
     timer_us: u64,
     is_due: bool,
+    /// The engine counts in `busy`.
     is_busy: bool,
-    /// Nobody uses the slot any more, so it is freed when the engine has ended.
+    /// No handle refers to the slot, so the slot is freed when the engine has ended.
     is_released: bool,
 }
 
@@ -98,7 +106,8 @@ impl<T> Hub<T> {
         self.members.add(engine)
     }
 
-    /// Adds an engine for the group of `slot` with only one address, and returns its slot.
+    /// Adds an engine for the same group as `slot` that is pinned to `address`, and returns the new
+    /// slot.
     pub(crate) fn add_pinned(&mut self, slot: usize, address: &str) -> usize {
         let engine = self.engine(slot);
         let way = Way::Streams(engine.group().expect("it is in a hub"));
@@ -107,6 +116,10 @@ impl<T> Hub<T> {
 
     /// Frees the slot of a closed engine once its requests have ended.
     pub(crate) fn release(&mut self, slot: usize) {
+        debug_assert!(
+            self.engine(slot).is_closed,
+            "the engine in slot {slot} would never end"
+        );
         self.members.touch(slot).is_released = true;
     }
 
@@ -115,7 +128,7 @@ impl<T> Hub<T> {
         &member.expect("it was not released").engine
     }
 
-    /// The engine gets a turn.
+    /// Returns the engine for a change, and schedules its turn.
     #[inline]
     pub(crate) fn engine_mut(&mut self, slot: usize) -> &mut Engine<T> {
         &mut self.members.touch(slot).engine
@@ -135,6 +148,7 @@ impl<T> Hub<T> {
     }
 
     pub(crate) fn disconnect(&mut self) {
+        debug_assert!(self.has_ended(), "{} engines are busy", self.busy);
         self.hosts.disconnect();
     }
 
@@ -177,8 +191,10 @@ impl<T> Hub<T> {
         self.hosts.send(self.sent_us, &mut self.members);
     }
 
+    /// Gives one engine a turn, and updates its streams and its timer.
     fn run(&mut self, slot: usize, done: &mut impl Done<T>) {
         let member = self.members.slots[slot].as_deref_mut().expect("it is due");
+        debug_assert!(member.is_due, "slot {slot} is queued twice");
         member.is_due = false;
         for stream in streams_of(&mut member.engine) {
             stream.on_moved(stream.id.map_or(0, |id| self.hosts.moved_us(id)));
@@ -194,7 +210,8 @@ impl<T> Hub<T> {
         let is_busy = !member.engine.is_quiet();
         self.busy += usize::from(is_busy);
         self.busy -= usize::from(mem::replace(&mut member.is_busy, is_busy));
-        // A timer that is too early costs one needless turn, and moving it would cost each request.
+        // Move the timer only to an earlier time. A timer that fires too early costs one needless
+        // turn, whereas moving it to a later time would cost two tree operations for each request.
         let due_us = member.engine.due_us();
         if has_ended || due_us < member.timer_us {
             self.timers.remove(&(member.timer_us, slot));
@@ -207,6 +224,7 @@ impl<T> Hub<T> {
         }
     }
 
+    /// Gives the present list of hosts to all engines that are not pinned, if the list has changed.
     fn update_addresses(&mut self) {
         let addresses = self.hosts.names.hosts();
         if BTreeSet::from_iter(&addresses) == BTreeSet::from_iter(&self.addresses) {
@@ -231,6 +249,7 @@ impl<T> Members<T> {
             self.slots.push(None);
             self.slots.len() - 1
         });
+        debug_assert!(self.slots[slot].is_none(), "the free slot {slot} is in use");
         self.slots[slot] = Some(Box::new(Member {
             engine,
             streams: Vec::new(),
@@ -242,7 +261,7 @@ impl<T> Members<T> {
         slot
     }
 
-    /// Makes a member due, and returns it.
+    /// Schedules a turn for the engine in `slot`, and returns its entry.
     #[inline]
     fn touch(&mut self, slot: usize) -> &mut Member<T> {
         let member = self.slots[slot].as_mut().expect("it was not freed");
@@ -264,8 +283,8 @@ impl<T> Ends for Members<T> {
 }
 
 impl<T> Member<T> {
-    /// Closes the streams that the engine has dropped, opens its new ones, and queues those with
-    /// frames.
+    /// Closes the streams that the engine has dropped, opens its new streams, and queues the
+    /// streams that have frames to send.
     fn tend_streams(&mut self, slot: usize, hosts: &mut Hosts, now_us: u64) {
         let group = self.engine.group().expect("it is in a hub");
         self.streams.retain(|id| {

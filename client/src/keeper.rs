@@ -1,18 +1,28 @@
-//! Opens the session for the first command, claims it on each connection, keeps it and closes it.
+//! The *keeper* opens the session for the first command, claims it on each connection, keeps it
+//! alive, and closes it.
 //!
-//! A claim shows the client's key. It makes the connection the owner of the session, and the group
-//! applies the owner's commands in their order.
+//! A *claim* is a call that carries the session's id and the client's secret random *key*. It makes
+//! the connection the session's *owner*: the node takes the session's commands only from an owner,
+//! and the group applies them in order. A claim of session 0 opens a new session. A repeated claim
+//! is the *keep-alive*, which marks the session as used.
 //!
-//! The keeper asks for the expiry once for each session, and fits its interval to it. For a caller
-//! that wants a lease, it asks after each claim.
+//! The *expiry* is the time after which the group ends an unused session. The keeper asks for it
+//! once for each session, and shortens its interval to a sixth of it. If a caller wants a *lease*,
+//! which is the time for which the session is certain to last, the keeper asks after each claim.
 //!
 //! Invariants:
-//! - The commands of a session are sent only on a connection on which a claim has succeeded, unless
-//!   the session has ended.
-//! - A lease counts from before the first attempt of the claim that has renewed it.
 //!
-//! A keep-alive passes the requests that wait in the client and in the node. If it is late behind a
-//! long request or reply, the node sends one for the client.
+//! - The keeper has at most one call in progress.
+//! - A session's commands are sent only on a connection on which a claim has succeeded. For
+//!   example, after a failover from node A to node B, the retries wait until B has answered a
+//!   claim. The exception is an ended session: its commands are sent, so that they fail with
+//!   `Expired`.
+//! - A lease counts from before the first attempt of the claim that renewed it. For example, the
+//!   expiry is 30 s, and a claim is queued at second 0 and answered at second 8. The group may have
+//!   applied it at second 0, so the lease of two thirds of the expiry ends at second 20, not at 28.
+//!
+//! A keep-alive passes the requests that are queued in the client and in the node. It cannot pass a
+//! long request or reply on the wire, so the node then repeats the claim on the client's behalf.
 
 use std::time::{Duration, SystemTime};
 
@@ -24,35 +34,39 @@ use crate::error::{Done, Error};
 use crate::time::{NEVER, micros};
 
 pub(crate) struct Keeper {
+    /// The secret that proves this client to be the session's owner.
     key: u64,
+    /// The interval of keep-alives.
     interval_us: u64,
-    /// When the session has to be marked as used.
+    /// The time of the next keep-alive.
     pub(crate) due_us: u64,
-    /// That time has come, perhaps during another call.
+    /// A keep-alive is due, and waits for the keeper's call in progress to end.
     is_due: bool,
     calling: Option<Calling>,
+    /// The outcome of the call in `calling`, until [`update`](Keeper::update) takes it.
     answer: Option<Answer>,
     /// A claim of the session has succeeded on the present connection.
     is_owner: bool,
     /// Set once a caller has asked for a lease.
     lease: Option<Box<Lease>>,
-    /// A claim of this session, sent at this moment, has succeeded. The expiry is asked for next.
+    /// The session and the sending time of a claim that has succeeded, if the keeper's next call
+    /// has to ask for the expiry.
     claimed: Option<(u64, Moment)>,
-    /// The last session for which a node has answered that question.
+    /// The last session for which a node has told the expiry.
     asked_for: u64,
 }
 
-/// The call in progress.
+/// The keeper's call in progress.
 #[derive(Clone, Copy)]
 enum Calling {
-    /// The session is 0 while one is opened.
+    /// A claim. `session` is 0 if the claim opens a new session.
     Claim { session: u64, sent: Moment },
-    /// The question for the expiry, after a claim that has succeeded.
+    /// The question for the expiry. `sent` is the sending time of the claim before it.
     Expiry { session: u64, sent: Moment },
 }
 
-/// The monotonic clock stands still while the machine is suspended, and the wall clock may be set
-/// back. A lease ends by the first of the two.
+/// A point in time on both clocks. The monotonic clock stands still while the machine is suspended,
+/// and the wall clock may be set back. So a lease ends as soon as either clock says so.
 #[derive(Clone, Copy)]
 struct Moment {
     us: u64,
@@ -61,23 +75,24 @@ struct Moment {
 
 #[derive(Default)]
 struct Lease {
-    /// The last claim for which the expiry is known.
+    /// The session and the sending time of the last claim for which the expiry is known.
     renewed: Option<(u64, Moment)>,
-    /// As of that claim. `None`: the group grants no leases, or its node does not tell.
+    /// The expiry as of that claim. `None`: the group grants no leases.
     expiry: Option<Duration>,
 }
 
+/// The outcome of the keeper's call.
 enum Answer {
-    Open {
-        id: u64,
-        window: u32,
-    },
+    /// A claim has succeeded.
+    Open { id: u64, window: u32 },
     Expiry {
-        /// 0: none.
+        /// The expiry; 0 if sessions never expire.
         after_us: u64,
         has_leases: bool,
     },
+    /// The session has ended.
     Ended,
+    /// The call has failed for another reason, such as a timeout.
     Other,
 }
 
@@ -97,12 +112,16 @@ impl Keeper {
         }
     }
 
-    /// Takes the outcome of the call without a tag, and passes those of the others on.
+    /// Wraps the callback `done`. The wrapper stores the outcome of the keeper's own call, which
+    /// has no tag, and passes the outcomes of all other calls on.
     pub(crate) fn filter<T>(&mut self, done: &mut impl Done<T>) -> impl Done<Option<T>> {
         move |tag: Option<T>, result: Result<(u64, &[u8]), Error>| match (tag, result) {
-            // An earlier attempt may have closed the session.
+            // Only a close can get this answer. The session is gone, perhaps through an earlier
+            // attempt of the same close, so the close has succeeded.
             (Some(tag), Err(Error::Expired { .. })) => done(tag, Ok((0, &[]))),
             (Some(tag), result) => done(tag, result),
+            // A claim's reply has the session's window in four bytes. The reply with the expiry is
+            // empty, or has the byte 1 if the group grants leases.
             (None, Ok((id, &[a, b, c, d]))) => {
                 let window = u32::from_le_bytes([a, b, c, d]);
                 self.answer = Some(Answer::Open { id, window });
@@ -120,9 +139,11 @@ impl Keeper {
         }
     }
 
-    /// Puts the next keep-alive off, because the group has applied a command that was proposed at
-    /// `proposed_us` or later. The time of its answer says nothing: it may have waited in a
-    /// backlog. Only keep-alives renew a lease.
+    /// Postpones the next keep-alive, because an applied command has marked the session as used.
+    ///
+    /// The command was proposed at `proposed_us` or later, and the interval counts from then. It
+    /// must not count from the answer, which may have waited in a backlog. With a lease, nothing is
+    /// postponed, since only keep-alives renew a lease.
     pub(crate) fn on_command_applied(&mut self, proposed_us: u64) {
         if self.lease.is_none() {
             self.due_us = self.due_us.max(proposed_us + self.interval_us);
@@ -133,6 +154,7 @@ impl Keeper {
         self.due_us = now_us + self.interval_us;
     }
 
+    /// Starts to maintain a lease, with an immediate keep-alive.
     pub(crate) fn want_lease(&mut self) {
         if self.lease.is_none() {
             self.lease = Some(Box::default());
@@ -140,8 +162,8 @@ impl Keeper {
         }
     }
 
-    /// The rest of the lease of a session that has not ended, and the time at which the lease was
-    /// last renewed.
+    /// Returns the remaining time of the lease of a session that has not ended, and the time from
+    /// which the lease counts.
     pub(crate) fn lease(&self, session: u64, now_us: u64) -> (Result<Duration, LeaseError>, u64) {
         let lease = self.lease.as_deref();
         let renewed = lease.and_then(|it| it.renewed).filter(|it| it.0 == session);
@@ -157,7 +179,7 @@ impl Keeper {
         (left.ok_or(LeaseError::Lapsed), sent.us)
     }
 
-    /// The time from which the session of the lease may expire; 0 without a lease.
+    /// The earliest time at which the leased session may expire; 0 without a lease.
     pub(crate) fn expires_us(&self) -> u64 {
         let lease = self.lease.as_deref();
         let renewal = lease.and_then(|lease| lease.renewed.zip(lease.expiry));
@@ -168,14 +190,16 @@ impl Keeper {
         self.is_owner = false;
     }
 
-    /// Brings the session up to date with the last answer.
+    /// Applies the outcome of the keeper's last call to the session and to the lease.
     pub(crate) fn update(&mut self, session: &mut Option<Session>) {
         let Some(answer) = self.answer.take() else {
             return;
         };
+        debug_assert!(self.calling.is_some(), "an answer without a call");
         match (self.calling.take(), answer) {
             (Some(Calling::Claim { session: old, sent }), Answer::Open { id, window }) => {
                 if old == 0 {
+                    debug_assert!(session.is_none(), "session {id} would replace another one");
                     *session = Some(Session::new(id, window));
                 }
                 let sends_keep_alives = self.interval_us < micros(Duration::MAX);
@@ -213,7 +237,10 @@ impl Keeper {
         !self.is_owner && session.is_some_and(|session| !session.has_ended)
     }
 
-    /// Returns the call that is due. The caller makes it without a tag.
+    /// Returns the keeper's next call, if one is due. The engine queues it without a tag.
+    ///
+    /// A claim is due if commands wait for a healthy node with sessions, and the client has no
+    /// session or has not claimed it on this connection. A claim is also due as a keep-alive.
     pub(crate) fn next_call<T>(
         &mut self,
         commands: &Commands<T>,

@@ -1,4 +1,9 @@
-//! The lease of a client's session, as its holder sees it. `keeper.rs` renews it.
+//! The *lease* of a client's session: the time for which the session is certain not to expire. This
+//! file has the holder's view, and `keeper.rs` renews the lease.
+//!
+//! For example, client X holds a lock that ends with its session, and is cut off from the nodes.
+//! With an expiry of 30 s, X's lease lapses 20 s after X sent its last confirmed keep-alive, and X
+//! stops its work. The group gives the lock to client Y after 30 s at the earliest.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -12,8 +17,9 @@ use crate::client::Client;
 use crate::engine::Engine;
 use crate::pending::{Pending, Promise, block_on};
 
-/// Tells the holder of a lock that its session may end, before the group can give the lock away:
-/// also while the client is cut off, and after a pause of the process. It keeps its client open.
+/// Tells the holder of a lock that its session may end, before the group can give the lock away.
+/// This also works while the client is cut off, and after a pause of the process. A `SessionLease`
+/// keeps its client open.
 ///
 /// ```no_run
 /// # use ringraft_client::{Client, LeaseError};
@@ -24,18 +30,19 @@ use crate::pending::{Pending, Promise, block_on};
 /// }
 /// ```
 ///
-/// The lease lasts for two thirds of the expiry (`SessionLimits::with_leases`) from the sending of
-/// the last keep-alive that the group has confirmed. After a lapse it is valid again if the session
-/// has survived. `ringraft::session::SessionLease` has the limits of this promise.
+/// The lease lasts for two thirds of the expiry (`SessionLimits::with_leases`), from the sending of
+/// the last keep-alive that the group has confirmed. After a lapse, the lease becomes valid again
+/// if the session has survived. `ringraft::session::SessionLease` has the limits of this promise.
 #[derive(Clone, Debug)]
 pub struct SessionLease {
     client: Client,
     session: u64,
-    /// Set once it has told its remaining time.
+    /// Set once this handle has told its caller a remaining time, on which the caller may rely.
     reliance: OnceLock<Reliance>,
 }
 
-/// Delays the close of a session, at most until it could expire.
+/// Marks a holder that relies on the lease. While one exists, a close does not end the session, and
+/// so does not release the holder's locks. The close waits at most until the session could expire.
 #[derive(Debug)]
 struct Reliance(Client);
 
@@ -59,8 +66,9 @@ impl Drop for Reliance {
 }
 
 impl Client {
-    /// Returns the lease of `session`. Take the id from the state machine's grant: another session
-    /// may have followed since. The lease of any but the present session has ended.
+    /// Returns the lease of `session`. Take the id from the state machine's grant of the lock: the
+    /// client may have opened another session since. The lease of any session but the present one
+    /// has ended.
     ///
     /// From this call on, the client sends at least six keep-alives within the group's expiry. The
     /// first lease is valid after two round trips.
@@ -118,7 +126,8 @@ impl SessionLease {
         .await
     }
 
-    /// Returns the state, and has the task woken at its next change.
+    /// Returns the lease's state, and arranges for the task to be woken at its next change. The
+    /// watch is registered before the state is read, so that no change is missed.
     fn poll_state(
         &self,
         change: &mut Option<Pending>,

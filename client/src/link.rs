@@ -1,5 +1,5 @@
-//! The link of an engine to one node: its status and its answers, on a connection of its own or on
-//! a stream of a shared one.
+//! The *link* from an engine to one node. It decodes the node's status and answers, and hides
+//! whether they arrive on a connection of its own or on a stream of a shared connection.
 
 use net::channel::{ChannelError, Outbox, Ready};
 use ringraft_session::wire::{self, GroupNumber, Response, Role, Status};
@@ -9,11 +9,12 @@ use crate::stream::Stream;
 
 pub(crate) struct Link {
     transport: Transport,
-    /// The index of its address in the client's list. `None`: the list no longer has it.
+    /// The index of the node's address in the client's list. `None`: the address was removed from
+    /// the list.
     pub(crate) address: Option<usize>,
-    /// `None` during the handshake.
+    /// The node's latest status. `None` during the handshake.
     pub(crate) status: Option<Status>,
-    /// The link has ended, because the host does not serve the group with this number.
+    /// The group's number, if the link has ended because the host does not serve that group.
     pub(crate) lacks: Option<u32>,
 }
 
@@ -27,7 +28,8 @@ impl Link {
         Self::new(Transport::Own(connection), address)
     }
 
-    /// A link to the host at `name`. The hub finds it after the turn, and opens its stream.
+    /// Creates a link to the host at `name`. The hub opens the link's stream after the engine's
+    /// turn.
     pub(crate) fn shared(name: String, address: usize) -> Self {
         Self::new(Transport::Shared(Stream::new(name)), address)
     }
@@ -52,7 +54,7 @@ impl Link {
         self.status.map(|status| status.role)
     }
 
-    /// When [`receive`](Link::receive) has to be called without an event.
+    /// The time at which [`receive`](Link::receive) has to be called, even without an event.
     pub(crate) fn due_us(&self) -> u64 {
         match &self.transport {
             Transport::Own(connection) => connection.due_us(),
@@ -66,7 +68,8 @@ impl Link {
         }
     }
 
-    /// Passes the answers that have arrived to `take`. Returns whether long frames are moving.
+    /// Passes the answers that have arrived to `take`, and stores a new status. Returns whether a
+    /// long frame is making progress.
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
@@ -101,7 +104,7 @@ impl Link {
         }
     }
 
-    /// The outbox, unless it takes nothing more.
+    /// The outbox, or `None` while it is full.
     pub(crate) fn outbox(&mut self) -> Result<Option<&mut Outbox>, ChannelError> {
         match &mut self.transport {
             Transport::Own(connection) => connection.room(),

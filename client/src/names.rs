@@ -1,15 +1,18 @@
-//! Resolves the names in a client's addresses, on threads that nobody waits for.
+//! Resolves the host names in a client's addresses. Each lookup runs on a thread of its own, which
+//! nobody joins, so a slow name service blocks neither requests nor a close.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{self, Receiver};
 use std::{io, thread};
 
-/// A name is looked up again, for a search, once its last result is so old.
+/// The age at which a name's result is outdated. The name is looked up again when a group next
+/// opens a stream.
 const REFRESH_US: u64 = 1_000_000;
 
+/// Receives the result of a lookup.
 pub(crate) type Lookup = Receiver<io::Result<Vec<SocketAddr>>>;
 
-/// Begins a lookup, which wakes `waker` at its end.
+/// Starts a lookup, which wakes `waker` when it ends.
 pub(crate) fn look_up(name: String, waker: net::Waker) -> io::Result<Lookup> {
     let (sender, result) = mpsc::channel();
     thread::Builder::new()
@@ -25,8 +28,11 @@ pub(crate) fn look_up(name: String, waker: net::Waker) -> io::Result<Lookup> {
     Ok(result)
 }
 
-/// The nodes behind a name that has resolved to `found`. One node may have an address in both
-/// families.
+/// Returns one address for each node behind a name that has resolved to `found`.
+///
+/// One node may have both an IPv4 and an IPv6 address, so only the family with more addresses
+/// counts. For example, `localhost` with 127.0.0.1 and ::1 is one node, and stays a name. A name
+/// with three IPv4 addresses is three nodes.
 pub(crate) fn nodes_of(name: &str, found: impl IntoIterator<Item = SocketAddr>) -> Vec<String> {
     let (v4, v6): (Vec<_>, Vec<_>) = found.into_iter().partition(SocketAddr::is_ipv4);
     match &std::cmp::max_by_key(v6, v4, Vec::len)[..] {
@@ -35,19 +41,20 @@ pub(crate) fn nodes_of(name: &str, found: impl IntoIterator<Item = SocketAddr>) 
     }
 }
 
-/// The addresses of a hub, which all its groups resolve together.
+/// The addresses of a hub. Each name is resolved once for all groups.
 pub(crate) struct Names {
     names: Vec<Name>,
     waker: net::Waker,
     /// The number of lookups in progress.
     pub(crate) lookups: usize,
-    /// The first time at which a name has to be looked up again.
+    /// The earliest time at which the names are looked up again.
     refresh_us: u64,
 }
 
 struct Name {
     text: String,
-    /// The last successful result; before that, the reason why there is none.
+    /// The last successful result, which is never empty. Before the first one, the reason why there
+    /// is none.
     found: Result<Vec<SocketAddr>, String>,
     lookup: Option<Lookup>,
 }
@@ -64,7 +71,7 @@ impl Names {
         names
     }
 
-    /// A name that is still listed keeps its result and its lookup.
+    /// Replaces the names. A name that is still listed keeps its result and its lookup in progress.
     pub(crate) fn set(&mut self, addresses: Vec<String>) {
         let mut before = std::mem::take(&mut self.names);
         for text in addresses {
@@ -84,14 +91,14 @@ impl Names {
         self.count_lookups();
     }
 
-    /// An address for each host, in the order of the names.
+    /// Returns an address for each host, in the order of the names.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let of_name = |name: &Name| nodes_of(&name.text, name.found.iter().flatten().copied());
         self.names.iter().flat_map(of_name).collect()
     }
 
-    /// The socket address for an attempt at one of the [`hosts`](Names::hosts). The attempts take
-    /// those of a name in turn.
+    /// Returns the socket address for an attempt to connect to one of the [`hosts`](Names::hosts).
+    /// Successive attempts take the socket addresses of a name in turn.
     pub(crate) fn resolve(&self, host: &str, attempt: usize) -> Result<SocketAddr, String> {
         if let Ok(addr) = host.parse() {
             return Ok(addr);
@@ -118,7 +125,7 @@ impl Names {
         self.count_lookups();
     }
 
-    /// Takes the results of lookups. Returns whether there was one.
+    /// Takes the results of the finished lookups. Returns whether any lookup has finished.
     pub(crate) fn poll(&mut self, now_us: u64) -> bool {
         let before = self.lookups;
         if before > 0 {
@@ -143,7 +150,7 @@ impl Name {
         self.lookup = None;
         match result {
             Ok(found) if !found.is_empty() => self.found = Ok(found),
-            // An outage of the name service must not take the hosts away.
+            // Keep the last good result: an outage of the name service must not remove the hosts.
             _ if self.found.is_ok() => {}
             Ok(_) => self.found = Err("the name has no address".into()),
             Err(error) => self.found = Err(error.to_string()),

@@ -11,18 +11,20 @@ use ringbuf::IdleStrategy;
 ///
 /// # Unfit nodes
 ///
-/// The client leaves a node that is not fit, or that heals; a stall counts after the node's
-/// `proposal_timeout`. Requests wait for a fit node. Only reads with `Stale` or `BoundedStaleness`
-/// go to an unfit one; on a new connection, after all other addresses were tried.
+/// The client leaves a node that is unhealthy, or that is recovering from data loss. A stalled node
+/// counts as unhealthy after its `proposal_timeout`. Requests wait for a healthy node. Only reads
+/// with `Stale` or `BoundedStaleness` go to an unhealthy node; on a new connection, they do so only
+/// after all other addresses were tried.
 ///
 /// # Slow links and slow groups
 ///
-/// A connection stays while bytes move. Before the client may repeat a slow command of a session, a
-/// node waits for its `proposal_timeout`, and a leader for at least 60 s. After refusals, the
-/// client's pause doubles from 20 ms to 1 s, and it begins again with one command in flight.
+/// A connection stays open while bytes move on it. A node lets the client repeat a slow command of
+/// a session only after its `proposal_timeout`, and a leader only after at least 60 s. After
+/// refusals, the client's pause doubles from 20 ms to 1 s, and the client begins again with one
+/// command in flight.
 ///
-/// Once a request has timed out, unsent ones with less than half of their time left end with
-/// `Busy`, so that later ones succeed. To get `Busy` without any timeout, lower
+/// Once a request has timed out, the unsent requests with less than half of their time left end
+/// with `Busy`, so that later requests succeed. To get `Busy` without any timeout, lower
 /// `max_pending_bytes`.
 #[derive(Clone, Debug)]
 #[must_use = "the options do nothing until a client is made with them"]
@@ -58,8 +60,8 @@ impl Options {
         Self::default()
     }
 
-    /// The shared key or TLS, as the nodes have it for their clients. Default: none, with
-    /// which a node serves only clients on the machines of the members.
+    /// The shared key or TLS, which has to match the guard of the nodes' ports for clients.
+    /// Default: none, with which a node serves only clients on the machines of the members.
     pub fn guard(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }
@@ -69,8 +71,9 @@ impl Options {
         Self { timeout, ..self }
     }
 
-    /// The time in which a node has to accept a connection or send anything after a ping. Then the
-    /// client tries the next one. A long request or reply may take longer. Default: 3 s.
+    /// The time within which a node has to accept a connection, or to send anything after a ping.
+    /// After that time the client tries the next node. A long request or reply may take longer.
+    /// Default: 3 s.
     pub fn connection_timeout(self, connection_timeout: Duration) -> Self {
         Self {
             connection_timeout,
@@ -85,9 +88,9 @@ impl Options {
         Self { keep_alive, ..self }
     }
 
-    /// The most commands from the oldest unanswered one on, and the most reads; a further one is
-    /// `Busy`. The client sends as many of them as the node and the window of the session allow,
-    /// and keeps the others back. Default: 16,384.
+    /// The most pending commands, counted from the oldest unanswered one, and separately the most
+    /// pending reads. A further request is `Busy`. The client sends as many requests as the node
+    /// and the session's window allow, and queues the others. Default: 16,384.
     pub fn max_pending(self, max_pending: usize) -> Self {
         Self {
             max_pending,
@@ -95,8 +98,8 @@ impl Options {
         }
     }
 
-    /// Once those commands, or those reads, have so many bytes, a further one is `Busy`. Default:
-    /// 64 MiB.
+    /// The most bytes of pending commands, and separately of pending reads. Once that many are
+    /// pending, a further request is `Busy`. Default: 64 MiB.
     pub fn max_pending_bytes(self, max_pending_bytes: usize) -> Self {
         Self {
             max_pending_bytes,
@@ -104,9 +107,9 @@ impl Options {
         }
     }
 
-    /// False: the client stays at the first node in its list that is fit. That spreads reads
-    /// (follower reads) and feeds over the followers, which forward commands. Default: true, it
-    /// moves to the leader.
+    /// Whether the client moves to the leader. With false, it stays at the first healthy node in
+    /// its list. That spreads reads (follower reads) and feeds over the followers, which forward
+    /// commands to the leader. Default: true.
     pub fn prefer_leader(self, prefer_leader: bool) -> Self {
         Self {
             prefer_leader,
@@ -114,14 +117,15 @@ impl Options {
         }
     }
 
-    /// How the client's thread, or that in [`Pipeline::poll`](crate::Pipeline::poll), waits for
-    /// answers. [`Park`](IdleStrategy::Park) turns all polling off, also that of
-    /// [`Pending::wait`](crate::Pending::wait). Default: they poll while answers are quick.
+    /// How the client's thread, or the thread in [`Pipeline::poll`](crate::Pipeline::poll), waits
+    /// for answers. [`Park`](IdleStrategy::Park) turns all polling off, also in
+    /// [`Pending::wait`](crate::Pending::wait). Default: these threads poll while answers are
+    /// quick.
     pub fn idle(self, idle: IdleStrategy) -> Self {
         Self { idle, ..self }
     }
 
-    /// Applies the environment. No option may be zero.
+    /// Returns the options with `RINGRAFT_IDLE` applied. Refuses a timeout or a limit of zero.
     pub(crate) fn checked(&self) -> io::Result<Self> {
         let refuse = |problem| Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         let all = [

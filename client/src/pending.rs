@@ -1,4 +1,5 @@
-//! The answer that a caller waits for, blocking or as a future.
+//! The answer that a caller waits for, by blocking or as a future. The caller has the [`Pending`],
+//! and the engine has its `Promise`; both share one slot.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
@@ -15,8 +16,8 @@ use crate::error::Error;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply {
-    /// For a command, the entry of its last attempt: it was applied there or earlier. For a read,
-    /// the last entry that it has seen.
+    /// For a command, the log index of its last attempt: the command was applied there or earlier.
+    /// For a read, the last index that the read has seen.
     pub index: u64,
     /// The bytes that the state machine wrote.
     pub bytes: Vec<u8>,
@@ -28,12 +29,12 @@ pub struct Reply {
 #[must_use = "only the answer tells whether the request has succeeded"]
 pub struct Pending {
     pub(crate) promise: Promise,
-    /// It is alone in flight, and likely quick. Many callers that poll would crowd the client's
-    /// thread out.
+    /// Whether a blocking wait busy-polls first. It is set only if the request is alone in flight,
+    /// and likely to be quick: many polling callers would take the CPU from the client's thread.
     pub(crate) polls: bool,
 }
 
-/// The slot of an answer.
+/// The slot in which the engine stores a request's outcome.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promise(Arc<Mutex<State>>);
 
@@ -44,9 +45,15 @@ struct State {
 }
 
 impl Promise {
-    /// Stores the answer. Returns the waker of its caller.
+    /// Stores the outcome. Returns the caller's waker, which is woken after the client's mutex is
+    /// released.
     pub(crate) fn fulfil(self, result: Result<(u64, &[u8]), Error>) -> Option<Waker> {
         let mut state = self.lock();
+        debug_assert!(
+            state.result.is_none(),
+            "a second outcome after {:?}",
+            state.result
+        );
         state.result = Some(result.map(|(index, bytes)| Reply {
             index,
             bytes: bytes.into(),
@@ -54,7 +61,7 @@ impl Promise {
         state.waker.take()
     }
 
-    /// Whether its `Pending` still exists.
+    /// Whether the caller still has the request's `Pending`.
     pub(crate) fn is_awaited(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -104,7 +111,8 @@ impl Future for Pending {
     }
 }
 
-/// Wakes a caller. The panic hook reports a panic of its waker, which affects nobody else.
+/// Wakes a caller. A panic in its waker is caught, so that it does not stop the client's thread;
+/// the panic hook still reports it.
 pub(crate) fn wake(waker: Waker) {
     let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
 }

@@ -1,4 +1,5 @@
-//! The clients that their caller's thread drives: for one group, and for many.
+//! The clients without a background thread, which the caller's thread drives: [`Pipeline`] for one
+//! group, and [`ClusterPipeline`] for many.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,15 +18,16 @@ use crate::hub::Hub;
 use crate::options::Options;
 use crate::time::micros;
 
-/// After so long without a poll, the client looks whether its connection has ended before it sends.
+/// After this long without a poll, the client reads its connection before it sends. The node may
+/// have closed the connection meanwhile, and commands that are written to it would be in doubt.
 const LONG_PAUSE_US: u64 = 100_000;
 
 /// A client for one thread with many requests. It has no thread of its own, and a command costs no
 /// allocation, lock or system call.
 ///
 /// Requests are only queued. [`poll`](Pipeline::poll) sends them together, and passes each answer
-/// on with the tag of its request. It also keeps the session alive, so call it from time to time
-/// while there are no requests.
+/// on with the tag of its request. Polling also keeps the session alive, so poll from time to time
+/// even without requests.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -110,9 +112,9 @@ impl Pipeline {
         self.driven.engine_mut(0).close(tag)
     }
 
-    /// Sends what is queued, and waits for answers for at most `limit`, rounded up to milliseconds.
-    /// Passes those that have arrived to `each`, and returns their number. After a panic in `each`
-    /// the pipeline is of no use.
+    /// Sends the queued requests, and waits for answers for at most `limit`, rounded up to
+    /// milliseconds. Passes the answers that have arrived to `each`, and returns their number.
+    /// After a panic in `each`, the pipeline is unusable.
     pub fn poll(&mut self, limit: Duration, mut each: impl FnMut(Completion<'_>)) -> usize {
         let (driven, count) = (&mut self.driven, std::cell::Cell::new(0));
         let mut done = |tag, result: Result<(u64, &[u8]), Error>| {
@@ -210,9 +212,9 @@ impl fmt::Debug for Pipeline {
 /// # Ok(()) }
 /// ```
 pub struct ClusterPipeline {
-    /// It drives a hub.
+    /// A pipeline that drives a hub.
     pipeline: Pipeline,
-    /// The slots of the groups that are in use.
+    /// The hub's slot of each group that is in use.
     slots: BTreeMap<u32, usize>,
 }
 
@@ -257,8 +259,8 @@ impl ClusterPipeline {
             .call(tag, Call::Read { consistency, query })
     }
 
-    /// Ends the session of a group after its commands in flight, and answers with `tag`. A later
-    /// command opens a new session, and is not ordered with them.
+    /// Ends the session of a group after its pending commands, and answers with `tag`. A later
+    /// command opens a new session, and is not ordered with the commands before the close.
     pub fn close(&mut self, group: u32, tag: u64) {
         let closed = self.engine(group).close(tag);
         closed.expect("a closed engine is forgotten at once");

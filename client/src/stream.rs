@@ -1,5 +1,6 @@
-//! An engine's end of a stream: the frames of one group on a connection that many share. It has
-//! only buffers. The hub moves frames between them and the socket.
+//! An engine's end of a *stream*, which carries the frames of one group on a connection that many
+//! groups share. A `Stream` only has buffers. The hub moves the frames between these buffers and
+//! the socket.
 
 use std::mem;
 
@@ -8,36 +9,38 @@ use net::channel::{ChannelError, Outbox};
 use crate::connection::Frame;
 use crate::time::NEVER;
 
-/// A stream adds no frame while so many bytes wait. That is also its share of the connection in one
-/// turn, unless a single request is longer.
+/// A stream takes no further frame while this many bytes wait in it. So this is also about the
+/// stream's share of the connection in one turn, unless a single request is longer.
 const MAX_UNSENT_BYTES: usize = 32 << 10;
-/// A buffer that a long frame has enlarged beyond this is released after its use.
+/// A buffer that a long frame has enlarged shrinks back to this size after its use.
 const MAX_KEPT_BYTES: usize = 256 << 10;
 
-/// Names a stream among all of a hub.
+/// Identifies a stream among all streams of a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StreamId {
-    /// The number of its connection's socket.
+    /// The socket number of the stream's connection.
     pub(crate) socket: usize,
     pub(crate) number: u32,
 }
 
 pub(crate) struct Stream {
-    /// The address of its host, until the hub has tried to open it.
+    /// The address of the stream's host, until the hub has tried to open the stream.
     pub(crate) address: Option<String>,
+    /// Set once the hub has opened the stream.
     pub(crate) id: Option<StreamId>,
     outbox: Outbox,
-    /// It waits for its turn at the connection.
+    /// The stream is in its connection's queue of senders.
     pub(crate) is_queued: bool,
     /// The bodies of the frames that have arrived.
     inbox: Vec<u8>,
-    /// The kind and the length of each.
+    /// The kind and the length of each frame in `inbox`.
     frames: Vec<(u8, usize)>,
-    /// Why it ends after those frames.
+    /// Why the stream has ended. The engine gets this error after the frames in `inbox`.
     end: Option<ChannelError>,
-    /// When long frames have moved on the connection last, and whether the engine has yet to hear
-    /// so.
+    /// The last time at which a long frame made progress on the connection. Any group's long frame
+    /// counts, since it delays this stream's frames too.
     moved_us: u64,
+    /// `moved_us` has advanced since the engine's last call of `receive`.
     is_moving: bool,
 }
 
@@ -64,8 +67,8 @@ impl Stream {
         }
     }
 
-    /// Like [`Connection::receive`](crate::connection::Connection::receive). The frames look like
-    /// those of stream 0.
+    /// Like [`Connection::receive`](crate::connection::Connection::receive). Each frame is passed
+    /// on with stream number 0, so that the link treats both transports alike.
     pub(crate) fn receive(
         &mut self,
         mut take: impl FnMut(Frame<'_>) -> Result<(), ChannelError>,
@@ -85,14 +88,16 @@ impl Stream {
         end.map_or(Ok(mem::take(&mut self.is_moving)), Err)
     }
 
+    /// The outbox, or `None` while it is full.
     pub(crate) fn room(&mut self) -> Option<&mut Outbox> {
         Some(&mut self.outbox).filter(|outbox| outbox.unsent_bytes() < MAX_UNSENT_BYTES)
     }
 }
 
-/// The side of the hub.
+/// The methods that the hub calls.
 impl Stream {
     pub(crate) fn on_opened(&mut self, id: StreamId) {
+        debug_assert_eq!(self.id, None, "the stream is opened again as {id:?}");
         self.id = Some(id);
         self.outbox = Outbox::of_stream(id.number);
     }
@@ -114,7 +119,8 @@ impl Stream {
         self.outbox.unsent_bytes() > 0
     }
 
-    /// Moves its frames to the connection. Returns whether the engine may have more.
+    /// Moves the stream's frames to the connection's outbox. Returns whether the stream was full,
+    /// in which case its engine may have more to send.
     pub(crate) fn send(&mut self, to: &mut Outbox) -> bool {
         let was_full = self.room().is_none();
         to.take_from(&mut self.outbox);

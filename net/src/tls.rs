@@ -50,14 +50,14 @@ pub struct TlsFiles {
 /// TLS as a program has configured it with rustls, for [`Guard::tls_with`](crate::Guard::tls_with).
 #[derive(Clone, Debug)]
 pub struct TlsConfigs {
-    /// For the connections that this side dials. Its verifier gets no usable name of the other
-    /// side.
+    /// The TLS configuration for outbound connections. Its verifier gets no usable name of the
+    /// other side.
     pub client: Arc<ClientConfig>,
-    /// For those that it accepts. It has to demand a certificate.
+    /// The TLS configuration for inbound connections. It has to require a client certificate.
     pub server: Arc<ServerConfig>,
-    /// The certificates that both present, in DER.
+    /// The certificates that both configurations present, in DER.
     pub certificates: Vec<Vec<u8>>,
-    /// The authorities that both accept, in DER.
+    /// The certificate authorities that both configurations accept, in DER.
     pub authorities: Vec<Vec<u8>>,
 }
 

@@ -1,5 +1,17 @@
-//! Who may administer a host that has no guard: a program on its machine or on a member's, and the
-//! process of a member wherever its connections come from.
+//! Decides who may administer a host that has no *guard*, which is a shared key or TLS. With a
+//! guard, the handshake has already authenticated the client.
+//!
+//! Such a host serves a request in any of these cases:
+//!
+//! - The client connects from the host's own machine, or from the machine of a member. The
+//!   *allowlist* has those addresses.
+//! - The client's hello has a *password* that proves membership: a group, that group's history, and
+//!   the incarnation of one of its members. An outsider cannot guess these random numbers.
+//! - The allowlist is *unclaimed*: the host waits to be added to a group, and knows no member yet.
+//!
+//! For example, nodes A, B and C form a group, and C is behind NAT. The connections of C come from
+//! the router's address, which is not on A's allowlist. A serves the process of C because of its
+//! password, and refuses a tool that runs on the router.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -9,17 +21,18 @@ use net::{Allowlist, Guard, Password};
 use crate::node::Node;
 use crate::types::NodeId;
 
-/// Tells this refusal from that of a request.
+/// The words by which the tool tells the refusal of a client from the refusal of a single request.
 const NO_MEMBER: &str = "is not the machine of a member";
 
-/// The pause before the allowlist is asked again, while it looks up names.
+/// The pause before the allowlist is asked again, while it resolves the members' host names.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(2);
 
 impl Node {
-    /// The guard with which this process administers the other nodes, by
-    /// [`Hosts`](crate::admin::Hosts) or [`Client`](crate::admin::Client). It is that of the
-    /// [builder](crate::Builder::guard), with a proof of membership for nodes that have no key. So
-    /// they also admit it from behind NAT. Ask for it anew for each task.
+    /// Returns the guard with which this process administers the other nodes, through
+    /// [`Hosts`](crate::admin::Hosts) or [`Client`](crate::admin::Client). It is the guard of the
+    /// [builder](crate::Builder::guard), plus a proof of membership for nodes that have no key.
+    /// With that proof, they also admit this process from behind NAT. The proof depends on the
+    /// current members, so call this method again for each task.
     pub fn guard(&self) -> Guard {
         let shared = self.shared();
         let members = shared.report.members.get();
@@ -33,8 +46,8 @@ impl Node {
     }
 }
 
-/// Whether a password names an open group, the random half of its history, and a directory that
-/// its members record.
+/// Whether a password proves membership. It has to name a group that is open on this host, the
+/// origin of that group's history, and the incarnation of one of that group's members.
 fn is_of_member(password: Password, open: impl Fn(u32) -> Option<Node>) -> bool {
     let (words, _) = password.0.as_chunks();
     let [group, history, directory] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
@@ -50,12 +63,14 @@ fn is_of_member(password: Password, open: impl Fn(u32) -> Option<Node>) -> bool 
         })
 }
 
-/// Whether a node has refused the client itself with these words.
+/// Whether `why` is the text by which a host refuses the client as a whole, whatever it asks.
 pub(super) fn is_refusal_of_client(why: &str) -> bool {
     why.contains(NO_MEMBER)
 }
 
-/// Why the next request of this client is refused; `None` if it is not. May block for two seconds.
+/// Returns the reason to refuse the client's next request, or `None` to serve it. A client without
+/// a password is admitted already: it has passed a guard, or the port is open to anybody. May block
+/// for two seconds, while host names are resolved.
 pub(super) fn refusal(
     node: NodeId,
     client: &net::Client,

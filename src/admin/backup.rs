@@ -1,4 +1,12 @@
-//! Fetches a backup for an operator, from the first node that can give one.
+//! Fetches a backup of one group for an operator. The node that sends it is the *source*.
+//!
+//! Unless the operator names the source, healthy followers are asked before the leader, so that the
+//! backup does not slow the leader down. A source first catches up with the leader, so its backup
+//! has every acknowledged command. A backup without a leader is *stale*: it may lack such commands.
+//!
+//! Invariant: once a byte was written to the destination, no other source is asked. For example, if
+//! node B fails halfway through its backup, the call ends with `Unknown`. A backup of node C would
+//! follow B's bytes in the same file, and corrupt it.
 
 use std::cmp::Reverse;
 use std::io::{self, Write};
@@ -7,31 +15,35 @@ use std::time::Instant;
 use crate::admin::hosts::{AdminError, Hosts, Survey};
 use crate::admin::message::{Answer, Command, Request};
 
-/// How far the skew of a source may be from the median of the voters.
+/// The most by which a source's skew may differ from the voters' median. The *skew* is the distance
+/// between a node's wall clock and log time, the clock that the log's timestamps follow.
 const SKEW_TOLERANCE_MS: u64 = 1000;
 
 /// The destination of a backup.
 struct Destination<'a> {
     to: &'a mut dyn Write,
-    /// A write was attempted, so no other backup can follow.
+    /// A write was attempted, so the destination cannot take the backup of another source.
     is_used: bool,
 }
 
 impl Hosts {
     /// Writes a backup of a group to `to`
-    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with everything that was
-    /// acknowledged before. Returns the node that it is from, and the last index in it. `from`: the
-    /// node to ask; `None` for the followers in turn, then the leader, and last the nodes whose
-    /// clocks disagree with those of the voters. Until the first byte arrives, it waits for
-    /// elections, restarts and other backups, within the `timeout` given to `new`.
+    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with every command that was
+    /// acknowledged before the call. Returns the node that sent the backup, and the backup's last
+    /// index. Until the first byte arrives, the call waits for elections, restarts and other
+    /// backups, within the `timeout` given to `new`.
     ///
-    /// If the group has two histories, a node has to be named.
-    /// A node that is named also answers without a leader, with what it has: at once if no majority
-    /// of the voters answers, otherwise after half of the `timeout`.
+    /// `from` is the node to ask. With `None`, the followers are asked in turn, then the leader,
+    /// and last the nodes whose clocks disagree with the voters' clocks.
+    ///
+    /// If the group has two histories, `from` has to name a node. A named node also answers without
+    /// a leader, with the entries that it has. It does so at once if no majority of the voters
+    /// answers, and otherwise after half of the `timeout`.
     ///
     /// # Errors
-    /// `Refused` and `TimedOut` as the node says, `Unreachable` if it does not answer, `Unknown` if
-    /// it is lost during the backup, or if `to` fails. What was written is of no use then.
+    /// `Refused` and `TimedOut` as the node says. `Unreachable` if the node does not answer.
+    /// `Unknown` if the node is lost during the backup, or if `to` fails; the written bytes are
+    /// useless then.
     pub fn back_up(
         &mut self,
         group: u32,
@@ -40,6 +52,7 @@ impl Hosts {
     ) -> Result<(u32, u64), AdminError> {
         let (begin, mut to) = (Instant::now(), Destination { to, is_used: false });
         self.retry(|hosts| {
+            assert!(!to.is_used, "the backup of group {group} is retried after a write");
             let survey = hosts.survey(false)?;
             let stale = survey.leader(group).is_none();
             let awaits_leader = stale && begin.elapsed() < hosts.timeout / 2;
@@ -49,7 +62,7 @@ impl Hosts {
                         "group {group} has different histories, on the nodes {histories:?}: name the node whose history is right"
                     )));
                 }
-                // A backup of all groups says that once.
+                // With a focus, the caller backs up all groups, and reports this refusal once.
                 None if let Some(why) = survey.why_contested().filter(|_| hosts.focus.is_none()) => {
                     return Err(AdminError::Refused(why));
                 }
@@ -76,7 +89,8 @@ impl Hosts {
                         hosts.failed_source = Some(node);
                         return Err(error);
                     }
-                    // One node's refusal does not end the wait for another.
+                    // Keep an earlier error that a retry may cure. If node B is busy and node C
+                    // refuses, the next attempt should still ask B.
                     Err(error) => failure = failure.filter(|it| hosts.may_pass(it)).or(Some(error)),
                 }
             }
@@ -88,7 +102,8 @@ impl Hosts {
         })
     }
 
-    /// Sorts the nodes into the order in which they are asked.
+    /// Sorts the sources into the order in which they are asked. Nodes with an odd clock come last.
+    /// Before them comes the node whose backup broke off last. The preferred node comes first.
     fn order_sources(&self, nodes: &mut [u32], survey: &Survey, group: u32) {
         nodes.sort_by_key(|&node| {
             (
@@ -99,7 +114,8 @@ impl Hosts {
         });
     }
 
-    /// Lets [`back_up`](Hosts::back_up) ask this node first: a host sends one backup at a time.
+    /// Makes [`back_up`](Hosts::back_up) ask this node first. A host sends one backup at a time, so
+    /// the tool spreads the groups over the hosts.
     #[doc(hidden)]
     pub fn prefer_source(&mut self, node: u32) {
         self.preferred_source = Some(node);
@@ -111,7 +127,8 @@ impl Hosts {
         self.was_backup_stale
     }
 
-    /// Asks a node that has answered the last survey. Once `to` is used, no error may pass.
+    /// Asks one node for the backup, over the connection of the last survey. Once `to` is used, the
+    /// returned error is never one that [`Hosts::retry`] repeats.
     fn export(
         &mut self,
         node: u32,
@@ -146,9 +163,12 @@ impl Hosts {
 }
 
 impl Survey {
-    /// Whether the skew of a node is more than a second from the median of the voters that answer;
-    /// of two medians, the lower one counts. A backup records the lag of log time by the wall clock
-    /// of its source, so one from such a node spoils the time of the restored group.
+    /// Whether a node's skew is more than a second from the median skew of the voters that answer.
+    /// Of two middle values, the lower one is the median.
+    ///
+    /// A backup records how far log time lags behind the source's wall clock. For example, if the
+    /// clock of node A is ten minutes ahead of B's and C's, a backup from A records a false lag,
+    /// and the restored group's log time is wrong by ten minutes.
     #[doc(hidden)]
     pub fn has_odd_clock(&self, group: u32, node: u32) -> bool {
         let voters = self
@@ -164,7 +184,8 @@ impl Survey {
     }
 }
 
-/// The sound followers, the most advanced first, and then their leader. Empty without a leader.
+/// Returns the healthy followers of the group's leader, by descending applied index, and then the
+/// leader. Returns no node if the group has no leader.
 fn sources(survey: &Survey, group: u32) -> Vec<u32> {
     let Some((leader, leaders_report)) = survey.leader(group) else {
         return Vec::new();
@@ -181,7 +202,8 @@ fn sources(survey: &Survey, group: u32) -> Vec<u32> {
         .collect()
 }
 
-/// Whether a majority of the voters that `node` knows answers, and takes part in the group.
+/// Whether the group can still elect a leader: a majority of the voters that `node` knows answers,
+/// and takes part in the group.
 fn may_elect(survey: &Survey, group: u32, node: u32) -> bool {
     let report = |id: u32| survey.hosts.get(&id)?.group(group);
     let members = report(node).into_iter().flat_map(|own| &own.members.list);

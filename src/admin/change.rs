@@ -1,4 +1,14 @@
-//! Carries out an operator's change of the members, step by step, on whichever node leads.
+//! Carries out an operator's membership change, step by step, on whichever node leads.
+//!
+//! A *step* is one new member list, which the leader commits. The tool stores no plan. Before each
+//! step it reads the leader's members, and derives the next list from them (`member_change.rs`). So
+//! the change survives a new leader, and an operator can repeat an interrupted command.
+//!
+//! For example, to replace node C by node D in a group of A, B and C, the first step adds D as a
+//! learner. Once D has caught up, the second step makes D a voter and removes C.
+//!
+//! The timeout limits the time without progress. It begins again after each step, and whenever a
+//! new node has received more of the log.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,26 +19,30 @@ use crate::admin::message::{Answer, Command};
 use crate::admin::report::{GroupReport, MemberReport};
 use crate::types::{Index, Member};
 
-/// Upper bound on the age of a leader's report about its peers.
+/// Upper bound on the age of a leader's knowledge of which peers answer. The tool waits this long
+/// before it refuses a change because of a silent voter.
 const REPORT_AGE: Duration = Duration::from_secs(1);
 
 /// The outcome of one step of a change.
 enum Step {
     /// The change is complete.
     Complete,
+    /// The step is committed, and another one may follow.
     Made,
-    /// A new node is receiving the log, which may take as long as it needs.
+    /// A new node is receiving the log. The change waits for as long as that node makes progress.
     CatchesUp(Received),
-    /// Not possible yet. After this time, the error is the outcome.
+    /// The step is not possible yet. After this duration without progress, the error is the
+    /// outcome.
     Waits(Duration, AdminError),
 }
 
-/// How much of the log a new node has.
+/// How much of the log a new node has, as the leader reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Received {
     node: u32,
+    /// The last index that the node has acknowledged.
     last: Index,
-    /// Bytes of the snapshot in flight.
+    /// The bytes of a snapshot that the leader has sent to the node so far.
     snapshot_bytes: u64,
 }
 
@@ -52,24 +66,27 @@ impl Received {
 struct Change<'a> {
     group: u32,
     change: &'a MemberChange,
+    /// The log index of the member list that the operator has seen, if the change depends on it.
     expected: Option<Index>,
+    /// A step of this change is known to be committed.
     has_begun: bool,
     /// A step with another address for a member was requested.
     has_moved: bool,
-    /// A step may have been made: its outcome is unknown.
+    /// The outcome of a requested step is unknown, so that step may be committed.
     is_uncertain: bool,
 }
 
 impl Hosts {
-    /// Changes the members of a group: each step of the change, whoever leads meanwhile. Blocks
-    /// until the new members are committed. Refuses a change that would leave no majority of voters
-    /// that answer.
+    /// Changes the members of a group. Makes each step of the change on the node that leads at that
+    /// time, and blocks until the new members are committed. Refuses a change after which the
+    /// voters that answer would be no majority.
     ///
-    /// `expected`: the [entry](crate::Members::index) of the members that the operator has seen.
+    /// `expected` is the [log index](crate::Members::index) of the members that the operator has
+    /// seen. If the group has other members before the first step, the change is refused.
     ///
     /// # Errors
-    /// [`AdminError`]. After `Unknown` and `TimedOut` the same change can be asked for again, and
-    /// continues.
+    /// [`AdminError`]. After `Unknown` and `TimedOut`, request the same change again: it continues
+    /// where it stopped.
     pub fn change_members(
         &mut self,
         group: u32,
@@ -127,7 +144,7 @@ impl Change<'_> {
         let next = match self.change.next_step(&list, self.has_begun) {
             Ok(None) => return Ok(Step::Complete),
             Ok(Some(next)) => next,
-            // It was removed by the step whose outcome was unknown.
+            // The leaving node is gone, so the step with the unknown outcome has removed it.
             Err(MemberChangeError::NotMember { node })
                 if self.is_uncertain && self.change.leaving() == Some(node) =>
             {
@@ -147,7 +164,8 @@ impl Change<'_> {
             expected: members.index,
         };
         match hosts.ask(leader, group, command) {
-            // Not to be checked again: a leader that has removed itself does not lead any more.
+            // The last step is committed. Do not read the members again: a leader that has removed
+            // itself has stepped down, and the group may have no leader for a while.
             Ok(Answer::Done { .. }) if self.change.next_step(&next, true) == Ok(None) => {
                 Ok(Step::Complete)
             }
@@ -168,6 +186,8 @@ impl Change<'_> {
         }
     }
 
+    /// Refuses the change if the members differ from those that the operator has seen. Only the
+    /// first step is checked, because each step of this change alters the index itself.
     fn check_expected(&self, index: Index) -> Result<(), AdminError> {
         let is_first = !self.has_begun && !self.is_uncertain;
         match self
@@ -182,14 +202,17 @@ impl Change<'_> {
     }
 }
 
-/// Whether a member answers the leader.
+/// Whether `node` is the leader, or has recently answered the leader.
 fn answers(report: &GroupReport, leader: u32, node: u32) -> bool {
     let mut peers = report.peers.iter();
     node == leader || peers.any(|peer| peer.id == node && peer.active)
 }
 
-/// Refuses a change of the voters after which those that answer would be no majority: it would end
-/// all writes.
+/// Returns the reason to refuse a change of the voters after which the voters that answer would be
+/// no majority. Such a change would stop all writes.
+///
+/// For example, A, B and C vote, and C is down. Removing B would leave A and C, and A alone is no
+/// majority of two. Removing C is allowed.
 fn too_few_answer(next: &[Member], leader: u32, report: &GroupReport) -> Option<String> {
     let old = report.members.list.iter().filter(|member| member.votes);
     let old: Vec<u32> = old.map(|member| member.id).collect();
@@ -202,11 +225,11 @@ fn too_few_answer(next: &[Member], leader: u32, report: &GroupReport) -> Option<
     {
         return None; // A node that has moved answers again once the others know its new address.
     }
-    // The leader itself lets a learner vote only if it answers.
+    // A new voter counts as answering: the leader promotes a learner only if it answers.
     let (up, down): (Vec<&Member>, Vec<&Member>) =
         voters.partition(|member| answers(report, leader, member.id.0) || !is_voter(member.id.0));
     let first = down.first().filter(|_| up.len() <= down.len())?.id;
-    // A node that is refused runs already.
+    // If the leader and a silent voter refuse each other, advice to start that voter would mislead.
     let refused = |it: &&Member| Some((it.id, refusal_of(report, it.id.0)?));
     let step = match down.iter().find_map(refused) {
         Some((node, reason)) => format!("Node {node} is refused: {reason}"),
@@ -219,11 +242,13 @@ fn too_few_answer(next: &[Member], leader: u32, report: &GroupReport) -> Option<
     ))
 }
 
+/// The reason why the leader and `node` refuse each other, if they do.
 fn refusal_of(report: &GroupReport, node: u32) -> Option<&str> {
     let found = report.refusals.iter().find(|refusal| refusal.peer == node);
     found.map(|refusal| refusal.reason.as_str())
 }
 
+/// Explains why the change waits for `node`, which does not answer the leader.
 fn silent_learner(report: &GroupReport, node: u32) -> String {
     if report.open_seats.contains(&node) {
         return format!(

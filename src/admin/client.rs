@@ -10,26 +10,28 @@ use crate::admin::message::{Answer, PART_OF_FILE, Request};
 use crate::admin::report::HostReport;
 use crate::types::NodeId;
 
-/// The longest answer: the status of thousands of groups.
+/// The longest answer, which is the status of a host with thousands of groups.
 const MAX_ANSWER_BYTES: usize = 256 << 20;
-/// How much longer than the host a client waits.
+/// How much longer than the request's timeout a client waits, so that the host's own answer to a
+/// timeout still arrives.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 /// A connection to a host; see the [module](crate::admin).
 #[derive(Debug)]
 pub struct Client {
     connection: net::Client,
+    /// The host's half of the handshake: its node id, its cluster, and a number for its process.
     pub(super) greeting: Greeting,
 }
 
 impl Client {
-    /// Connects to the host at `addr` (`host:port`), and blocks meanwhile, within `limit` for each
-    /// address to which that resolves. `guard`: as in the [configuration](crate::Builder::guard) of
-    /// the host.
+    /// Connects to the host at `addr` (`host:port`). Blocks for at most `limit` for each socket
+    /// address to which `addr` resolves. `guard` has to match the [guard of the
+    /// host](crate::Builder::guard).
     ///
     /// # Errors
-    /// An error of the system; `TimedOut`; `ConnectionRefused` with the
-    /// reason if it refuses this one.
+    /// An error of the system, or `TimedOut`. `ConnectionRefused`, with the reason, if the host
+    /// refuses this client.
     pub fn connect(addr: &str, guard: &Guard, limit: Duration) -> io::Result<Self> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "it resolves to no address");
         for addr in addr.to_socket_addrs()? {
@@ -51,13 +53,14 @@ impl Client {
         NodeId::from_wide(self.greeting.node)
     }
 
-    /// The id of its cluster.
+    /// The id of the host's cluster.
     pub fn cluster(&self) -> u64 {
         self.greeting.cluster
     }
 
-    /// Sends a request and blocks until the answer arrives, a little longer than the host may take
-    /// ([`Request::limit_ms`]). That time begins anew whenever a part of the answer arrives.
+    /// Sends a request, and blocks until the answer arrives. Waits a little longer than the host
+    /// may take ([`Request::limit_ms`]). That time begins again whenever a part of the answer
+    /// arrives.
     ///
     /// # Errors
     /// The connection is lost, or the answer cannot be read: connect again. The request may have
@@ -76,9 +79,9 @@ impl Client {
     }
 
     /// Asks for a backup of a group
-    /// ([`Command::ExportSnapshot`](crate::admin::Command::ExportSnapshot)) and writes it to `to`.
-    /// Only after the answer [`Done`](Answer::Done) is it complete. The host sends no faster than
-    /// `to` takes it, and gives up on one that takes nothing for half a minute.
+    /// ([`Command::ExportSnapshot`](crate::admin::Command::ExportSnapshot)), and writes it to `to`.
+    /// The backup is complete only if the answer is [`Done`](Answer::Done). The host sends no
+    /// faster than `to` takes the bytes, and gives up if `to` takes nothing for half a minute.
     ///
     /// # Errors
     /// As [`ask`](Client::ask), and the error of `to`. Connect again.

@@ -1,8 +1,13 @@
-//! Lets a tool work on many groups after one survey. Each of its threads has a fork of the
-//! [`Hosts`], and *focuses* it on one group after the other: a survey then asks only that group's
-//! hosts, only about that group, and over the connections that are open.
+//! Lets a tool work on many groups after one full survey.
 //!
-//! The forks share their knowledge of silent hosts, so no group waits for one that is known.
+//! Each thread of the tool has a *fork* of the [`Hosts`](crate::admin::Hosts): a copy with
+//! connections of its own. The thread *focuses* its fork on one group after the other. A survey
+//! with a focus asks only that group's hosts, only about that group, and reuses open connections.
+//!
+//! All forks share one list of *silent* hosts, which are the hosts that have failed to answer. A
+//! survey with a focus does not wait for a silent host. A background thread probes that host, and
+//! takes it off the list when it answers. For example, if host C hangs, only the requests before
+//! the first timeout wait for C; the other thousand groups go on with A and B at once.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,17 +24,19 @@ use crate::admin::report::HostReport;
 
 /// How long a host may take to accept a connection, and to report its status.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two probes of a silent host.
+/// The pause between a failed attempt to reach a silent host and the next probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 
-/// The hosts that have not answered, by address.
+/// The hosts whose last attempt has failed, by address. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SilentHosts(Arc<Mutex<BTreeMap<String, Silence>>>);
 
 #[derive(Debug)]
 struct Silence {
+    /// The error of the last attempt.
     why: String,
-    /// When the last attempt has failed. `None` while a probe is in flight.
+    /// The time at which the last attempt failed. `None` while a probe is in flight, so that each
+    /// host has at most one probe.
     failed: Option<Instant>,
 }
 
@@ -47,8 +54,9 @@ impl SilentHosts {
         self.lock().insert(addr.into(), silence);
     }
 
-    /// Asks the host at `addr` about one group, over the `open` connection if that still works.
-    /// Fails at once for a silent host, which is probed in the background.
+    /// Asks the host at `addr` for the status of one group, over the `open` connection if that
+    /// still works. For a silent host, fails at once with the last error, and starts a probe if one
+    /// is due.
     pub(super) fn ask(
         &self,
         addr: &str,
@@ -63,13 +71,14 @@ impl SilentHosts {
             }
             return Err(io::Error::new(io::ErrorKind::TimedOut, silence.why.clone()));
         }
-        // A host closes an idle connection.
+        // A host closes idle connections, so a failure on the old connection is no sign of silence.
         let reused = open.and_then(|client| ask_about(client, group).ok());
         let answer = reused.map_or_else(|| connect_and_ask(addr, guard, group), Ok);
         self.record(addr, &answer);
         answer
     }
 
+    /// Starts a thread that tries the silent host once, and records the outcome.
     fn probe(&self, addr: &str, guard: &Guard, group: u32) -> io::Result<()> {
         let (silent, addr, guard) = (self.clone(), addr.to_owned(), guard.clone());
         let probe = move || silent.record(&addr, &connect_and_ask(&addr, &guard, group));
@@ -85,6 +94,7 @@ fn connect_and_ask(addr: &str, guard: &Guard, group: u32) -> io::Result<(Client,
     ask_about(Client::connect(addr, guard, ANSWER_TIMEOUT)?, group)
 }
 
+/// Asks for the status of one group. A host that lacks the group yields a report without groups.
 fn ask_about(mut client: Client, group: u32) -> io::Result<(Client, HostReport)> {
     let mut request = Request::new(Command::Status { detail: false }).of_group(group);
     request.limit_ms = ANSWER_TIMEOUT.as_millis() as u64;

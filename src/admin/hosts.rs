@@ -1,5 +1,19 @@
 //! An operator's view of a cluster: finds the reachable hosts and the leader of each group, and
 //! sends them requests.
+//!
+//! A *survey* collects the status reports of all hosts. It begins with the *named* addresses, which
+//! the operator has given. Each report lists members and a roster, which lead to further hosts. The
+//! survey asks those too, until no new address appears. A host that does not answer is *silent*.
+//!
+//! A survey never mixes two clusters. The first host that answers decides which cluster is meant,
+//! and a host of any other cluster is *foreign* (`identity.rs`):
+//!
+//! - A foreign host at a named address fails the survey, since the operator's list is wrong.
+//! - A foreign host at a discovered address counts as silent, and so does any foreign host in a
+//!   survey with a focus (`focus.rs`).
+//!
+//! For example, A, B and C form a cluster, and a restored copy of it now runs at C's address. With
+//! only A named, the survey has A and B, and lists C as silent. With A and C named, it fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,9 +31,10 @@ use crate::admin::message::{Answer, Command, Request};
 use crate::admin::report::{GroupReport, HostReport, MemberReport};
 use crate::admin::roster::Roster;
 
-/// The pause before something is tried again.
+/// The first pause before a request is retried.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-/// The pauses of [`Hosts::retry`] double up to this one: each attempt may connect to all hosts.
+/// The longest pause of [`Hosts::retry`]. The pauses double, because each attempt may connect to
+/// all hosts.
 const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// Why an operator's request was not executed.
@@ -28,14 +43,14 @@ const MAX_PAUSE: Duration = Duration::from_millis(400);
 pub enum AdminError {
     /// The change does not fit the members. Nothing has changed.
     Unfit(MemberChangeError),
-    /// Refused, for this reason. Nothing has changed.
+    /// The request was refused, for this reason. Nothing has changed.
     Refused(String),
     /// No host answers, or none has the group.
     Unreachable(String),
     /// The request may have been executed, or may still be.
     Unknown(String),
-    /// Not executed within the timeout, for this reason. A change of the members may have made some
-    /// of its steps.
+    /// The request was not executed within the timeout, for this reason. A membership change may
+    /// have made some of its steps.
     TimedOut(String),
 }
 
@@ -53,7 +68,8 @@ impl fmt::Display for AdminError {
 impl std::error::Error for AdminError {}
 
 impl AdminError {
-    /// The error that an answer stands for; `None` if the command was executed.
+    /// The error that an answer stands for; `None` if the command was executed. An answer that a
+    /// retry may cure becomes `TimedOut`, which is the outcome if the retries run out.
     pub(super) fn of(answer: &Answer) -> Option<Self> {
         match answer {
             Answer::Status(_) | Answer::Groups { .. } | Answer::Done { .. } => None,
@@ -68,34 +84,38 @@ impl AdminError {
     }
 }
 
-/// The hosts of a cluster. One address is enough: the others are found in the lists of members,
-/// and among the hosts that the tool has stored on each [`Host`](crate::Host).
+/// The hosts of a cluster. One address is enough: the other hosts are found in the groups' member
+/// lists, and in the list of hosts that the tool has stored on each [`Host`](crate::Host).
 #[derive(Debug)]
 pub struct Hosts {
+    /// The addresses with which each survey begins.
     named: Vec<String>,
-    /// The addresses of the members in the last survey, for the time when no named host answers.
+    /// The addresses of all members in the last survey. A survey falls back on them if no named
+    /// host answers with a group.
     found: Vec<String>,
     guard: Guard,
     /// Connections by node id.
     pub(super) open: BTreeMap<u32, Client>,
-    /// The host that led a group last, and the identity of that group.
+    /// The leader that was found last, and the history of its group. [`Hosts::leader`] asks that
+    /// host first.
     leader: Option<(u32, String)>,
-    /// The last survey has failed for a reason that lasts, such as a wrong key.
+    /// The last survey has failed for a reason that no retry cures, such as a wrong key.
     is_hopeless: bool,
-    /// The node whose backup has broken off last.
+    /// The node whose backup broke off last. It is asked after the other sources.
     pub(super) failed_source: Option<u32>,
     /// The node that is asked for a backup first, if it can give one.
     pub(super) preferred_source: Option<u32>,
     /// The last backup was made without a leader.
     pub(super) was_backup_stale: bool,
-    /// The uids of the hosts that have answered. Those of other clusters are left out ever after.
+    /// The uids of the hosts that surveys have accepted. A host whose uid conflicts with one of
+    /// them is foreign in every later survey too.
     uids: UsedUids,
-    /// The only group about which surveys ask; see `focus.rs`.
+    /// The only group about which surveys ask (`focus.rs`).
     pub(super) focus: Option<u32>,
     /// The node that has answered at each address.
     nodes: BTreeMap<String, u32>,
     silent: SilentHosts,
-    /// How long to try without progress.
+    /// How long a command is retried without progress.
     pub(super) timeout: Duration,
 }
 
@@ -105,29 +125,33 @@ pub struct Hosts {
 pub struct Survey {
     /// Reports by node id.
     pub hosts: BTreeMap<u32, HostReport>,
-    /// Why the others did not answer, by address.
+    /// Why each of the other hosts did not answer, by address.
     pub silent: BTreeMap<String, String>,
-    /// The nodes in the order in which they were asked.
+    /// The nodes that have answered, in the order in which they were asked: named hosts first.
     order: Vec<u32>,
-    /// The address at which each of them has answered.
+    /// The address at which each node in `hosts` has answered.
     addrs: BTreeMap<u32, String>,
     /// The rosters of the hosts, merged.
     roster: Roster,
+    /// The uid of the surveyed cluster.
     uid: ClusterUid,
-    /// The id of each host of another cluster with this name, by its address.
+    /// The node id of each host that has this cluster's name but belongs to another cluster, by
+    /// address.
     foreign: BTreeMap<String, u32>,
 }
 
 impl Survey {
-    /// Each node that has this group open, and what it reports.
+    /// Returns each node that has this group open, with its report of the group.
     pub fn group(&self, group: u32) -> impl Iterator<Item = (u32, &GroupReport)> {
         let hosts = self.hosts.iter();
         hosts.filter_map(move |(node, host)| Some((*node, host.group(group)?)))
     }
 
-    /// The leader of a group, and what it reports. If the group exists more than once, because its
-    /// members were reset while the old ones went on, it is that of the first address that was
-    /// named.
+    /// Returns the leader of a group, with its report. Of several nodes that claim to lead, the one
+    /// with the highest term counts.
+    ///
+    /// A group has two histories if its members were reset on one node while the old members went
+    /// on. The result is then the leader of the history that the first named host has.
     pub fn leader(&self, group: u32) -> Option<(u32, &GroupReport)> {
         let founding = self.founding(group)?;
         let leaders = self.group(group).filter(|(_, report)| report.leads());
@@ -135,7 +159,8 @@ impl Survey {
         leaders.max_by_key(|(_, report)| report.term)
     }
 
-    /// The identity of the group that is meant.
+    /// The history that the operator means: the history of the first asked host that has joined the
+    /// group.
     fn founding(&self, group: u32) -> Option<&str> {
         let reports = self
             .order
@@ -145,8 +170,8 @@ impl Survey {
         joined.next().map(|report| report.founding.as_str())
     }
 
-    /// The nodes of each group with this number: more than one if its members were reset while the
-    /// old ones went on.
+    /// Returns the nodes of each history of this group. A group has more than one history if its
+    /// members were reset on one node while the old members went on.
     pub fn foundings(&self, group: u32) -> BTreeMap<&str, Vec<u32>> {
         let mut foundings = BTreeMap::<&str, Vec<u32>>::new();
         for (node, report) in self.group(group).filter(|(_, report)| report.has_joined()) {
@@ -164,8 +189,8 @@ impl Survey {
         groups
     }
 
-    /// The zone of a host: that of its [program](crate::Builder::zone), or else the one that the
-    /// tool has stored last.
+    /// The zone of a host. The zone that the host's [program](crate::Builder::zone) sets takes
+    /// precedence over the zone that the tool has stored.
     pub fn zone(&self, node: u32) -> Option<&str> {
         let own = self.hosts.get(&node).and_then(|host| host.zone.as_deref());
         own.or(self.roster.zone(node))
@@ -183,8 +208,9 @@ impl Survey {
         self.uid
     }
 
-    /// The nodes of each history of a group that has entries and is not excluded. Only an operator
-    /// can choose between two of them.
+    /// Returns the nodes of each live history of a group. A history is live if one of its nodes has
+    /// committed the voter records (entry 2), and has not excluded itself from the group. Only an
+    /// operator can choose between two live histories.
     #[doc(hidden)]
     pub fn histories(&self, group: u32) -> Vec<Vec<u32>> {
         let is_live = |node: &u32| {
@@ -195,8 +221,12 @@ impl Survey {
         histories.filter(|it| it.iter().any(is_live)).collect()
     }
 
-    /// Says why this cluster may not be the right one: a host of another one has the id and the
-    /// address of one of its hosts, as after a split brain of their lowest group.
+    /// Says why the surveyed cluster may be the wrong one: a host of another cluster has the same
+    /// id and address as a host of this cluster.
+    ///
+    /// This follows a split brain of the lowest group, from which the uid is derived. For example,
+    /// host C has lost its disk and bootstrapped that group again, while A and B go on. C now has
+    /// another uid, but A and B still list C as a member.
     #[doc(hidden)]
     pub fn why_contested(&self) -> Option<String> {
         let is_member =
@@ -213,8 +243,9 @@ impl Survey {
         self.addrs.get(&node).map(String::as_str)
     }
 
-    /// Splits the survey into one for each group, with the hosts that have the group or are its
-    /// members. The other methods search all reports of a host, which is slow for many groups.
+    /// Splits the survey into one survey for each group. Each part has the hosts that have the
+    /// group open or are its members. Use this for many groups: the other methods search all
+    /// reports of a host on each call.
     #[doc(hidden)]
     pub fn by_group(&self) -> BTreeMap<u32, Survey> {
         let mut parts = BTreeMap::<u32, Survey>::new();
@@ -240,8 +271,11 @@ impl Survey {
         parts
     }
 
-    /// Whether the node at `addr` has only its group to tell its cluster, and is a peer of a node
-    /// in this survey. Another history of such a node is a split brain, which the survey shows.
+    /// Whether the host at `addr` runs a single group, and so has no uid, and is a peer of a host
+    /// in this survey: one of the two lists the other as a member.
+    ///
+    /// Such a host is never foreign. If it has another history, the group has a split brain, and
+    /// the survey has to show both sides to the operator.
     fn is_peer_without_uid(&self, host: &HostReport, addr: &str) -> bool {
         let mut members = host.groups.iter().flat_map(|it| &it.members.list);
         host.roster.is_none()
@@ -250,7 +284,7 @@ impl Survey {
                 || (self.addresses(|id| id == host.node).iter()).any(|it| it == addr))
     }
 
-    /// Adds a host without its groups, unless it is there.
+    /// Adds a copy of `host` without its groups, unless the survey has that node already.
     fn add_host(&mut self, node: u32, host: &HostReport) -> &mut HostReport {
         self.hosts.entry(node).or_insert_with(|| HostReport {
             node: host.node,
@@ -289,7 +323,7 @@ impl Survey {
         })
     }
 
-    /// Addresses of the hosts with these ids, in the members of any group and in the roster.
+    /// The addresses of the wanted node ids, from the members of every group and from the roster.
     fn addresses(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<String> {
         let groups = self.hosts.values().flat_map(|host| &host.groups);
         let members = groups.flat_map(|group| &group.members.list);
@@ -300,6 +334,7 @@ impl Survey {
         addrs.into_iter().map(String::from).collect()
     }
 
+    /// Lists the silent addresses with their errors, for a message.
     pub(super) fn why_silent(&self) -> String {
         let silent = self.silent.iter();
         let silent: Vec<String> = silent.map(|(addr, why)| format!("{addr}: {why}")).collect();
@@ -308,8 +343,9 @@ impl Survey {
 }
 
 impl Hosts {
-    /// The hosts at these addresses (`host:port`), which protect their connections with this guard,
-    /// and those that they know. `timeout`: how long to try a command again when nothing moves.
+    /// Creates a view of the hosts at these addresses (`host:port`), and of the hosts that they
+    /// know. `guard` has to match the hosts' guard. `timeout` is how long a command is retried
+    /// without progress.
     pub fn new(addrs: &[String], guard: Guard, timeout: Duration) -> Self {
         Self {
             named: addrs.to_vec(),
@@ -329,7 +365,8 @@ impl Hosts {
         }
     }
 
-    /// The same hosts with connections of their own, for another thread.
+    /// Returns a copy for another thread. The copy has connections of its own, and shares the list
+    /// of silent hosts.
     #[doc(hidden)]
     pub fn fork(&self) -> Self {
         Self {
@@ -339,8 +376,8 @@ impl Hosts {
         }
     }
 
-    /// Lets surveys ask only about `group`, without details, beginning with the hosts of `known`:
-    /// its part of an earlier survey ([`Survey::by_group`]).
+    /// Makes later surveys ask only about `group`, without details. They begin with the hosts of
+    /// `known`, which is the group's part of an earlier survey ([`Survey::by_group`]).
     #[doc(hidden)]
     pub fn focus(&mut self, group: u32, known: &Survey) {
         let addrs = known.order.iter().map(|node| known.addrs[node].clone());
@@ -374,19 +411,15 @@ impl Hosts {
         ask_one(addr, &self.guard, false).map(|(_, report)| report)
     }
 
-    /// The id of the node at `addr`, also of one that answers no request yet.
-    ///
-    /// # Errors
-    /// As [`Client::connect`].
+    /// The id of the node at `addr`, from the handshake. This also works for a node that answers no
+    /// request yet.
     #[doc(hidden)]
     pub fn node_at(&self, addr: &str) -> io::Result<u32> {
         Client::connect(addr, &self.guard, ANSWER_TIMEOUT).map(|client| client.node().0)
     }
 
-    /// Whether one process answers at both addresses.
-    ///
-    /// # Errors
-    /// As [`Client::connect`].
+    /// Whether the same process answers at both addresses, as it does behind two names of one
+    /// machine.
     #[doc(hidden)]
     pub fn is_same_process(&self, addr: &str, other: &str) -> io::Result<bool> {
         let nonce = |addr| {
@@ -395,45 +428,55 @@ impl Hosts {
         Ok(nonce(addr)? == nonce(other)?)
     }
 
-    /// Why a host cannot join the cluster of the `survey`.
+    /// Says why a host cannot join the cluster of the `survey`; `None` if it can. A
+    /// [free](HostReport::is_free) host can join any cluster.
     #[doc(hidden)]
     pub fn why_foreign(&self, host: &HostReport, survey: &Survey) -> Option<String> {
         identity::why_foreign(host, &self.uids, &survey.hosts).filter(|_| !host.is_free())
     }
 
-    /// Asks all hosts for their status, at the same time, and blocks until they have answered.
-    /// `detail`: also for rings, latencies and events. If no named host answers with a group, it
-    /// asks the members that the last survey has found.
+    /// Asks all hosts for their status in parallel, and blocks until each has answered or timed
+    /// out. With `detail`, the reports also have rings, latencies and events. If no named host
+    /// answers with a group, the members that the last survey found are asked too.
     ///
     /// # Errors
-    /// `Unreachable` if none answers, if the named ones belong to several clusters, or if an empty
-    /// host has the id of another one.
+    /// `Unreachable` if no host answers, if the named hosts belong to several clusters, or if an
+    /// empty host has the id of another host.
     pub fn survey(&mut self, detail: bool) -> Result<Survey, AdminError> {
         let mut survey = Survey::default();
         let mut addrs = self.named.clone();
         let mut asked = Vec::new();
-        // A host that is stopping may seem to refuse a tool that it has served before.
+        // Only a first survey can be hopeless because of refusals: a host that is stopping may seem
+        // to refuse a tool that it has served before. `ask_all` clears the flag at the first error
+        // that may be temporary.
         self.is_hopeless = self.found.is_empty();
         while !addrs.is_empty() {
             self.ask_all(&addrs, detail, &mut survey)?;
             asked.append(&mut addrs);
             addrs = survey.missing();
-            // A named host may have come back with an empty disk.
+            // A named host may have come back with an empty disk, and then knows no other host.
             if addrs.is_empty() && survey.hosts.values().all(|host| host.groups.is_empty()) {
                 addrs.clone_from(&self.found);
             }
-            // Another node than the one that is missing may answer there.
+            // Ask each address once. If another node answers at a missing member's address, that
+            // member stays missing, and the loop would never end.
             addrs.retain(|addr| !asked.contains(addr));
         }
         if survey.hosts.is_empty() {
             let why = survey.why_silent();
             return Err(AdminError::Unreachable(format!("no node answers: {why}")));
         }
+        debug_assert!(
+            survey.hosts.keys().eq(survey.addrs.keys()),
+            "the reports and the addresses are of different nodes: {:?}",
+            survey.addrs
+        );
         self.check_empty_hosts(&survey)?;
         self.is_hopeless = false;
         survey.uid = self.uids.joined();
         if self.focus.is_some() {
-            // All replicas may leave the hosts with which the focus began.
+            // The group's replicas may move away from all hosts with which the focus began, so
+            // later surveys also begin with the hosts that this survey has found.
             survey.addrs.values().for_each(|addr| self.include(addr));
         }
         self.found = survey.addresses(|_| true);
@@ -446,8 +489,11 @@ impl Hosts {
         Ok(survey)
     }
 
-    /// Refuses an empty host that has the id of a host at another address. It would be taken for
-    /// that host with a new disk.
+    /// Fails if an empty host has the id of a host that the cluster knows at another address.
+    ///
+    /// For example, the cluster has host 3 at address C, and an operator starts a new machine at
+    /// address D with id 3 by mistake. The tool would take D for host 3 with a new disk, and would
+    /// copy the replicas of host 3 to it.
     fn check_empty_hosts(&mut self, survey: &Survey) -> Result<(), AdminError> {
         for host in survey.hosts.values().filter(|it| it.is_free()) {
             let (node, addr) = (host.node, &survey.addrs[&host.node]);
@@ -465,6 +511,7 @@ impl Hosts {
         Ok(())
     }
 
+    /// Asks these addresses in parallel, and adds each report or error to the survey.
     fn ask_all(
         &mut self,
         addrs: &[String],
@@ -503,7 +550,8 @@ impl Hosts {
         Ok(())
     }
 
-    /// Adds a host to the survey, unless it is of another cluster than the first one.
+    /// Adds a host's report to the survey, unless the host belongs to another cluster than the
+    /// first host. Fails if that foreign host was named, or if two processes have the same node id.
     fn add_report(
         &mut self,
         addr: &str,
@@ -544,7 +592,9 @@ impl Hosts {
                 "two hosts have the id {node}, at {other} and at {addr}: stop one, or give it an id of its own"
             )));
         }
-        // A drained host leads to its former cluster only if nothing else has led to any.
+        // A drained host still stores the uid and the roster of its former cluster, but may have
+        // been meant for another cluster since. So both count only if it is the first host of the
+        // survey, and does not conflict with the uids of earlier surveys.
         let is_first = survey.hosts.is_empty() && self.uids.conflict(report.uid()).is_none();
         if !report.is_free() || is_first {
             self.uids.add(report.uid());
@@ -558,7 +608,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Sends a request to a host that has answered before, and blocks until it answers.
+    /// Sends a request to a host that has answered a survey, and blocks until the host answers.
     ///
     /// # Errors
     /// `Unknown`: the connection is lost.
@@ -576,12 +626,14 @@ impl Hosts {
         self.send(node, &request)
     }
 
-    /// Gives a request the timeout, and the uid of the cluster.
+    /// Sets the request's timeout, and the uid of the surveyed cluster. A host of another cluster
+    /// refuses a change with that uid.
     pub(super) fn complete(&self, request: &mut Request) {
         request.limit_ms = self.timeout.as_millis() as u64;
         request.uid = Some(self.uids.joined().0).filter(|uid| *uid != 0);
     }
 
+    /// Sends a request over the open connection to `node`, and drops the connection if that fails.
     fn send(&mut self, node: u32, request: &Request) -> Result<Answer, AdminError> {
         let client = self.open.get_mut(&node);
         let answer = client.map_or(Err(io::ErrorKind::NotConnected.into()), |client| {
@@ -593,13 +645,13 @@ impl Hosts {
         })
     }
 
-    /// The leader of a group, and what it reports. `None`: no host that answers leads it. Blocks
-    /// like [`survey`](Hosts::survey).
+    /// Returns the leader of a group, with its report. `None`: no host that answers leads the
+    /// group. Blocks like [`survey`](Hosts::survey).
     ///
     /// # Errors
     /// As [`survey`](Hosts::survey).
     pub fn leader(&mut self, group: u32) -> Result<Option<(u32, GroupReport)>, AdminError> {
-        // Asking all takes long if one of them hangs.
+        // Try the likely leader first: a survey takes two seconds if any host hangs.
         if let Some(leader) = self.leader.clone().or_else(|| self.hint(group))
             && let Some(report) = self.report(leader.0, group)
             && report.leads()
@@ -616,9 +668,10 @@ impl Hosts {
         Ok(leader)
     }
 
-    /// The leader that the first named host follows, and the identity of the group.
+    /// Returns the leader that the first named host follows, with the group's history, and connects
+    /// to that leader.
     fn hint(&mut self, group: u32) -> Option<(u32, String)> {
-        // This asks about all groups, and a survey with a focus is cheaper.
+        // A hint asks for the status of all groups. With a focus, a survey is cheaper.
         let addr = self.named.first().filter(|_| self.focus.is_none())?.clone();
         let (client, host) = ask_one(&addr, &self.guard, false).ok()?;
         self.open.insert(host.node, client);
@@ -643,12 +696,12 @@ impl Hosts {
         }
     }
 
-    /// Sends a request to the leader of a group, again until it is executed or refused, and blocks
-    /// meanwhile.
+    /// Sends a request to the leader of a group, and repeats it until it is executed or refused.
+    /// Blocks meanwhile.
     ///
     /// # Errors
-    /// `Refused` and `Unknown` as the leader says; `TimedOut` if there is none, or it cannot
-    /// execute the request yet.
+    /// `Refused` and `Unknown` as the leader says. `TimedOut` if the group has no leader, or the
+    /// leader cannot execute the request yet.
     pub fn ask_leader(&mut self, group: u32, command: &Command) -> Result<Answer, AdminError> {
         self.retry(|hosts| {
             let Some((leader, _)) = hosts.leader(group)? else {
@@ -659,11 +712,12 @@ impl Hosts {
         })
     }
 
-    /// Repeats `attempt` while its error may pass, and the `timeout` given to `new` lasts. These
-    /// errors are `TimedOut`, and `Unreachable` unless the addresses or the guard are wrong.
+    /// Repeats `attempt` while its error is temporary, within the `timeout` given to `new`.
+    /// `TimedOut` is temporary, and so is `Unreachable` unless the addresses or the guard are
+    /// wrong. `Unknown` is never retried, since the request may have been executed.
     ///
     /// # Errors
-    /// That of the last attempt.
+    /// The error of the last attempt.
     #[doc(hidden)]
     pub fn retry<T>(
         &mut self,
@@ -680,6 +734,7 @@ impl Hosts {
         }
     }
 
+    /// Whether the error is temporary, so that a retry may succeed.
     pub(super) fn may_pass(&self, error: &AdminError) -> bool {
         match error {
             AdminError::TimedOut(_) => true,
@@ -689,8 +744,9 @@ impl Hosts {
     }
 }
 
-/// Whether an address is malformed, or the program there has refused the tool, is too old or is
-/// no host.
+/// Whether no retry cures this error: the address is malformed, or the program at the address has
+/// refused the tool, is too old, or is not a host. An error of the operating system, such as a
+/// closed port, is temporary.
 fn is_lasting(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, InvalidData, InvalidInput, Other, Unsupported};
     error.raw_os_error().is_none()
@@ -700,6 +756,7 @@ fn is_lasting(error: &io::Error) -> bool {
         )
 }
 
+/// Connects to one host, and asks for the status of all its groups.
 fn ask_one(addr: &str, guard: &Guard, detail: bool) -> io::Result<(Client, HostReport)> {
     let mut request = Request::new(Command::Status { detail });
     request.limit_ms = ANSWER_TIMEOUT.as_millis() as u64;

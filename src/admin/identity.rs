@@ -1,4 +1,17 @@
-//! Keeps a survey within one cluster, and each id with one machine.
+//! Decides whether a host belongs to the surveyed cluster, or to another cluster with the same
+//! name, such as a restored copy.
+//!
+//! Each group has an *origin*: the random half of its history's number, which a bootstrap or a
+//! restore draws. A cluster's *uid* is the number of one group, the *anchor*, together with a
+//! random number that is normally that group's origin (`net/src/uid.rs`). The rules, in order:
+//!
+//! 1. A uid with the same anchor as a known uid, and another random number, proves another cluster.
+//! 2. The cluster's own uid proves the same cluster.
+//! 3. Otherwise the uids prove nothing. The host is foreign if it shares a group and a generation
+//!    with a surveyed host, and the two have different origins for that group.
+//!
+//! For example, A has a uid with anchor 0. Host D has never had group 0, and its anchor is 7. If A
+//! and D both have group 7 with the same origin, or share no group, D is accepted.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +26,9 @@ impl HostReport {
         ClusterUid(self.uid)
     }
 
-    /// Whether the host belongs to no cluster: it is new, or was drained. Its roster and its uid
-    /// are then those of a former cluster at most.
+    /// Whether the host is *free*, and so belongs to no cluster: it has no open group, and its own
+    /// roster does not list it. It is new, or was drained. Any roster and uid that it has come from
+    /// a former cluster. A node with a single group has no roster, and is never free.
     #[doc(hidden)]
     pub fn is_free(&self) -> bool {
         let roster = self.roster.as_ref().filter(|_| self.groups.is_empty());
@@ -22,8 +36,8 @@ impl HostReport {
     }
 }
 
-/// Why `host` is not of the cluster that has these uids and these `others`, although it has its
-/// name.
+/// Says why `host` belongs to another cluster, although the cluster names are equal. `uids` and
+/// `others` are the uids and the reports of the hosts that were accepted so far.
 pub(super) fn why_foreign(
     host: &HostReport,
     uids: &UsedUids,
@@ -38,7 +52,7 @@ pub(super) fn why_foreign(
     if uid.anchor().is_some() && uid.is_same(uids.joined()) {
         return None;
     }
-    // The uids have different anchors, or a side has none, as a `Node` has. Any group can decide.
+    // The anchors differ, or one side has no uid, like a `Node`. Any shared group can decide.
     let theirs = BTreeMap::from_iter(host.groups.iter().filter_map(origin));
     let mut ours = others.values().flat_map(|it| &it.groups).filter_map(origin);
     let differs = |(group, number): &_| theirs.get(group).is_some_and(|it| it != number);
@@ -48,8 +62,8 @@ pub(super) fn why_foreign(
     ))
 }
 
-/// A group with its generation, and the half of its history that no reset changes. `None` until the
-/// seats are committed.
+/// Returns a group's number and generation, and its origin. `None` until the voter records (entry
+/// 2) are committed, since the history's number may change until then.
 fn origin(report: &GroupReport) -> Option<((u32, Option<u16>), u64)> {
     let history = report.history().filter(|_| report.committed >= 2)?;
     Some(((report.group, report.generation), history >> 32))

@@ -1,5 +1,10 @@
 //! The kinds of membership change that an operator can request, and the member lists that carry
-//! each one out.
+//! each change out.
+//!
+//! A change is a goal, and each *step* towards it is one member list. A new node always joins as a
+//! learner, and votes only from a later step on, so that a node without the log never counts
+//! towards a majority. For example, adding voter D to A, B and C takes two steps: first A, B, C and
+//! learner D, then four voters.
 
 use std::fmt;
 
@@ -9,10 +14,10 @@ use crate::types::{Member, NodeId};
 
 /// A membership change, such as a server or a tool offers to its operators.
 ///
-/// Some take several calls of [`Node::change_members`](crate::Node::change_members): a new node
-/// votes only after it was a learner and has caught up. [`next_step`](MemberChange::next_step)
-/// derives each call from the members in force. So a change that was interrupted, perhaps by the
-/// loss of the leader, is continued by asking for it again.
+/// Some changes take several calls of [`Node::change_members`](crate::Node::change_members): a new
+/// node votes only after it was a learner and has caught up. [`next_step`](MemberChange::next_step)
+/// derives each call from the effective members. So to continue an interrupted change, for example
+/// after the loss of the leader, request it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberChange {
@@ -20,12 +25,12 @@ pub enum MemberChange {
     Add(Member),
     /// Removes a member.
     Remove(NodeId),
-    /// Lets a new node take the place of another one, which may be dead. If the old one votes, the
-    /// new one may be a learner already, but no voter.
+    /// Lets a new node take the place of an old member, which may be dead. If the old member votes,
+    /// the new node may already be a learner, but not a voter.
     Replace {
         /// The member that leaves.
         old: NodeId,
-        /// The new one. It votes if the old one did.
+        /// The new node. It votes if the old member did.
         new: Member,
     },
     /// Promotes a learner to a voter.
@@ -54,22 +59,23 @@ pub enum MemberChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberChangeError {
-    /// The node is no member.
+    /// The node is not a member.
     NotMember {
         /// The node.
         node: NodeId,
     },
-    /// The node was added by this change, and has been removed by another one.
+    /// This change added the node, and another change has removed it since.
     RemovedMeanwhile {
         /// The node.
         node: NodeId,
     },
-    /// The node was to be added as a learner, and is a member that votes.
+    /// The node was to be added as a learner, but is already a voter.
     Votes {
         /// The node.
         node: NodeId,
     },
-    /// A member has this id, with another address. Move it, or give the new node another id.
+    /// A member already has this id, with another address. Move that member, or give the new node
+    /// another id.
     OtherAddress {
         /// The node.
         node: NodeId,
@@ -81,7 +87,7 @@ pub enum MemberChangeError {
         /// The node.
         node: NodeId,
     },
-    /// A voter was to take the place of another one, so the group would lose a voter.
+    /// One voter was to replace another voter, so the group would lose a voter.
     BothVote {
         /// The member that was to leave.
         old: NodeId,
@@ -117,7 +123,7 @@ impl fmt::Display for MemberChangeError {
 impl std::error::Error for MemberChangeError {}
 
 impl MemberChange {
-    /// The member that a removal or a replacement names.
+    /// The member that a removal or a replacement takes out of the group.
     #[doc(hidden)]
     pub fn leaving(&self) -> Option<NodeId> {
         match self {
@@ -126,9 +132,11 @@ impl MemberChange {
         }
     }
 
-    /// The next list of members on the way from `members`, those in force. `None`: the change is
-    /// complete. `has_begun`: an earlier step of this change was made. Call it only while the
-    /// voters are not changing: until then, the members that leave are listed as voters too.
+    /// Returns the member list of the next step, given the effective `members`. `None`: the change
+    /// is complete. `has_begun` says that an earlier step of this change was made.
+    ///
+    /// Do not call it while the voters are changing (joint consensus): `members` then also lists
+    /// the leaving members as voters.
     ///
     /// # Errors
     /// [`MemberChangeError`]: the change does not fit the members.
@@ -144,7 +152,7 @@ impl MemberChange {
                 if found.votes && !node.votes {
                     return Err(MemberChangeError::Votes { node: node.id });
                 }
-                // Only a member can be promoted.
+                // A node that this step adds stays a learner. Only a later step promotes it.
                 found.votes = node.votes && members.iter().any(|member| member.id == node.id);
             }
             Self::Replace { old, new } if *old == new.id => {
@@ -157,13 +165,16 @@ impl MemberChange {
                     return Err(MemberChangeError::NotMember { node: *old });
                 }
                 let found = add(&mut next, new, has_begun)?;
-                // Nothing shows that this learner has taken a place: the id may be mistyped.
+                // The old node is unknown, and the new node is a learner. If the new node voted,
+                // this would be the repetition of a finished replacement. A learner proves no such
+                // thing, so the old id may be mistyped.
                 if replaced.is_none() && !found.votes && !has_begun {
                     return Err(MemberChangeError::NotMember { node: *old });
                 }
                 if let (false, Some(replaced)) = (is_new, replaced) {
-                    // One change gives the vote and removes the old node, so an interrupted
-                    // replacement does not settle in this state.
+                    // A single step promotes the new node and removes the old one, so an
+                    // interrupted replacement never leaves both as voters. The new node was a voter
+                    // before, and removing the old one would shrink the group.
                     if found.votes && replaced.votes {
                         let (old, new) = (*old, new.id);
                         return Err(MemberChangeError::BothVote { old, new });
@@ -174,6 +185,7 @@ impl MemberChange {
                 }
             }
             Self::Remove(id) => {
+                // After an earlier step, a missing node is the result of this change.
                 if !has_begun {
                     find(&mut next, *id)?;
                 }
@@ -194,7 +206,8 @@ fn find(members: &mut [Member], node: NodeId) -> Result<&mut Member, MemberChang
     found.ok_or(MemberChangeError::NotMember { node })
 }
 
-/// Finds the new node, or adds it as a learner.
+/// Finds the new node among the members, or adds it as a learner. If this change has begun and the
+/// node is missing, another change has removed it, and it is not added again.
 fn add<'a>(
     members: &'a mut Vec<Member>,
     new: &Member,

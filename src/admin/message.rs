@@ -8,17 +8,17 @@ use crate::admin::report::{HostReport, MemberReport};
 use crate::admin::roster::Roster;
 use crate::error::{ChangeError, ResetError, SnapshotError, TransferError};
 
-/// The timeout of a request unless another one is set.
+/// The default timeout of a request.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The first byte of a message that is not JSON, but the next bytes of a file.
+/// The first byte of a message that carries the next bytes of a file. No JSON text begins with it.
 pub(super) const PART_OF_FILE: u8 = 0;
 
 /// A request to a host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Request {
-    /// The group; `None` for all, which only the commands for a whole host accept.
+    /// The group. `None` stands for all groups, which only the commands for a whole host accept.
     #[serde(default)]
     pub group: Option<u32>,
     /// After this many milliseconds the host answers that the outcome is unknown.
@@ -31,24 +31,27 @@ pub struct Request {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer: Option<ReplicaOffer>,
-    /// The uid of the cluster that is meant. A host of another one refuses a change.
+    /// The uid of the cluster that the client has surveyed. A host of another cluster refuses a
+    /// change, for example a restored copy that has taken over the address since the survey.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uid: Option<u64>,
     /// The command to execute.
     pub command: Command,
 }
 
-/// The replica that a host is to open.
+/// Describes the replica that the tool asks a host to open.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaOffer {
     /// The size of the leader's snapshot.
     pub snapshot_bytes: u64,
-    /// The replica may have the space that the host's other groups need and do not take yet.
+    /// The replica may use disk space that is reserved for the host's other groups, and that they
+    /// do not use yet.
     pub overcommit: bool,
-    /// The members, if the host is one of them and has lost its replica. The new one asks for its
-    /// seat, as with [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir).
+    /// The group's members, if the host is one of them and has lost its replica; otherwise empty.
+    /// The new replica asks to take over the lost replica's voter record, as with
+    /// [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir).
     pub rejoin: Vec<MemberReport>,
 }
 
@@ -90,16 +93,18 @@ pub enum Command {
         /// Whether to include rings, latencies, and the latest events.
         detail: bool,
     },
-    /// [`Node::change_members`](crate::Node::change_members); only the leader does it.
+    /// [`Node::change_members`](crate::Node::change_members). Only the leader executes it.
     ChangeMembers {
         /// All members from now on.
         members: Vec<MemberReport>,
-        /// The entry of the members that the client has read.
+        /// The log index of the members that the client has read. If the group has other members by
+        /// now, nothing changes.
         expected: u64,
     },
-    /// [`Node::take_back_change`](crate::Node::take_back_change); only the leader does it.
+    /// [`Node::take_back_change`](crate::Node::take_back_change). Only the leader executes it.
     TakeBackChange,
-    /// [`Node::transfer_leadership`](crate::Node::transfer_leadership); only the leader does it.
+    /// [`Node::transfer_leadership`](crate::Node::transfer_leadership). Only the leader executes
+    /// it.
     TransferLeadership {
         /// The node that is to lead; `None` for the first that is ready.
         to: Option<u32>,
@@ -109,7 +114,8 @@ pub enum Command {
     /// [`Node::export_snapshot`](crate::Node::export_snapshot). Before the answer, the host sends
     /// the backup: [`Client::export_snapshot`](crate::admin::Client::export_snapshot) receives it.
     ExportSnapshot {
-        /// Also if the node cannot ask a leader whether it lacks something.
+        /// Send the backup without first catching up with a leader. The backup may then lack
+        /// acknowledged commands.
         stale: bool,
     },
     /// [`Host::stored_groups`](crate::Host::stored_groups) and
@@ -123,9 +129,9 @@ pub enum Command {
     /// [`Builder::backup`](crate::Builder::backup), but the program opens the group later. The
     /// backup has to suit the state machine of one of the open groups, if there are any.
     RestoreGroup {
-        /// The backup, on the host.
+        /// The path of the backup on the host.
         path: String,
-        /// The members that found the group.
+        /// The initial members of the restored group.
         members: Vec<MemberReport>,
         /// [`Builder::generation`](crate::Builder::generation)
         generation: Option<u16>,
@@ -135,19 +141,20 @@ pub enum Command {
         /// On or off.
         enabled: bool,
     },
-    /// Opens the group without members, unless it is open, by the function of
-    /// [`Host::accept_replicas`](crate::Host::accept_replicas). A leader can then add the host.
-    /// The host refuses a new replica for which its volume has no room.
+    /// Opens an empty replica of the group, unless the group is open, through the function given to
+    /// [`Host::accept_replicas`](crate::Host::accept_replicas). A leader can then add the host as a
+    /// member. The host refuses a new replica for which its volume lacks the free space.
     OpenReplica {
         /// The [generation](crate::Builder::generation) of the group.
         generation: u16,
     },
-    /// Shuts down and deletes a replica that has left its group. The host refuses if the replica
-    /// is a member by these or later members, or has entries of another history.
+    /// Shuts down and deletes a replica that has left its group. The host refuses if its own member
+    /// list has the index `members` or a later one, and still lists the host. It also refuses if
+    /// the replica has entries, and is excluded or of another history.
     RemoveReplica {
         /// The [history](crate::admin::GroupReport::founding) of the group.
         founding: String,
-        /// The entry of committed members that do not have this host.
+        /// The log index of a committed member list that does not have this host.
         members: u64,
     },
     /// [`Node::hold_log`](crate::Node::hold_log).
@@ -156,10 +163,10 @@ pub enum Command {
         name: String,
         /// The first entry that the subscriber needs.
         from: u64,
-        /// The most bytes of log that the node keeps for it.
+        /// The most bytes of log that the node keeps for the subscriber.
         max_bytes: u64,
     },
-    /// Merges a roster into the one that the host stores.
+    /// Merges a roster into the host's stored roster.
     #[doc(hidden)]
     #[serde(rename = "merge_roster_2")]
     MergeRoster { roster: Roster },
@@ -181,7 +188,7 @@ pub enum Answer {
         /// The groups that are running.
         open: Vec<u32>,
     },
-    /// Done.
+    /// The command was executed.
     Done {
         /// The new leader, after a transfer.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -193,28 +200,28 @@ pub enum Answer {
     },
     /// This node does not lead the group. Nothing has changed.
     NotLeader {
-        /// The leader, as far as it knows.
+        /// The leader, as far as this node knows.
         leader: Option<u32>,
     },
-    /// Only a node that has the log can become a voter. Nothing has changed; try again after a
-    /// pause.
+    /// A node that was to become a voter has not caught up with the log. Nothing has changed; try
+    /// again after a pause.
     NotCaughtUp {
         /// The node, which may not even answer.
         node: u32,
     },
-    /// Not possible now. Nothing has changed; try again after a pause.
+    /// The command is not possible at the moment. Nothing has changed; try again after a pause.
     TryAgain {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// Not possible. Nothing has changed.
+    /// The command is not possible. Nothing has changed.
     Refused {
-        /// Why, and what to do.
+        /// The reason, and what to do.
         why: String,
     },
     /// The command may have been executed, or may still be.
     Unknown {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }

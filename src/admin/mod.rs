@@ -22,12 +22,30 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Hosts`] does the same for a whole cluster: it finds the leader, and makes all steps of a
-//! membership change.
+//! [`Hosts`] works on a whole cluster: it asks every host for its status, finds the leader of a
+//! group, and makes all steps of a membership change.
 //!
 //! Both sides speak JSON, so a tool in another language needs only the frames of
-//! `docs/wire_format.md`. A field that one side does not know is ignored, and one that is missing
-//! has its default.
+//! `docs/wire_format.md`. A reader ignores a field that it does not know, and gives a missing field
+//! its default.
+
+// The files of this folder use these terms:
+//
+// - A *host* is a process of the cluster. It has a node id, and runs one or many Raft groups. Its
+//   copy of a group is a *replica*. *The tool* is any program that administers hosts.
+// - A *survey* is the status reports of all hosts that answer (`hosts.rs`). A host that does not
+//   answer is *silent*.
+// - A *history* is one lineage of a group's log, named by a 64-bit number. The high half, the
+//   *origin*, is drawn at random when the group is bootstrapped or restored. A forced reset of the
+//   members changes only the low half. Two histories of one group never merge.
+// - A group's *generation* rises when the group is deleted and created again with the same number.
+// - An *incarnation* is the random number that identifies a data directory. A *voter record* is the
+//   incarnation that the group's log stores for a member.
+// - The *uid* tells two clusters with the same name apart (`identity.rs`).
+// - The *roster* is the list of hosts and groups that the tool stores on each host (`roster/`).
+//
+// `client.rs`, `message.rs` and `report.rs` are the protocol. `server.rs` and `access.rs` are the
+// host's side. The other files are the tool's side; the hosts share `planner.rs` and `roster/`.
 
 mod access;
 mod backup;

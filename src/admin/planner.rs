@@ -1,9 +1,24 @@
-//! Chooses the leaderships to move, so that the nodes lead equally many groups. The hosts
+//! Chooses the leaderships to move, so that all nodes lead about equally many groups. The hosts
 //! (`host/spread.rs`) and the tool (`rebalance.rs`) carry the moves out.
 //!
-//! Invariants: every move lowers the sum of the squared counts, or keeps it and moves to a lower
-//! rank or shortens the shortest chain, so the moves end. A move that fails is not tried again, so
-//! it holds back no other.
+//! A node's *count* is the number of groups that it leads. A *move* transfers the leadership of one
+//! group to one of that group's *targets*. Three kinds of move are useful:
+//!
+//! - A direct move goes to a node whose count is lower by at least 2. If A, B and C lead 3, 1 and 2
+//!   groups, one group moves from A to B.
+//! - In a plan with a seed, a move also goes to a node whose count is lower by 1, if that node has
+//!   a lower *rank*, which is a hash of the seed and the node id. The hosts make one plan for each
+//!   set of candidates, and the ranks keep the same node from getting the extra group of every
+//!   plan.
+//! - In a plan without a seed, a *chain* of moves connects nodes that share no group. If A, B and C
+//!   lead 3, 2 and 1 groups, and A shares groups only with B, then a group moves from B to C. After
+//!   that, a direct move from A to B is useful.
+//!
+//! Invariants:
+//!
+//! - The moves end. Each move lowers the sum of the squared counts; or it keeps that sum, and goes
+//!   to a lower rank or shortens the shortest chain.
+//! - A failed move is not tried again, so it holds back no other move.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +26,8 @@ use std::time::Duration;
 
 use crate::types::{Member, NodeId, rank};
 
-/// A member is ready only if it has applied what its leader had applied this long ago.
+/// A member is ready to lead only if it has applied all entries that its leader had applied this
+/// long ago.
 pub(crate) const APPLY_LAG: Duration = Duration::from_millis(200);
 
 /// A group, as the planner sees it.
@@ -19,7 +35,8 @@ pub(crate) const APPLY_LAG: Duration = Duration::from_millis(200);
 pub(crate) struct Placement {
     pub(crate) group: u32,
     pub(crate) leader: NodeId,
-    /// The nodes that may get its leadership. Empty: the group only counts.
+    /// The nodes that may get the group's leadership. If it is empty, the group cannot move, but
+    /// still adds to its leader's count.
     pub(crate) targets: Vec<NodeId>,
 }
 
@@ -27,22 +44,23 @@ pub(crate) struct Placement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attempt {
     Moved,
-    /// Another member may be ready.
+    /// The target is not ready to lead. Another target of the group may be.
     NotReady,
-    /// The group is left alone: each attempt may pause its commands.
+    /// The transfer has failed. The group is not tried again, since each attempt may pause its
+    /// commands.
     Failed,
 }
 
-/// Groups among which the nodes are compared.
+/// A set of groups over which the nodes' counts are evened out.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) groups: Vec<Placement>,
-    /// Ranks the nodes for the remainder, so that it goes to other nodes in each plan. `None`: it
-    /// stays where it is.
+    /// The seed of the nodes' ranks, which decide who leads the extra groups if the counts cannot
+    /// be equal. `None`: the extra groups stay where they are.
     seed: Option<u64>,
 }
 
-/// The voters with the highest priority, in order.
+/// Returns the voters with the highest priority, by ascending id. Only they may get a leadership.
 pub(crate) fn candidates(members: &[Member]) -> Vec<NodeId> {
     let voters = members.iter().filter(|member| member.votes);
     let highest = voters.clone().map(|member| rank(member.priority)).max();
@@ -53,7 +71,8 @@ pub(crate) fn candidates(members: &[Member]) -> Vec<NodeId> {
 }
 
 impl Plan {
-    /// One of several plans: that for the groups with these candidates.
+    /// Creates an empty plan for the groups that have exactly these candidates. The seed depends
+    /// only on the candidates, so all hosts compute the same ranks.
     pub(crate) fn among(candidates: &[NodeId]) -> Self {
         let seed = candidates
             .iter()
@@ -64,7 +83,8 @@ impl Plan {
         }
     }
 
-    /// Attempts the useful moves, the best first, until one succeeds. Returns whether one has.
+    /// Attempts the useful moves, the best first, until one succeeds. Returns whether a move
+    /// succeeded.
     pub(crate) fn step(&mut self, mut attempt: impl FnMut(&Placement, NodeId) -> Attempt) -> bool {
         for (at, to) in self.moves() {
             let group = &mut self.groups[at];
@@ -83,9 +103,10 @@ impl Plan {
         false
     }
 
-    /// Makes all [steps](Self::step) of a plan without a seed, in a time that is linear in the
-    /// groups.
+    /// Makes all [steps](Self::step) of a plan without a seed. Unlike repeated steps, this takes a
+    /// time that is linear in the number of groups.
     pub(crate) fn run(&mut self, mut attempt: impl FnMut(&Placement, NodeId) -> Attempt) {
+        assert_eq!(self.seed, None, "the graph knows no ranks");
         let mut graph = Graph::new(&self.groups);
         while let Some((at, to)) = graph.best_move() {
             let group = &mut self.groups[at];
@@ -99,8 +120,8 @@ impl Plan {
         }
     }
 
-    /// The moves that would each even out the counts, the best first: a position in `groups`, and
-    /// the new leader.
+    /// Returns the useful moves, each as a position in `groups` and the new leader. The best move
+    /// is first: it goes to the node with the lowest count, from the node with the highest count.
     pub(crate) fn moves(&self) -> Vec<(usize, NodeId)> {
         let mut counts = BTreeMap::<NodeId, usize>::new();
         for group in &self.groups {
@@ -126,8 +147,8 @@ impl Plan {
         moves
     }
 
-    /// The last moves of the shortest chains. A node that shares no group with a lighter one
-    /// reaches it by a *chain* of moves, in which each node between them passes a leadership on.
+    /// Returns the last move of each shortest chain. A *chain* leads from one node to a node whose
+    /// count is lower by at least 2, and each node in between passes one leadership on.
     fn ends_of_chains(&self, counts: &BTreeMap<NodeId, usize>) -> Vec<(usize, NodeId)> {
         // For each node, the highest count from which a chain of the present length leads to it.
         let mut highest = counts.clone();
@@ -151,13 +172,14 @@ impl Plan {
     }
 }
 
-/// The possible moves by pair of nodes, so that a choice does not look at each group. A node is
-/// given by its position in `nodes`.
+/// The possible moves, indexed by pair of nodes, so that choosing a move does not visit each group.
+/// A node is given by its position in `nodes`, and a group by its position in the plan.
 struct Graph {
+    /// Every leader and every target, by ascending id.
     nodes: Vec<NodeId>,
     /// The number of groups that each node leads.
     counts: Vec<usize>,
-    /// For each node, the groups that it may get, by their leader. No set is empty.
+    /// `offers[to][from]` has the groups that `from` leads and `to` may get. No set is empty.
     offers: Vec<BTreeMap<usize, BTreeSet<usize>>>,
 }
 
@@ -179,6 +201,11 @@ impl Graph {
     }
 
     fn position(&self, node: NodeId) -> usize {
+        debug_assert!(
+            self.nodes.binary_search(&node).is_ok(),
+            "node {node} is not among {:?}",
+            self.nodes
+        );
         self.nodes.partition_point(|id| *id < node)
     }
 
@@ -204,7 +231,8 @@ impl Graph {
         }
     }
 
-    /// The first of [`Plan::moves`]. A direct move is a chain of length 1.
+    /// Returns the move that [`Plan::moves`] would put first. The search tries ever longer chains;
+    /// a direct move is a chain of length 1.
     fn best_move(&self) -> Option<(usize, NodeId)> {
         let counts = &self.counts;
         let mut order = Vec::from_iter(0..counts.len());
@@ -234,7 +262,8 @@ impl Graph {
     }
 }
 
-/// A hash that is the same in every release.
+/// A hash that is the same in every release, so that hosts of different releases agree on the
+/// ranks.
 fn mix(value: u64) -> u64 {
     value
         .wrapping_mul(0x9e37_79b9_7f4a_7c15)

@@ -1,4 +1,5 @@
-//! Spreads the leaders of a cluster once, for an operator.
+//! Balances the leaders of a cluster once, for an operator. `planner.rs` chooses the moves, and
+//! this file requests a leadership transfer for each.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -15,28 +16,29 @@ use crate::types::{Member, NodeId};
 pub struct Rebalanced {
     /// The new leaders, by group.
     pub moved: BTreeMap<u32, u32>,
-    /// The groups that should still move, each with the reason why it did not. Empty if the leaders
-    /// are spread evenly over the members that answer.
+    /// The groups that should still move, each with the reason why it has not moved. Empty if the
+    /// leaders are spread evenly over the members that answer.
     pub stuck: BTreeMap<u32, String>,
-    /// A transfer was requested, and has not succeeded.
+    /// A leadership transfer was requested, and has not succeeded.
     #[doc(hidden)]
     pub has_failed_transfer: bool,
 }
 
 impl Hosts {
-    /// Balances the leaders: moves leaderships from the nodes with the most to members that are
-    /// ready and have fewer, by the rules of [`Host::spread_leaders`](crate::Host::spread_leaders).
-    /// It compares the nodes among all groups, and also moves a leader that a caller has chosen.
-    /// Blocks meanwhile.
+    /// Balances the leaders: moves leaderships from the nodes that lead the most groups to ready
+    /// members that lead fewer, by the rules of
+    /// [`Host::spread_leaders`](crate::Host::spread_leaders). Unlike that method, it compares the
+    /// nodes over all groups, and also moves a leader that a caller has chosen. Blocks meanwhile.
     ///
     /// # Errors
-    /// As [`survey`](Hosts::survey). A group that cannot move is no error, and holds back no other.
+    /// As [`survey`](Hosts::survey). A group that cannot move is not an error, and holds back no
+    /// other group.
     pub fn rebalance(&mut self) -> Result<Rebalanced, AdminError> {
         let survey = self.survey(false)?;
         Ok(self.rebalance_from(&survey))
     }
 
-    /// [`rebalance`](Hosts::rebalance), from the last survey of these hosts.
+    /// Like [`rebalance`](Hosts::rebalance), with a survey that these hosts have just made.
     #[doc(hidden)]
     pub fn rebalance_from(&mut self, survey: &Survey) -> Rebalanced {
         let (mut plan, mut applied) = (Plan::default(), BTreeMap::new());
@@ -45,6 +47,7 @@ impl Hosts {
             plan.groups.push(placement(NodeId(leader), report));
             applied.insert(report.group, report.applied);
         }
+        // Give the followers time to apply what their leaders had applied in the survey.
         thread::sleep(APPLY_LAG);
         let (mut unhindered, mut outcome) = (plan.clone(), Rebalanced::default());
         let mut reasons = BTreeMap::new();
@@ -61,7 +64,10 @@ impl Hosts {
                 }
             },
         );
+        // A group is stuck if its attempt has failed, and its move would still be useful with the
+        // final leaders and the original targets.
         for (group, now) in unhindered.groups.iter_mut().zip(&plan.groups) {
+            debug_assert_eq!(group.group, now.group, "a plan keeps its order");
             group.leader = now.leader;
         }
         let left = unhindered
@@ -74,7 +80,8 @@ impl Hosts {
         outcome
     }
 
-    /// Lets `to` lead if it is in order, and has applied `index`.
+    /// Transfers the group's leadership to node `to`, if that node is healthy and has applied
+    /// `index`.
     fn move_leader(
         &mut self,
         placement: &Placement,
@@ -103,6 +110,7 @@ impl Hosts {
     }
 }
 
+/// Describes a group for the planner. Its targets are the candidates that answer the leader.
 fn placement(leader: NodeId, report: &GroupReport) -> Placement {
     let members: Vec<Member> = report.members.list.iter().map(Member::from).collect();
     let mut targets = candidates(&members);

@@ -1,4 +1,7 @@
 //! The reports of a host: [`Status`] in a form that another process can read, with the same names.
+//!
+//! The tool also reads the reports of other releases. So a missing field has its default, and the
+//! name and the meaning of a field never change.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,16 +35,18 @@ pub struct HostReport {
     /// has the zones that an operator has set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Only in a report of all groups, by a [`Host`](crate::Host).
+    /// The host's stored roster. Only a [`Host`](crate::Host) has one, and only its report of all
+    /// groups includes it.
     #[doc(hidden)]
     #[serde(rename = "roster_2", skip_serializing_if = "Option::is_none")]
     pub roster: Option<Box<Roster>>,
-    /// This node and those that it remembers, also former members. Only in a report of all groups.
+    /// The ids of this node and of all nodes that it remembers, former members included. The tool
+    /// uses them to tell a repeated removal from a mistyped id. Only in a report of all groups.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub known_nodes: Vec<u32>,
-    /// The uid of a [`Host`](crate::Host)'s cluster, which tells clusters with one name apart; 0
-    /// without one.
+    /// The uid of a [`Host`](crate::Host)'s cluster, which tells clusters with the same name apart;
+    /// 0 if the host has none.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) uid: u64,
 }
@@ -50,7 +55,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A group on one host. Each field is that of [`Status`], in which they are described.
+/// A group on one host. [`Status`] describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -124,7 +129,8 @@ pub struct GroupReport {
     pub is_member: Option<bool>,
     /// [`Status::is_returning`]
     pub is_returning: bool,
-    /// The learners that were voters with a lost directory, and vote again once they have the log.
+    /// The learners that were voters until they lost their directory. Each votes again once it has
+    /// caught up with the log.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub returning: Vec<u32>,
     /// [`Status::listed`]
@@ -302,12 +308,13 @@ impl HostReport {
 }
 
 impl GroupReport {
-    /// Whether the host belongs to the group. Otherwise it waits to be added.
+    /// Whether the host has joined the group. Otherwise its replica is empty, and waits to be
+    /// added.
     pub fn has_joined(&self) -> bool {
         !["", "0"].contains(&self.founding.as_str())
     }
 
-    /// [`Status::founding`], if the host belongs to the group.
+    /// The number of the group's history ([`Status::founding`]), if the host has joined the group.
     #[doc(hidden)]
     pub fn history(&self) -> Option<u64> {
         let number = u64::from_str_radix(&self.founding, 16).ok();
@@ -372,6 +379,7 @@ impl GroupReport {
         }
     }
 
+    /// Adds the fields that only a detailed report has.
     pub(crate) fn with_details(mut self, status: &Status, events: Vec<String>) -> Self {
         self.rings = status.rings.iter().map(RingReport::from).collect();
         self.hops = status.hops.iter().map(HopReport::from).collect();
@@ -383,6 +391,7 @@ impl GroupReport {
     }
 }
 
+/// The texts for [`GroupReport::problems`].
 fn problems(status: &Status) -> Vec<String> {
     let error = status.error.iter().map(ToString::to_string);
     let excluded = status.excluded.iter();
@@ -392,7 +401,8 @@ fn problems(status: &Status) -> Vec<String> {
     let list = status.list_problem.iter();
     let list = list.map(|problem| format!("list of members: {problem}"));
     let open = Vec::from_iter(status.open_seats.iter().map(NodeId::to_string));
-    // An open seat may be the reason why the voters that run elect nobody.
+    // A member without a voter record may be the reason why the running voters elect no leader. So
+    // a node without a leader reports it too; otherwise only the leader does.
     let lacks_leader = status.leader.is_none() && status.excluded.is_none();
     let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())
         .then(|| advice::open_seats(&open.join(", ")));

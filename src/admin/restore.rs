@@ -1,4 +1,8 @@
 //! Restores the backups of many groups into the directory of a stopped host, for the tool.
+//!
+//! The operator runs the restore once on each host, and the hosts do not talk to each other
+//! meanwhile. So everything on which they have to agree, such as the new uid, is derived from the
+//! inputs. An interrupted restore can be repeated: it skips the groups that are already restored.
 
 use net::ClusterUid;
 use storage::inspect::{Inspection, Outcome, inspect};
@@ -32,7 +36,7 @@ impl Restorer {
         })
     }
 
-    /// Stores the hosts and the groups of the restored cluster, in place of any earlier ones.
+    /// Stores the roster of the restored cluster, in place of any earlier roster.
     ///
     /// # Errors
     /// The disk failed or is full.
@@ -40,20 +44,22 @@ impl Restorer {
         Ok(self.directory.set_roster(&roster.to_bytes())?)
     }
 
-    /// The uid of a restored cluster. It conflicts with that of the original, which has the same
-    /// `anchor`. Each host derives it from the same `inputs`: a label, the backups and their
-    /// placement.
+    /// Returns the uid of a restored cluster. It has the same `anchor` group as the original's uid
+    /// and another number, so the two conflict, and clients and tools tell the copy from the
+    /// original. Every host derives the same uid from the same `inputs`: a label, the backups and
+    /// their placement.
     pub fn new_uid(anchor: u32, inputs: &str) -> ClusterUid {
         ClusterUid::new(anchor, crc32c::crc32c(inputs.as_bytes()))
     }
 
-    /// Creates the group of `backup`, which `members` found. Succeeds without a change if the
-    /// group was created from the same backup with the same members, and has not run since.
+    /// Creates the group of `backup`, with `members` as its initial members. Succeeds without a
+    /// change if the group was created from the same backup with the same members, and has not run
+    /// since.
     ///
     /// # Errors
     /// As [`Builder::restore`](crate::Builder::restore).
     pub fn restore(&self, backup: &Backup, members: Vec<Member>) -> Result<(), StartError> {
-        // Small segments, since each is allocated whole.
+        // Use small log segments: each is allocated in full, and the host may have many groups.
         let group = GroupConfig::new(backup.group_id, members).with_small_limits();
         group.check(self.node)?;
         let new = backup::new_group(&group, backup);
@@ -66,7 +72,8 @@ impl Restorer {
     }
 }
 
-/// Whether a group's directory was created from `backup` for `new`, and has not changed since.
+/// Whether a group's directory was created from `backup` for `new`, and has not run since: it has
+/// the same history, has cast no vote, and its log ends where a restore leaves it.
 fn is_as_restored(found: &Inspection, backup: &Backup, new: &NewGroup) -> bool {
     let founding = found.identity.value().and_then(|it| it.founding.as_ref());
     let end = backup.last.index + u64::from(new.ends_sessions);

@@ -1,5 +1,8 @@
-//! The administration server of a host: a thread for each client, which uses the public interface
-//! of its groups like any other user.
+//! The administration server of a host. Each client gets a thread, which executes one request at a
+//! time through the groups' `Node` handles, like any other user of the library.
+//!
+//! The server holds only weak handles, and drops a strong handle before it waits for an answer. So
+//! a waiting client never keeps a group open that the program has closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,17 +25,17 @@ use crate::request::pending::Pending;
 use crate::types::{Member, NodeId};
 use crate::util::sweep::Sweep;
 
-/// Clients that are served at a time. Further ones are closed at once.
+/// The most clients that are served at a time. A further connection is closed at once.
 const MAX_CLIENTS: usize = 32;
-/// A client that asks nothing for this long is closed.
+/// A client that sends no request for this long is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a client's first request, which the tool sends at once.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Refused clients are logged this often.
+/// The shortest interval between two log lines about refused clients.
 const REFUSAL_LOG_SECONDS: u64 = 60;
-/// A client that takes nothing of its answer for this long is closed.
+/// A client that reads nothing of its answer for this long is disconnected.
 const ANSWER_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that takes nothing of a backup for this long is closed.
+/// A client that reads nothing of a backup for this long is disconnected.
 const BACKUP_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest timeout of a request.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -41,19 +44,23 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     by_group: Mutex<BTreeMap<u32, WeakNode>>,
+    /// Decides when the handles of closed groups are removed from `by_group`.
     sweep: Mutex<Sweep>,
+    /// The groups that the host is opening, restoring or deleting.
     opening: Mutex<BTreeSet<u32>>,
+    /// Executes the commands for the whole host. A program with a single group has none.
     host: OnceLock<Weak<dyn HostCommands>>,
-    /// The members before each change that a client has asked for. A group remembers only those
-    /// that have connected.
+    /// The ids of the members before each change that a client has requested. A group itself
+    /// remembers only the nodes that have connected, so it would forget a removed member that never
+    /// ran.
     earlier_members: Mutex<BTreeSet<u32>>,
     /// The uid of a `Host`'s cluster.
     pub(crate) uid: OwnUid,
 }
 
-/// Executes the commands that concern the host, and not an open group.
+/// Executes the commands that concern the whole host instead of one open group.
 pub(crate) trait HostCommands: Send + Sync {
-    /// Adds the facts of the host to a report; the roster only to one of all groups.
+    /// Adds the host's own facts to a report. The roster goes only into a report of all groups.
     fn describe(&self, report: &mut HostReport, is_of_all_groups: bool);
     fn execute(self: Arc<Self>, request: &Request) -> Answer;
 }
@@ -104,7 +111,7 @@ impl Nodes {
     }
 }
 
-/// The clients of a host. They are disconnected when it is dropped.
+/// The administration server. Dropping it disconnects all clients.
 #[derive(Debug)]
 pub(crate) struct Server {
     node: NodeId,
@@ -125,7 +132,7 @@ impl Refusals {
     }
 }
 
-/// The sockets of the clients, by which they are disconnected.
+/// The sockets of the connected clients, kept so that the server can disconnect them.
 #[derive(Debug, Default)]
 struct OpenClients(Mutex<Vec<Arc<TcpStream>>>);
 
@@ -135,12 +142,13 @@ impl OpenClients {
     }
 }
 
-/// A client that is being served.
+/// The state of one client's thread. It is unrelated to the sessions that deduplicate commands.
 struct Session {
     node: NodeId,
     nodes: Arc<Nodes>,
     open: Arc<OpenClients>,
-    /// Held while a backup is sent: one at a time, because it keeps disk and network busy.
+    /// Held while a backup is sent. A host sends one backup at a time, because each keeps the disk
+    /// and the network busy.
     exports: Arc<Mutex<()>>,
     socket: Arc<TcpStream>,
     allowlist: Allowlist,
@@ -168,6 +176,7 @@ impl Server {
     fn start(&self, client: net::Client, allowlist: Allowlist) -> io::Result<()> {
         let socket = Arc::new(client.socket().try_clone()?);
         let mut open = self.open.lock();
+        assert!(open.len() <= MAX_CLIENTS, "{} clients", open.len());
         if open.len() == MAX_CLIENTS {
             let text = format!("{MAX_CLIENTS} clients are connected, the maximum");
             return Err(io::Error::other(text));
@@ -214,7 +223,8 @@ impl Session {
         let mut limit = FIRST_REQUEST_TIMEOUT;
         while let Some(message) = client.receive(Instant::now() + limit)? {
             let open = |group| self.nodes.get(group);
-            // For each request, since a connection may outlast the time in which anybody gets in.
+            // Check each request, not only the first. An empty host admits anybody, and a
+            // connection from that time may stay open after the host has joined a cluster.
             if let Some(why) = access::refusal(self.node, &client, &self.allowlist, open)? {
                 self.refusals.log(self.node, &why);
                 let answer = serde_json::to_vec(&Answer::refused(why))?;
@@ -239,8 +249,10 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a request is meant for another cluster. A status shows that by itself, and a roster
-    /// may let the host join the cluster.
+    /// Whether a request carries the uid of another cluster, and has to be refused.
+    ///
+    /// Two commands are exempt. A status changes nothing, and shows the host's uid to the client. A
+    /// roster is how a free host joins a cluster, so the host checks that request itself.
     fn is_misdirected(&self, request: &Request) -> bool {
         let meant = ClusterUid(request.uid.unwrap_or(0));
         let is_exempt = matches!(
@@ -283,7 +295,8 @@ impl Session {
         }
     }
 
-    /// Sends a backup of a group.
+    /// Sends a backup of a group. Unless `stale` is set, the node first catches up with the leader,
+    /// so that the backup has every command that was acknowledged before the request.
     fn export(&self, request: &Request, stale: bool, client: &mut net::Client) -> Answer {
         let Some(group) = request.group else {
             return Answer::refused("the command needs a group");
@@ -370,7 +383,7 @@ impl Session {
     }
 }
 
-/// Sends what is written to it in messages of their own.
+/// Sends the bytes of a file to the client, one message for each write.
 struct FileParts<'a> {
     client: &'a mut net::Client,
 }
@@ -383,13 +396,14 @@ impl Write for FileParts<'_> {
         Ok(bytes.len())
     }
 
-    /// Shows the client that it has to wait.
+    /// Sends an empty part, which restarts the client's timeout while the snapshot is being taken.
     fn flush(&mut self) -> io::Result<()> {
         self.write(&[]).map(drop)
     }
 }
 
-/// Why the others would not find a new address.
+/// Says which new address does not resolve on this host; the other members would not find it
+/// either.
 fn unresolved(members: &[Member], node: &Node) -> Option<String> {
     let known = node.members().list;
     let is_known = |addr: &str| known.iter().any(|member| member.addr == addr);
@@ -398,7 +412,7 @@ fn unresolved(members: &[Member], node: &Node) -> Option<String> {
         let found = addr.to_socket_addrs().map(|mut found| found.next());
         match found {
             Ok(Some(_)) => None,
-            // The node says what is wrong with it.
+            // The address is malformed. `Node::change_members` gives the better message.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
             Ok(None) => Some(format!(
                 "{addr} resolves to no address. Nothing was changed"
@@ -410,7 +424,7 @@ fn unresolved(members: &[Member], node: &Node) -> Option<String> {
     })
 }
 
-/// The term of an entry of the log, or of the last one in a snapshot.
+/// The term of the entry at `index`, from the log or from a snapshot that ends there.
 fn term_of(node: &Node, index: u64) -> Option<u64> {
     let shared = node.shared();
     let slice = shared.reader().slice(index, index, 1);
@@ -426,8 +440,8 @@ fn latest_events(node: &Node) -> Vec<String> {
         .collect()
 }
 
-/// Executes a command. The handle is dropped before the wait, so that the group can close
-/// meanwhile.
+/// Executes a command for one group. The handle is dropped before the wait, so that the program can
+/// close the group meanwhile.
 fn execute(node: Node, command: &Command) -> Answer {
     let done = |index| Answer::Done {
         leader: None,

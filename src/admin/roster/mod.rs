@@ -1,21 +1,27 @@
-//! The *roster*: the uid of a cluster, its hosts, and its groups. The tool writes it to every host,
-//! and reads it in each survey. So one host leads to all others, and a survey shows what it has
-//! missed.
+//! The *roster*: the uid of a cluster, its hosts, and its groups. The tool writes the roster to
+//! every host, and reads it in each survey. So one host leads the tool to all others, and the tool
+//! notices a host or a group that a survey has missed.
 //!
-//! No group replicates the roster, because the tool needs it most when majorities are lost. It has
-//! only facts that move forward instead, and [`Roster::merge`] takes the later one of each:
+//! No Raft group replicates the roster, because the tool needs it most when majorities are lost.
+//! Instead, each fact only moves forward, and [`Roster::merge`] keeps the later value of each:
 //!
-//! | fact | moves |
+//! | fact | how it moves forward |
 //! |---|---|
-//! | the state of a host | active, draining, removed; only an addition begins the next life |
-//! | its address and zone | by version |
-//! | the generation of a group | up; the other facts of the group begin anew with it |
-//! | its deletion | once |
-//! | its wanted number of voters | by version |
-//! | the voters that have deleted their replicas | grow, until the group has later members |
+//! | the state of a host | active, draining, removed; adding the host again begins its next *life* |
+//! | the address and zone of a host | by a version number |
+//! | the generation of a group | upwards; a new generation resets the group's other facts |
+//! | the deletion of a generation | once, and for ever |
+//! | the wanted number of voters | by a version number |
+//! | the voters that have deleted their replicas | the set grows, until the group has a later member list |
 //!
-//! So the merge is a join: tools may write at the same time, and a host that has missed a change
-//! cannot undo it. The file `roster` has the same JSON as the messages.
+//! The merge is commutative, associative and idempotent, as in a state-based CRDT. So several tools
+//! may write at the same time, and a host that has missed a change cannot undo it.
+//!
+//! For example, the operator drains host C while host B is down. B returns with a roster in which C
+//! is active. Both entries are of the same life, and *draining* is later than *active*, so C stays
+//! draining. If the operator adds C again, its next life wins over every state of the earlier life.
+//!
+//! The file `roster` has the same JSON as the messages.
 
 mod runs;
 #[cfg(test)]
@@ -31,7 +37,8 @@ use serde::{Deserialize, Serialize};
 use runs::Runs;
 use version_1::RosterVersion1;
 
-/// The runs of groups in one request. Each takes up to 200 bytes, and a request 2 MiB.
+/// The most runs of groups (`runs.rs`) in one request. A run takes up to 200 bytes, and a request
+/// may have 2 MiB.
 const RUNS_PER_PIECE: usize = 4096;
 
 /// The hosts and the groups that the tool has seen.
@@ -41,12 +48,12 @@ const RUNS_PER_PIECE: usize = 4096;
 pub struct Roster {
     uid: u64,
     hosts: BTreeMap<u32, HostEntry>,
-    /// A survey without a gap has listed the groups.
+    /// A survey that missed no host and no group has listed the groups, so `groups` is complete.
     lists_groups: bool,
     groups: Runs<GroupEntry>,
 }
 
-/// How far a host has come in its present life.
+/// The state of a host in its present life. A later variant wins a merge.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -54,7 +61,7 @@ pub enum HostState {
     /// The host takes replicas.
     #[default]
     Active,
-    /// The host takes no replica, and is to lose those that it has.
+    /// The host takes no new replica, and its replicas are to move to other hosts.
     Draining,
     /// The host has left all groups, and no survey looks for it.
     Removed,
@@ -63,20 +70,23 @@ pub enum HostState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct HostEntry {
+    /// How often the host was added again after a drain or a removal. A higher life wins a merge,
+    /// whatever its state.
     life: u64,
     state: HostState,
-    /// The version of the address and the zone.
+    /// Counts the changes of the address and the zone. A higher version wins a merge.
     version: u64,
     addr: String,
     zone: Option<String>,
 }
 
+/// The facts of a group's latest known generation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct GroupEntry {
     #[serde(skip_serializing_if = "is_default")]
     generation: u16,
-    /// A deleted generation has no further facts.
+    /// This generation was deleted. A deleted generation has no further facts.
     #[serde(skip_serializing_if = "is_default")]
     is_deleted: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -85,24 +95,35 @@ struct GroupEntry {
     dropped: Dropped,
 }
 
+/// The number of voters that a group should have. A higher version wins a merge, and with equal
+/// versions the larger number wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 struct Wanted {
-    /// 0: the number that the group had when it was listed.
+    /// Counts the operator's changes. At 0, `voters` is the number that the group had when it was
+    /// first listed.
     version: u64,
-    /// 0: unknown.
+    /// The number of voters; 0 if it is unknown.
     voters: usize,
 }
 
-/// The voters whose hosts have deleted their replicas. A host cannot tell the end of a group from
-/// that of its own replica, but a group cannot go on without a majority.
+/// The voters whose hosts have deleted their replicas of a group.
+///
+/// A program deletes a group by deleting its replica on each host. A single host cannot tell
+/// whether the whole group ends, or only its own replica. So the group counts as ended once a
+/// majority of the voters of one member list have deleted their replicas: the rest cannot go on.
+///
+/// For example, A, B and C vote. After A has deleted its replica, the tool still expects the group.
+/// After B has too, the group has ended. But if A got a new replica in between, the group has a
+/// later member list, and B's deletion is the only one that counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Dropped {
-    /// The entry of the members that these hosts had.
+    /// The log index of the member list that these hosts had. A later list replaces the whole set.
     members: u64,
-    /// The number of voters among those members.
+    /// The number of voters in that member list.
     voters: usize,
+    /// The ids of the voters that have deleted their replicas.
     by: BTreeSet<u32>,
 }
 
@@ -111,7 +132,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Roster {
-    /// Takes the later of each fact. The caller has checked that the uids do not conflict.
+    /// Keeps the later value of each fact. The caller has checked that the uids do not conflict.
     pub fn merge(&mut self, other: &Self) {
         self.join_uid(other.uid());
         self.lists_groups |= other.lists_groups;
@@ -123,8 +144,9 @@ impl Roster {
         }
     }
 
-    /// Splits the roster into pieces that fit into requests, and merge to the whole. Only the last
-    /// one says that the groups are listed.
+    /// Splits the roster into pieces that each fit into a request, and that merge to the whole
+    /// roster. Only the last piece has `lists_groups`, so a host that gets only the first pieces
+    /// does not take its list of groups for complete.
     pub fn pieces(&self) -> Vec<Self> {
         let mut runs = self
             .groups
@@ -148,12 +170,13 @@ impl Roster {
         ClusterUid(self.uid)
     }
 
-    /// Stores a uid that is known to be of this cluster.
+    /// Stores a uid that is known to belong to this cluster. Of two uids, the roster keeps the
+    /// lower.
     pub fn join_uid(&mut self, uid: ClusterUid) {
         self.uid = self.uid().join(uid.stored()).0;
     }
 
-    /// Reads the content of the file `roster`.
+    /// Reads the content of the file `roster`, whose header has this format `version`.
     pub(crate) fn from_bytes(version: u16, bytes: &[u8]) -> serde_json::Result<Self> {
         match version {
             1 => serde_json::from_slice::<RosterVersion1>(bytes).map(Self::from),
@@ -181,7 +204,7 @@ impl Roster {
         self.hosts.iter().map(|(id, entry)| (*id, entry.state))
     }
 
-    /// `None` for a host that the cluster has never had.
+    /// The state of a host; `None` for a host that the cluster has never had.
     pub fn state(&self, node: u32) -> Option<HostState> {
         Some(self.hosts.get(&node)?.state)
     }
@@ -196,7 +219,7 @@ impl Roster {
         self.hosts.get(&node)?.zone.as_deref()
     }
 
-    /// Lists a host, or changes its address and zone. Its state stays.
+    /// Lists a host, or changes its address and zone. The host's state stays the same.
     pub fn set_place(&mut self, node: u32, addr: &str, zone: Option<&str>) {
         let entry = self.hosts.entry(node).or_default();
         if entry.addr != addr || entry.zone.as_deref() != zone {
@@ -206,14 +229,14 @@ impl Roster {
         }
     }
 
-    /// Moves a listed host on to `state`, unless it has come further.
+    /// Moves a listed host forward to `state`, unless the host is in a later state already.
     pub fn advance(&mut self, node: u32, state: HostState) {
         if let Some(entry) = self.hosts.get_mut(&node) {
             entry.state = entry.state.max(state);
         }
     }
 
-    /// Begins the next life of a host that is draining or removed.
+    /// Makes a draining or removed host active again, in its next life.
     pub fn activate(&mut self, node: u32) {
         let entry = self.hosts.get_mut(&node);
         if let Some(entry) = entry.filter(|it| it.state != HostState::Active) {
@@ -225,7 +248,7 @@ impl Roster {
 
 /// # Groups
 impl Roster {
-    /// Whether the groups were ever listed.
+    /// Whether the roster has ever had a complete list of the groups.
     pub fn lists_groups(&self) -> bool {
         self.lists_groups
     }
@@ -246,7 +269,7 @@ impl Roster {
         Some(self.groups.get(group)?.generation)
     }
 
-    /// Whether this generation of a group was deleted, or has a successor.
+    /// Whether this generation of a group was deleted, or a later generation exists.
     pub fn is_deleted(&self, group: u32, generation: u16) -> bool {
         let entry = self.groups.get(group);
         entry.is_some_and(|it| (generation, false) < (it.generation, it.is_deleted))
@@ -257,8 +280,9 @@ impl Roster {
         self.groups.get(group).map_or(0, |it| it.wanted.voters)
     }
 
-    /// Lists a group that has the members of entry `members`. The number of its `voters` becomes
-    /// the wanted one, unless that is known; 0 for none.
+    /// Lists a group whose member list has the log index `members`. If the wanted number of voters
+    /// is unknown, it becomes `voters`; pass 0 to leave it unknown. The deletions of replicas under
+    /// an earlier member list are forgotten, since the group has gone on without them.
     pub fn list_group(&mut self, group: u32, generation: u16, members: u64, voters: usize) {
         self.change_group(group, generation, |entry| {
             if entry.wanted.voters == 0 {
@@ -293,8 +317,8 @@ impl Roster {
         self.groups.change(group..=group, |it| it.join(&deleted));
     }
 
-    /// Records that `node`, one of so many `voters` in the members of entry `members`, has deleted
-    /// its replica.
+    /// Records that `node` has deleted its replica. The node was one of `voters` voters in the
+    /// member list with the log index `members`.
     pub(crate) fn drop_replica(
         &mut self,
         (group, generation): (u32, u16),
@@ -311,7 +335,8 @@ impl Roster {
         self.change_group(group, generation, |entry| entry.dropped.join(&dropped));
     }
 
-    /// Lists a generation of a group, and changes its facts unless it is deleted.
+    /// Lists a generation of a group, and changes its facts. Does nothing if that generation was
+    /// deleted, or a later one exists.
     fn change_group(&mut self, group: u32, generation: u16, change: impl Fn(&mut GroupEntry)) {
         if !self.is_deleted(group, generation) {
             self.groups.change(group..=group, |entry| {
@@ -328,6 +353,7 @@ impl Roster {
 impl HostEntry {
     fn join(&mut self, other: &Self) {
         (self.life, self.state) = (self.life, self.state).max((other.life, other.state));
+        // Two tools may write the same version. The texts break the tie, the same way on all hosts.
         if (self.version, &self.addr, &self.zone) < (other.version, &other.addr, &other.zone) {
             self.version = other.version;
             self.addr.clone_from(&other.addr);
@@ -337,6 +363,8 @@ impl HostEntry {
 }
 
 impl GroupEntry {
+    /// Whether the tool has deleted the group, or a majority of its voters have deleted their
+    /// replicas.
     fn has_ended(&self) -> bool {
         self.is_deleted || self.dropped.voters < 2 * self.dropped.by.len()
     }

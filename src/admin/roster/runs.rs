@@ -1,13 +1,17 @@
-//! The facts of many groups as *runs*: consecutive groups with the same facts. A run is stored as
-//! its first number, its last number and the facts.
+//! Stores the facts of many groups as *runs*. A run is a range of consecutive group numbers with
+//! equal facts, and is stored as its first number, its last number and the facts. For example,
+//! 10,000 groups that each want three voters are one run. Deleting group 7 splits that run into
+//! three: 0 to 6, 7, and 8 to 9,999.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The last number and the facts of each run, by its first number. Runs do not overlap, and
-/// adjacent ones differ, so equal facts have one form.
+/// Maps the first group of each run to the run's last group and its facts.
+///
+/// Invariant: runs do not overlap, and adjacent runs have different facts. So equal contents have
+/// one representation, and `==` compares the contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Runs<T>(BTreeMap<u32, (u32, T)>);
 
@@ -22,9 +26,11 @@ impl<T: Clone + Default + PartialEq> Runs<T> {
         runs.map(|(first, (last, facts))| (*first..=*last, facts))
     }
 
-    /// Changes the facts of these groups. Those that are new begin with the default.
+    /// Changes the facts of a range of groups, which must not be empty. A group that no run has yet
+    /// begins with the default facts.
     pub(super) fn change(&mut self, groups: RangeInclusive<u32>, change: impl Fn(&mut T)) {
         let (first, last) = groups.into_inner();
+        assert!(first <= last, "the range {first}..={last} is empty");
         let after = last.checked_add(1);
         self.split(first);
         after.into_iter().for_each(|it| self.split(it));
@@ -42,7 +48,7 @@ impl<T: Clone + Default + PartialEq> Runs<T> {
         after.into_iter().for_each(|it| self.fuse(it));
     }
 
-    /// Lets a run begin at `at`, if one has that group.
+    /// Splits the run that contains group `at`, if any, so that a run begins at `at`.
     fn split(&mut self, at: u32) {
         if let Some((_, (last, facts))) = self.0.range_mut(..at).next_back()
             && at <= *last
@@ -52,7 +58,8 @@ impl<T: Clone + Default + PartialEq> Runs<T> {
         }
     }
 
-    /// Appends the run that begins at `at` to the one before, if they are adjacent and equal.
+    /// Joins the run that begins at `at` to the preceding run, if they are adjacent and have equal
+    /// facts.
     fn fuse(&mut self, at: u32) {
         let mut runs = self.0.range_mut(..=at);
         if let (Some((first, own)), Some((_, before))) = (runs.next_back(), runs.next_back())

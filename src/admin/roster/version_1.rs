@@ -1,4 +1,8 @@
-//! The roster of 0.1.5, in its files and in the reports of its hosts.
+//! Reads version 1 of the file `roster`, which release 0.1.5 wrote. A host keeps such a file until
+//! the tool stores a new roster.
+//!
+//! Version 1 records that some host has deleted a group, but not which host, nor how many. Such a
+//! group is *doubtful*: it may have ended, or may go on at hosts that do not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +30,9 @@ struct Host {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct Groups {
-    /// 0: the groups were never listed.
+    /// 0 if the groups were never listed.
     revision: u64,
-    /// The first and the last number of each range.
+    /// The first and the last group number of each range.
     ranges: Vec<[u32; 2]>,
     /// The groups that some host has deleted.
     deleted: BTreeSet<u32>,
@@ -36,7 +40,7 @@ struct Groups {
 
 impl From<RosterVersion1> for Roster {
     fn from(RosterVersion1 { hosts, groups }: RosterVersion1) -> Self {
-        // Each revision is a life, so that the merge keeps the order of two entries.
+        // Each revision becomes a life, so that the entry with the higher revision wins a merge.
         let entry = |host: Host| HostEntry {
             life: host.revision,
             state: if host.has_left {
@@ -62,8 +66,9 @@ impl From<RosterVersion1> for Roster {
     }
 }
 
-/// The deletion by a host that version 1 does not name. The number of `voters` is 0 while it is
-/// unknown whether the group goes on, and 1 once this deletion counts as that of a majority.
+/// A deletion by a host that version 1 does not name; node id 0 stands for that host. `voters` is 0
+/// while the group is doubtful, and 1 once the group is known to have ended. Either value makes the
+/// deletion a majority, and 1 wins a merge with 0.
 fn by_unknown_host(voters: usize) -> Dropped {
     Dropped {
         members: 0,
@@ -72,17 +77,18 @@ fn by_unknown_host(voters: usize) -> Dropped {
     }
 }
 
-/// # Deletions of 0.1.5
+/// # Deletions in version 1
 impl Roster {
-    /// The groups that some host has deleted under 0.1.5, and that may go on at a silent one. They
-    /// are not among the [`groups`](Self::groups), until a survey finds and lists them.
+    /// The doubtful groups: version 1 records their deletion by some host, but they may go on at a
+    /// silent host. They are not among the [`groups`](Self::groups), unless a survey finds and
+    /// lists them.
     pub fn doubtful_groups(&self) -> impl Iterator<Item = u32> {
         let (runs, doubtful) = (self.groups.iter(), by_unknown_host(0));
         let runs = runs.filter(move |(_, entry)| entry.dropped == doubtful);
         runs.flat_map(|(groups, _)| groups)
     }
 
-    /// Records that no host has a [doubtful](Self::doubtful_groups) group open.
+    /// Records that a [doubtful](Self::doubtful_groups) group has ended, since no host has it open.
     pub fn end_doubtful_group(&mut self, group: u32) {
         let ended = by_unknown_host(1);
         self.groups

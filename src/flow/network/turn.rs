@@ -104,7 +104,8 @@ impl Network {
         let logged = self.shared.report.members.get().founding;
         let origin = if is_settled { (logged >> 32) as u32 } else { 0 };
         self.shared.network.set_origin(&self.writer, origin);
-        // A later generation has another origin than the anchor of other hosts.
+        // A recreated group has a new random origin, so it must not define the cluster's uid: other
+        // hosts may have derived their uid from the group's first generation.
         if origin != 0 && identity.generation == 0 {
             link.set_origin(self.announcement.group, origin);
         }

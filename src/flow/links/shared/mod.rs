@@ -328,7 +328,7 @@ impl Shared {
         self.stop() != Stop::No
     }
 
-    /// The request for a snapshot with the state has ended, and the waiting followers go on.
+    /// Clears the request for a full snapshot, and resumes the followers that waited for it.
     pub(crate) fn end_want_of_state(&self) {
         if self.handoff.unwant_state() {
             self.wake_all();
