@@ -76,25 +76,12 @@
 //!
 //! Raft thesis §6.3.
 
-mod alarm;
-mod background;
 mod client;
-mod error;
-mod keeper;
-mod lease;
-mod numbers;
-mod opener;
 mod redo;
-mod requester;
-mod shared;
-mod signal;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
-mod time;
-mod wait;
-mod window;
 
 use std::io;
 use std::sync::Arc;
@@ -111,16 +98,13 @@ use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, Kind, Lend
 use crate::state_machine::{CommandFilter, SessionExpiry};
 use crate::types::{Index, StateDigest, Term};
 
-pub use client::Session;
-pub use error::SessionError;
-pub use lease::SessionLease;
+pub use client::{Session, SessionError, SessionLease, SharedSession};
 use redo::{LoggedBatch, RedoLog, redo};
 #[doc(inline)]
 pub use ringraft_session::{
     Answer, LeaseError, MAX_WINDOW, NUMBERED_BYTES, Request, Sequence, SequenceTracker,
     SessionLimits,
 };
-pub use shared::SharedSession;
 use snapshot::Captured;
 use table::{Admission, AnswerSlot, Table};
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use ringraft_session::{Answer, Request, SequenceTracker};
 
 use crate::node::{Consistency, Node};
-use crate::session::error::SessionError;
-use crate::session::keeper::Keeper;
-use crate::session::lease::{Sending, SessionLease};
-use crate::session::requester::{Requester, unexpected};
-use crate::session::wait::{Block, at_once};
+use crate::session::client::error::SessionError;
+use crate::session::client::keeper::Keeper;
+use crate::session::client::lease::{Sending, SessionLease};
+use crate::session::client::requester::{Requester, unexpected};
+use crate::session::client::wait::{Block, at_once};
 use crate::types::Term;
 
-/// A client session that sends one command at a time and blocks. See the [module](super).
+/// A client session that sends one command at a time and blocks. See the [module](crate::session).
 #[derive(Debug)]
 pub struct Session {
     keeper: Keeper,
@@ -22,7 +22,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Opens a session on any of `nodes`, which must run a [`Sessions`](super::Sessions) machine.
+    /// Opens a session on any of `nodes`, which must run a [`Sessions`](crate::session::Sessions) machine.
     ///
     /// This call, and every later request, blocks and tries the nodes in turn for at most `limit`,
     /// or until all have stopped. `Duration::MAX`: without a limit.
@@ -91,7 +91,7 @@ impl Session {
 
     /// Keeps the session alive in the background, until it is dropped: each of its present nodes
     /// proposes a keep-alive now and once in each `interval`. Choose at most a third of
-    /// [`SessionLimits::expire_after`](super::SessionLimits::expire_after). The session still
+    /// [`SessionLimits::expire_after`](crate::session::SessionLimits::expire_after). The session still
     /// expires if these nodes reach no leader for that long, but not because they are overloaded.
     ///
     /// Needs no thread and no runtime. Call it again after a change of [`nodes`](Self::nodes).
@@ -106,7 +106,7 @@ impl Session {
     }
 
     /// Marks the session as used, so that it does not expire
-    /// ([`SessionLimits::expire_after`](super::SessionLimits::expire_after)). Blocks like
+    /// ([`SessionLimits::expire_after`](crate::session::SessionLimits::expire_after)). Blocks like
     /// [`propose`](Self::propose).
     ///
     /// # Errors

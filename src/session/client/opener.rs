@@ -14,14 +14,14 @@ use storage::lock::Mutex;
 
 use crate::error::ProposeError;
 use crate::node::Node;
-use crate::session::background::run_in_background;
-use crate::session::error::SessionError;
-use crate::session::keeper::{Closing, Keeper, close_in_background};
-use crate::session::lease::SessionLease;
-use crate::session::requester::Requester;
-use crate::session::signal::Signal;
-use crate::session::time::Deadline;
-use crate::session::wait::Await;
+use crate::session::client::background::run_in_background;
+use crate::session::client::error::SessionError;
+use crate::session::client::keeper::{Closing, Keeper, close_in_background};
+use crate::session::client::lease::SessionLease;
+use crate::session::client::requester::Requester;
+use crate::session::client::signal::Signal;
+use crate::session::client::time::Deadline;
+use crate::session::client::wait::Await;
 
 pub(super) struct Opener {
     id: AtomicU64,

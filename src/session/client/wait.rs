@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::request::pending::Pending;
 use crate::request::room;
 use crate::request::token::Reply;
-use crate::session::time::Deadline;
+use crate::session::client::time::Deadline;
 
 /// The outcome of an attempt.
 pub(super) type Outcome = Result<Reply, ProposeError>;

@@ -22,8 +22,8 @@ use ringraft_session::Sequence;
 
 use crate::node::Node;
 use crate::request::token::Token;
-use crate::session::background::run_in_background;
-use crate::session::window::{Queued, Window};
+use crate::session::client::background::run_in_background;
+use crate::session::client::window::{Queued, Window};
 
 /// The time between two looks of the usher. It counts its looks, so a paused process is no stall.
 const LOOK_EVERY: Duration = Duration::from_millis(5);

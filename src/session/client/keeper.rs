@@ -15,9 +15,9 @@ use ringraft_session::{Answer, Request, keep_alive_interval};
 use crate::error::ProposeError;
 use crate::node::Node;
 use crate::request::pending::Pending;
-use crate::session::background::{Background, run_in_background};
-use crate::session::lease::{Liveness, Sending, SessionLease};
-use crate::session::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::background::{Background, run_in_background};
+use crate::session::client::lease::{Liveness, Sending, SessionLease};
+use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
 use crate::util::clock::micros;
 
 /// An interval has so many ticks. A failed request is repeated at the next one. All keepers wake at

@@ -28,7 +28,7 @@ pub enum SessionError {
     UnexpectedAnswer(String),
     /// No node has answered a read. Carries the last error.
     Read(ReadError),
-    /// The command was not applied: [`SharedSession::close`](super::SharedSession::close) was
+    /// The command was not applied: [`SharedSession::close`](crate::session::SharedSession::close) was
     /// called.
     Closed,
 }

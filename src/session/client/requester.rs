@@ -13,11 +13,11 @@ use crate::error::{ProposeError, ReadError};
 use crate::node::{Consistency, Node};
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
-use crate::session::error::SessionError;
-use crate::session::keeper::Keeper;
-use crate::session::lease::Sending;
-use crate::session::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
-use crate::session::wait::{Outcome, Wait};
+use crate::session::client::error::SessionError;
+use crate::session::client::keeper::Keeper;
+use crate::session::client::lease::Sending;
+use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::wait::{Outcome, Wait};
 use crate::types::Term;
 
 /// Probes are sent or checked so many times within the session's limit. An attempt that is lost

@@ -10,7 +10,7 @@ use std::task::{Context, Wake, Waker};
 use storage::lock::Mutex;
 
 use crate::request::own_thread;
-use crate::session::signal::Signal;
+use crate::session::client::signal::Signal;
 
 /// A task that ends when this handle is dropped.
 pub(super) struct Background(Arc<Task>);

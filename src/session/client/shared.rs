@@ -17,17 +17,19 @@ use crate::error::ProposeError;
 use crate::node::{Consistency, Node};
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
-use crate::session::alarm::Alarm;
-use crate::session::background::outcome_in_background;
-use crate::session::error::SessionError;
-use crate::session::keeper::{Closing, close_in_background};
-use crate::session::lease::SessionLease;
-use crate::session::numbers::Numbers;
-use crate::session::opener::Opener;
-use crate::session::requester::{Answered, Requester, encode_command, probe_interval, propose};
-use crate::session::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
-use crate::session::wait::Await;
-use crate::session::window::Window;
+use crate::session::client::alarm::Alarm;
+use crate::session::client::background::outcome_in_background;
+use crate::session::client::error::SessionError;
+use crate::session::client::keeper::{Closing, close_in_background};
+use crate::session::client::lease::SessionLease;
+use crate::session::client::numbers::Numbers;
+use crate::session::client::opener::Opener;
+use crate::session::client::requester::{
+    Answered, Requester, encode_command, probe_interval, propose,
+};
+use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::wait::Await;
+use crate::session::client::window::Window;
 use crate::types::Term;
 
 /// The longest time between two probes, whatever the limit is. A command whose first attempt is
@@ -37,7 +39,7 @@ const LONGEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_COMMAND_BYTES: usize = 128 << 10;
 
 /// A client session that tasks share, on any runtime: cheap to clone, with many commands in flight.
-/// [`Node::session`] makes one. See the [module](super).
+/// [`Node::session`] makes one. See the [module](crate::session).
 ///
 /// ```no_run
 /// # async fn f(node: ringraft::Node) -> Result<(), ringraft::session::SessionError> {
@@ -50,7 +52,7 @@ const KEEP_COMMAND_BYTES: usize = 128 << 10;
 /// ```
 ///
 /// Commands that are in flight together may be applied in any order. Beyond
-/// [`SessionLimits::window`](super::SessionLimits::window) of them, counted from the oldest,
+/// [`SessionLimits::window`](crate::session::SessionLimits::window) of them, counted from the oldest,
 /// further ones wait their turn.
 ///
 /// A future that is dropped gives its command up, which is then applied once or never. A future
@@ -88,7 +90,7 @@ struct Numbered {
 /// # Sessions
 impl Node {
     /// Returns a session for all tasks of this process, in which each command is applied exactly
-    /// once. The state machine must be wrapped in [`Sessions`](super::Sessions). Never blocks. Call
+    /// once. The state machine must be wrapped in [`Sessions`](crate::session::Sessions). Never blocks. Call
     /// it once, and clone the result.
     ///
     /// The first command opens the session, which then keeps itself alive. If it ends all the same,
@@ -141,7 +143,7 @@ impl SharedSession {
         self.0.propose(Some(term), command).await
     }
 
-    /// As [`Session::read`](super::Session::read), with the index of the state that has answered.
+    /// As [`Session::read`](crate::session::Session::read), with the index of the state that has answered.
     ///
     /// # Errors
     /// [`SessionError::Read`].
@@ -180,7 +182,7 @@ impl SharedSession {
     /// [remaining time](SessionLease::remaining), or until the session could expire.
     ///
     /// # Errors
-    /// As [`Session::close`](super::Session::close).
+    /// As [`Session::close`](crate::session::Session::close).
     pub async fn close(&self) -> Result<(), SessionError> {
         let Inner { opener, main, .. } = &*self.0;
         let Some(closing) = opener.close() else {

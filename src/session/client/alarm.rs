@@ -17,9 +17,9 @@ use ringraft_session::Sequence;
 
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
-use crate::session::background::run_in_background;
-use crate::session::numbers::Numbers;
-use crate::session::wait::Outcome;
+use crate::session::client::background::run_in_background;
+use crate::session::client::numbers::Numbers;
+use crate::session::client::wait::Outcome;
 
 /// The task of an alarm outlives its session by this time at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);

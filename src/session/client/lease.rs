@@ -19,8 +19,8 @@ use ringraft_session::{LeaseError, lease_time};
 
 use crate::error::ProposeError;
 use crate::node::Node;
-use crate::session::signal::Signal;
-use crate::session::time::{Deadline, now_us};
+use crate::session::client::signal::Signal;
+use crate::session::client::time::{Deadline, now_us};
 use crate::util::clock::micros;
 
 /// Tells the holder of a lock that its session may end, before the group can give the lock away:
@@ -35,7 +35,7 @@ use crate::util::clock::micros;
 /// }
 /// ```
 ///
-/// The lease lasts for two thirds of [the expiry](super::SessionLimits::with_leases) from the
+/// The lease lasts for two thirds of [the expiry](crate::session::SessionLimits::with_leases) from the
 /// sending of the last keep-alive that the group has confirmed. It lapses without a majority, and
 /// while this node is so far behind with applying. It is valid again if the session has survived.
 ///
@@ -45,13 +45,13 @@ use crate::util::clock::micros;
 /// [`Entry::session`](crate::Entry::session) with the holder.
 ///
 /// The lease covers expiry, also while a restarted node lowers `expire_after`. The
-/// [close](super::SharedSession::close) of a shared session ends it, and waits for the holders. The
+/// [close](crate::session::SharedSession::close) of a shared session ends it, and waits for the holders. The
 /// session can end within its lease if:
 ///
-/// - its only handle, a [`Session`](super::Session), closes it;
+/// - its only handle, a [`Session`](crate::session::Session), closes it;
 /// - a program closes or claims it by its id, with a request of its own;
 /// - the limits change so that the group grants no leases any more;
-/// - a program lowers `expire_after` with a [`SetLimits`](super::Request::SetLimits) of its own;
+/// - a program lowers `expire_after` with a [`SetLimits`](crate::session::Request::SetLimits) of its own;
 /// - all nodes restart with clocks that were set forward, or a backup is restored.
 #[derive(Clone, Debug)]
 pub struct SessionLease {
@@ -195,7 +195,7 @@ impl SessionLease {
     /// The time for which the session will not end. Zero: it may have ended. Reads the clock, and
     /// waits for no thread.
     ///
-    /// A [close](super::SharedSession::close) waits until this handle is dropped, or the session
+    /// A [close](crate::session::SharedSession::close) waits until this handle is dropped, or the session
     /// could expire.
     pub fn remaining(&self) -> Duration {
         self.reliance.get_or_init(|| Reliance::on(&self.liveness));

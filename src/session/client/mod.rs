@@ -1,0 +1,21 @@
+//! The clients of sessions that run in the process of a node.
+
+mod alarm;
+mod background;
+mod blocking;
+mod error;
+mod keeper;
+mod lease;
+mod numbers;
+mod opener;
+mod requester;
+mod shared;
+mod signal;
+mod time;
+mod wait;
+mod window;
+
+pub use blocking::Session;
+pub use error::SessionError;
+pub use lease::SessionLease;
+pub use shared::SharedSession;
