@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::request::pending::Pending;
 use crate::session::client::background::{Background, run_in_background};
 use crate::session::client::lease::{Liveness, Sending, SessionLease};
-use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::time::{Backoff, Deadline};
 use crate::util::clock::micros;
 
 /// An interval has so many ticks. A failed request is repeated at the next one. All keepers wake at
@@ -162,7 +162,8 @@ async fn close(mut nodes: Vec<Node>, closing: Closing, limit: Duration) -> Optio
     liveness.until_revoked(&nodes).await?;
     let mut request = Vec::new();
     Request::Close { session }.encode(&mut request);
-    let (deadline, mut pause) = (Deadline::after(&nodes, limit), FIRST_PAUSE);
+    let deadline = Deadline::after(&nodes, limit);
+    let mut backoff = Backoff::new();
     let share = limit.checked_div(nodes.len() as u32)?;
     while !deadline.left(&nodes).is_zero() {
         let proposed = nodes
@@ -173,8 +174,7 @@ async fn close(mut nodes: Vec<Node>, closing: Closing, limit: Duration) -> Optio
             Ok(_) => break,
             Err(ProposeError::Stopped | ProposeError::Removed) => drop(nodes.remove(0)),
             Err(_) => {
-                nodes[0].pause(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                nodes[0].pause(backoff.next_pause()).await;
                 nodes.rotate_left(1);
             }
         }

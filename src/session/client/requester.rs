@@ -16,7 +16,7 @@ use crate::request::token::Reply;
 use crate::session::client::error::SessionError;
 use crate::session::client::keeper::Keeper;
 use crate::session::client::lease::Sending;
-use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::time::{Backoff, Deadline};
 use crate::session::client::wait::{Outcome, Wait};
 use crate::types::Term;
 
@@ -223,7 +223,8 @@ impl<W: Wait> Requester<W> {
             return Err(ReadError::WouldDeadlock);
         }
         let deadline = Deadline::after(&self.nodes, self.limit);
-        let (mut pause, mut stopped) = (FIRST_PAUSE, 0);
+        let mut backoff = Backoff::new();
+        let mut stopped = 0;
         for (at, node) in self.nodes.iter().enumerate().cycle().skip(self.at()) {
             let share = self.limit / self.nodes.len() as u32;
             let attempt = node.with_attempt_timeout(share.min(deadline.left(&self.nodes)));
@@ -239,11 +240,10 @@ impl<W: Wait> Requester<W> {
                 ReadError::Stopped | ReadError::Removed => stopped + 1,
                 _ => 0,
             };
-            if deadline.left(&self.nodes) <= pause || stopped == self.nodes.len() {
+            if deadline.left(&self.nodes) <= backoff.peek() || stopped == self.nodes.len() {
                 return Err(error);
             }
-            W::default().pause(node, pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            W::default().pause(node, backoff.next_pause()).await;
         }
         Err(ReadError::Stopped)
     }
@@ -254,7 +254,7 @@ impl<W: Wait> Requester<W> {
             return Err(SessionError::Refused(ProposeError::WouldDeadlock));
         }
         let deadline = Deadline::after(&self.nodes, self.limit);
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = Backoff::new();
         let mut in_doubt = false;
         let mut stopped = 0; // Attempts in a row that found no node that will ever take it.
         let mut overtaken = Vec::new();
@@ -271,7 +271,7 @@ impl<W: Wait> Requester<W> {
                 ProposeError::NotLeader { .. } if self.term.is_some() => stopped + 1,
                 _ => 0,
             };
-            let is_late = deadline.left(&self.nodes) <= pause;
+            let is_late = deadline.left(&self.nodes) <= backoff.peek();
             let is_final = matches!(
                 refused,
                 ProposeError::TooLarge { .. } | ProposeError::ElectionOnly
@@ -284,10 +284,10 @@ impl<W: Wait> Requester<W> {
                 });
             }
             *self.at.get_mut() = next;
+            let pause = backoff.next_pause();
             if let Some(next) = self.nodes.get(next) {
                 self.wait.pause(next, pause).await;
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 

@@ -27,7 +27,7 @@ use crate::session::client::opener::Opener;
 use crate::session::client::requester::{
     Answered, Requester, encode_command, probe_interval, propose,
 };
-use crate::session::client::time::{Deadline, FIRST_PAUSE, LONGEST_PAUSE};
+use crate::session::client::time::{Backoff, Deadline};
 use crate::session::client::wait::Await;
 use crate::session::client::window::Window;
 use crate::types::Term;
@@ -382,7 +382,8 @@ impl Numbered {
         numbers: &Numbers,
         requester: &mut Requester<Await>,
     ) -> Result<Answered, SessionError> {
-        let (mut pause, mut in_doubt) = (FIRST_PAUSE, false);
+        let mut backoff = Backoff::new();
+        let mut in_doubt = false;
         loop {
             requester.limit = self.deadline.left(&requester.nodes);
             let acked_below = numbers.window.acked_below().min(self.sequence);
@@ -396,8 +397,9 @@ impl Numbered {
             if Answer::decode(&answered.reply.bytes) != Answer::TooFar {
                 return Ok(answered);
             }
-            requester.nodes[requester.at()].pause(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            requester.nodes[requester.at()]
+                .pause(backoff.next_pause())
+                .await;
             if self.deadline.left(&requester.nodes).is_zero() {
                 let busy = SessionError::Refused(ProposeError::Busy);
                 return Err(if in_doubt {

@@ -9,9 +9,33 @@ use crate::error::ProposeError;
 use crate::node::Node;
 use crate::util::clock::{Clock, micros};
 
-/// The pauses between the attempts of a request double from the first to the longest.
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(1);
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+/// The shortest pause that a node can time.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+/// Well below an election timeout, so that a request finds a new leader soon.
+const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+
+/// Exponential backoff between the attempts of one request: 1, 2, 4, … and at most 50 ms.
+pub(super) struct Backoff {
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(super) fn new() -> Self {
+        Self { pause: FIRST_PAUSE }
+    }
+
+    /// Returns the next pause without using it up.
+    pub(super) fn peek(&self) -> Duration {
+        self.pause
+    }
+
+    /// Returns the next pause, and doubles the pause after it.
+    pub(super) fn next_pause(&mut self) -> Duration {
+        let pause = self.pause;
+        self.pause = (pause * 2).min(LONGEST_PAUSE);
+        pause
+    }
+}
 
 /// Microseconds since a moment that all nodes of the process share.
 #[inline]
