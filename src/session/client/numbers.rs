@@ -1,7 +1,7 @@
-//! The numbers that the commands of a shared session hold, and the *usher*, which takes a number
+//! The numbers that the commands of a shared session hold, and the *reaper*, which takes a number
 //! back from a future that nobody polls. Such a future would otherwise hold the window shut.
 //!
-//! The usher runs while tasks wait for the window, and acts only while the oldest number stays.
+//! The reaper runs while tasks wait for the window, and acts only while the oldest number stays.
 //!
 //! | the command with the oldest number | loses the number | its future, if it is polled again |
 //! |---|---|---|
@@ -11,7 +11,7 @@
 //! | is retried in the background | when the retries end | returns their outcome |
 //!
 //! Invariant: a command takes another number only if no attempt with the old one can be applied. So
-//! a wrong verdict of the usher never applies a command twice.
+//! a wrong verdict of the reaper never applies a command twice.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
@@ -25,7 +25,7 @@ use crate::request::token::Token;
 use crate::session::client::background::run_in_background;
 use crate::session::client::window::{Queued, Window};
 
-/// The time between two looks of the usher. It counts its looks, so a paused process is no stall.
+/// The time between two looks of the reaper. It counts its looks, so a paused process is no stall.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// In place of the token of a first attempt.
 const IN_BACKGROUND: Token = Token(u64::MAX);
@@ -38,7 +38,7 @@ pub(super) struct Numbers {
     nodes: Vec<Node>,
     /// The looks after which a command that still waits for its first attempt is abandoned.
     patience: u32,
-    has_usher: AtomicBool,
+    has_reaper: AtomicBool,
     /// A task has come back for a number that it lost before it was sent.
     was_hasty: AtomicBool,
 }
@@ -69,7 +69,7 @@ impl Numbers {
             window,
             nodes: nodes.iter().map(Node::borrowed).collect(),
             patience: patience.clamp(2, u32::MAX.into()) as u32,
-            has_usher: AtomicBool::new(false),
+            has_reaper: AtomicBool::new(false),
             was_hasty: AtomicBool::new(false),
         }
     }
@@ -77,8 +77,8 @@ impl Numbers {
     /// Queues for a number.
     pub(super) fn queue(self: &Arc<Self>) -> Queued<'_> {
         let queued = self.window.queue();
-        if !self.has_usher.load(SeqCst) && !self.has_usher.swap(true, SeqCst) {
-            run_in_background(usher(Arc::downgrade(self)));
+        if !self.has_reaper.load(SeqCst) && !self.has_reaper.swap(true, SeqCst) {
+            run_in_background(reaper(Arc::downgrade(self)));
         }
         queued
     }
@@ -149,19 +149,19 @@ impl Numbers {
         attempt != IN_BACKGROUND && (node.is_some_and(is_settled) || looks >= self.patience)
     }
 
-    /// Dismisses the usher, unless tasks wait. Returns whether the caller may stop looking.
+    /// Dismisses the reaper, unless tasks wait. Returns whether the caller may stop looking.
     fn rests(&self) -> bool {
         if self.window.has_waiters() {
             return false;
         }
-        self.has_usher.store(false, SeqCst);
-        // A task that has queued meanwhile may have seen the usher.
-        !self.window.has_waiters() || self.has_usher.swap(true, SeqCst)
+        self.has_reaper.store(false, SeqCst);
+        // A task that has queued meanwhile may have seen the reaper.
+        !self.window.has_waiters() || self.has_reaper.swap(true, SeqCst)
     }
 }
 
 /// Keeps neither the session nor a node alive.
-async fn usher(numbers: Weak<Numbers>) -> Option<()> {
+async fn reaper(numbers: Weak<Numbers>) -> Option<()> {
     let (mut stall, mut grace) = (Stall::default(), 1u32);
     loop {
         let pause = {
