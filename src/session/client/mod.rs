@@ -1,6 +1,5 @@
 //! The clients of sessions that run in the process of a node.
 
-mod alarm;
 mod background;
 mod blocking;
 mod error;
@@ -12,6 +11,7 @@ mod requester;
 mod shared;
 mod signal;
 mod time;
+mod timer;
 mod wait;
 mod window;
 

@@ -1,5 +1,5 @@
 //! A session that tasks share. Each command takes a number from the window. Its first attempt is a
-//! plain proposal, which the session's alarm watches, so a steady load needs no lock and no further
+//! plain proposal, which the session's timer watches, so a steady load needs no lock and no further
 //! allocation. Only a command whose first attempt fails or is late gets a requester, which
 //! runs in the background.
 //!
@@ -17,7 +17,6 @@ use crate::error::ProposeError;
 use crate::node::{Consistency, Node};
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
-use crate::session::client::alarm::Alarm;
 use crate::session::client::background::outcome_in_background;
 use crate::session::client::error::SessionError;
 use crate::session::client::keeper::{Closing, close_in_background};
@@ -28,6 +27,7 @@ use crate::session::client::requester::{
     Answered, Requester, encode_command, probe_interval, propose,
 };
 use crate::session::client::time::{Backoff, Deadline};
+use crate::session::client::timer::Timer;
 use crate::session::client::wait::Await;
 use crate::session::client::window::Window;
 use crate::types::Term;
@@ -74,8 +74,8 @@ struct Inner {
 
 struct Commands {
     numbers: Arc<Numbers>,
-    /// For the first attempts on each node: a handle with their timeout, and their alarm.
-    attempts: Vec<(Node, Arc<Alarm>)>,
+    /// For the first attempts on each node: a handle with their timeout, and their timer.
+    attempts: Vec<(Node, Arc<Timer>)>,
 }
 
 /// The number and the conditions of a command.
@@ -226,10 +226,10 @@ impl Commands {
         let interval = |node| probe_interval(node, main.limit).min(LONGEST_PROBE_INTERVAL);
         let longest = main.nodes.iter().map(interval).max().unwrap_or_default();
         let numbers = Arc::new(Numbers::new(window, &main.nodes, longest));
-        // A command is late after one or two rings, so its first probe is in time.
+        // A command is late after one or two firings, so its first probe is in time.
         let attempts = main.nodes.iter().map(|node| {
-            let alarm = Alarm::new(numbers.clone(), interval(node) / 2);
-            (node.with_attempt_timeout(main.limit), alarm)
+            let timer = Timer::new(numbers.clone(), interval(node) / 2);
+            (node.with_attempt_timeout(main.limit), timer)
         });
         Self {
             attempts: attempts.collect(),
@@ -266,7 +266,7 @@ impl Inner {
                 term,
                 deadline,
             };
-            // The alarm would come too late for a command with less time.
+            // The timer would come too late for a command with less time.
             let has_time = !has_waited || deadline.left(&main.nodes) > main.limit / 2;
             match self.send(commands, &numbered, command, has_time).await {
                 Ok(Some(reply)) => return Ok(reply),
@@ -303,8 +303,8 @@ impl Inner {
             attempts.map(|(node, _)| numbered.propose_on(node, acked_below, command));
         let token = first_attempt.iter().flatten().next().map(Pending::token);
         numbers.begin(sequence, at, token);
-        if let (Some((node, alarm)), Some(Ok(attempt))) = (attempts, &mut first_attempt) {
-            match alarm.outcome(node, sequence, attempt).await {
+        if let (Some((node, timer)), Some(Ok(attempt))) = (attempts, &mut first_attempt) {
+            match timer.outcome(node, sequence, attempt).await {
                 Some(Ok(reply)) if Answer::decode(&reply.bytes) == Answer::TooFar => {
                     first_attempt = None;
                 }

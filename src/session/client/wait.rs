@@ -77,7 +77,7 @@ pub(super) fn at_once<T>(future: impl Future<Output = T>) -> T {
 pub(super) struct Await {
     /// A pause of the node, and its length at most. It outlasts its request, because a new one
     /// costs an allocation and a lock.
-    alarm: Option<(room::Wait, Duration)>,
+    timer: Option<(room::Wait, Duration)>,
 }
 
 impl fmt::Debug for Await {
@@ -103,21 +103,21 @@ impl Wait for Await {
     ) -> Result<Outcome, Pending> {
         let nodes = slice::from_ref(node);
         let due = Deadline::after(nodes, limit);
-        // An alarm of an earlier request serves first, unless it would come too late.
-        self.alarm.take_if(|(_, length)| limit < *length);
+        // A timer of an earlier request serves first, unless it would come too late.
+        self.timer.take_if(|(_, length)| limit < *length);
         loop {
-            let is_own = self.alarm.is_none();
-            let (alarm, _) = self
-                .alarm
+            let is_own = self.timer.is_none();
+            let (timer, _) = self
+                .timer
                 .get_or_insert_with(|| (node.pause(due.left(nodes)), limit));
             let outcome = poll_fn(|context| match Pin::new(&mut pending).poll(context) {
                 Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
-                Poll::Pending => Pin::new(&mut *alarm).poll(context).map(|()| None),
+                Poll::Pending => Pin::new(&mut *timer).poll(context).map(|()| None),
             });
             if let Some(outcome) = outcome.await {
                 return Ok(outcome);
             }
-            self.alarm = None;
+            self.timer = None;
             if is_own {
                 return Err(pending);
             }
@@ -125,7 +125,7 @@ impl Wait for Await {
     }
 
     async fn pause(&mut self, node: &Node, pause: Duration) {
-        self.alarm = None; // It belongs to the node that is left.
+        self.timer = None; // It belongs to the node that is left.
         node.pause(pause).await;
     }
 }

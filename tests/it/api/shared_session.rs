@@ -93,7 +93,7 @@ fn each_command_counts_once_when_the_leader_is_killed() {
 
 /// The node takes the first attempts, and never answers or fails them within the session's limit.
 #[test]
-fn the_alarm_moves_commands_from_a_node_that_hangs() {
+fn the_timer_moves_commands_from_a_node_that_hangs() {
     let machine =
         |journal: &Journal| Sessions::new(Machine::new(journal), SessionLimits::default());
     let three = Three::start_with(machine, |builder| builder);

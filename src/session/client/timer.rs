@@ -1,8 +1,8 @@
-//! The alarm of a shared session: tells the commands that have waited too long for their first
+//! The timer of a shared session: tells the commands that have waited too long for their first
 //! attempt. A command that is answered in time costs it two loads.
 //!
-//! The alarm rings at an interval while commands are in flight. Those that had begun before the
-//! last ring are *late*. It runs on the node of the attempts, so a node that hangs delays only its
+//! The timer fires at an interval while commands are in flight. Those that had begun before the
+//! last firing are *late*. It runs on the node of the attempts, so a node that hangs delays only its
 //! own.
 
 use std::future::poll_fn;
@@ -21,17 +21,17 @@ use crate::session::client::background::run_in_background;
 use crate::session::client::numbers::Numbers;
 use crate::session::client::wait::Outcome;
 
-/// The task of an alarm outlives its session by this time at most.
+/// The task of a timer outlives its session by this time at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct Alarm {
+pub(super) struct Timer {
     numbers: Arc<Numbers>,
     interval: Duration,
     late_below: AtomicU64,
     is_set: AtomicBool,
 }
 
-impl Alarm {
+impl Timer {
     pub(super) fn new(numbers: Arc<Numbers>, interval: Duration) -> Arc<Self> {
         Arc::new(Self {
             numbers,
@@ -49,7 +49,7 @@ impl Alarm {
         attempt: &mut Pending,
     ) -> Option<Outcome> {
         if !self.is_set.load(SeqCst) && !self.is_set.swap(true, SeqCst) {
-            run_in_background(ring(Arc::downgrade(self), node.downgrade()));
+            run_in_background(fire(Arc::downgrade(self), node.downgrade()));
         }
         poll_fn(|context| match Pin::new(&mut *attempt).poll(context) {
             Poll::Pending if sequence < self.late_below.load(SeqCst) => Poll::Ready(None),
@@ -61,15 +61,15 @@ impl Alarm {
     /// Wakes the commands below `sequence` that still wait.
     fn wake_late(&self, node: &Node, sequence: Sequence) {
         self.late_below.store(sequence, SeqCst);
-        // A ring that misses the token of an attempt is followed by another.
+        // A firing that misses the token of an attempt is followed by another.
         for late in self.numbers.window.acked_below()..sequence {
             let token = self.numbers.attempt(late);
             node.shared().requests.table.wake_early(token);
         }
     }
 
-    /// Turns the alarm off, unless commands are in flight. Returns whether the caller may stop
-    /// ringing.
+    /// Turns the timer off, unless commands are in flight. Returns whether the caller may stop
+    /// firing.
     fn rests(&self) -> bool {
         if !self.numbers.window.is_empty() {
             return false;
@@ -81,21 +81,21 @@ impl Alarm {
 }
 
 /// Keeps neither the session nor the node alive.
-async fn ring(alarm: Weak<Alarm>, node: WeakNode) -> Option<()> {
+async fn fire(timer: Weak<Timer>, node: WeakNode) -> Option<()> {
     loop {
-        let (begun_below, interval) = alarm
+        let (begun_below, interval) = timer
             .upgrade()
             .map(|it| (it.numbers.window.next(), it.interval))?;
         let pause = node.upgrade()?.pause(interval);
         pause.await;
-        let (alarm, node) = (alarm.upgrade()?, node.upgrade()?);
+        let (timer, node) = (timer.upgrade()?, node.upgrade()?);
         // A node that stops keeps no time, so all its commands watch themselves.
         if node.has_stopped() {
-            alarm.wake_late(&node, alarm.numbers.window.next());
+            timer.wake_late(&node, timer.numbers.window.next());
             return None;
         }
-        alarm.wake_late(&node, begun_below);
-        if alarm.rests() {
+        timer.wake_late(&node, begun_below);
+        if timer.rests() {
             return None;
         }
     }
