@@ -49,7 +49,7 @@ const HOPS: [(&str, Stamp, Option<Stamp>); 8] = [
     ("total", Stamp::Proposed, None),
 ];
 
-/// Stands for the token of a forwarded command: the last round of the last slot.
+/// Stands for the token of a forwarded command: the last generation of the last slot.
 const FORWARDED: u64 = u64::MAX;
 
 /// Measurements are reported for at least this long, and at most twice as long.

@@ -64,7 +64,7 @@ fn a_callback_that_is_woken_early_waits_for_its_answer() {
     let hear = heard.clone();
     pending.on_complete(move |answer| hear.lock().expect("no panic").push(answer));
     for _ in 0..3 {
-        // As by a stage that answered the slot's previous round and wakes its caller only now.
+        // As by a stage that answered the slot's previous generation and wakes its caller only now.
         table.slots[token.slot()].waker.wake();
         assert!(heard.lock().expect("no panic").is_empty());
     }
@@ -135,14 +135,14 @@ fn a_callback_that_has_run_leaves_no_waker_in_its_slot() {
 #[test]
 fn an_old_token_does_not_reach_a_later_request_of_its_slot() {
     let slots = ringbuf::MIN_MANY_CAPACITY;
-    let table = |first_round| {
+    let table = |first_generation| {
         let (sinks, _) = Sinks::new(slots, ringbuf::Sleeper::new(|| ()).waker());
         let hops = Arc::new(Hops::new(Clock::system()));
         Table::new(
             HostNumber::next(),
             slots,
             16,
-            first_round,
+            first_generation,
             sinks,
             hops,
             ringbuf::Waker::none(),
@@ -153,7 +153,7 @@ fn an_old_token_does_not_reach_a_later_request_of_its_slot() {
             .take(Caller::default(), 0, u64::MAX, &[])
             .expect("a slot")
     };
-    // One life goes through its first rounds, the other begins 2^32 later.
+    // One life goes through its first generations, the other begins 2^32 later.
     let old = take(&table(0));
     let table = table(u32::MAX);
     let mut seen = Vec::new();

@@ -14,21 +14,21 @@ pub struct Reply {
 }
 
 /// Bits of a token that name the slot, which limits `Builder::max_pending` to [`MAX_SLOTS`]; the
-/// others count the slot's rounds.
+/// others count the slot's generations.
 ///
 /// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's
 /// life. The table hands out all slots in turn, so a token repeats after `slots << 40` requests: at
 /// 1,000,000 per second after 570 years with 16,384 slots, and after 2 years with 64. A table has
 /// fewer slots while no more requests are in flight at a time; it takes years to use up their
-/// rounds, too.
+/// generations, too.
 pub(super) const SLOT_BITS: u32 = 24;
 
-pub(super) const ROUND_MASK: u64 = u64::MAX >> SLOT_BITS;
+pub(super) const GENERATION_MASK: u64 = u64::MAX >> SLOT_BITS;
 
 /// The largest table of requests.
 pub(crate) const MAX_SLOTS: usize = 1 << SLOT_BITS;
 
-/// Names one round of one slot: `round << SLOT_BITS | slot`. Part of the log entry.
+/// Names one generation of one slot: `generation << SLOT_BITS | slot`. Part of the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token(pub(crate) u64);
 
@@ -41,26 +41,26 @@ impl Token {
         (self.0 & (MAX_SLOTS as u64 - 1)) as usize
     }
 
-    /// The token of a slot's current round, from its state.
+    /// The token of a slot's current generation, from its state.
     #[inline]
     pub(super) fn of(state: u64, slot: usize) -> Self {
         Self((state >> 8) << SLOT_BITS | slot as u64)
     }
 
     /// The token of the command at `position` of the run that begins with this token. Each command
-    /// uses up a round of the slot.
+    /// uses up a generation of the slot.
     #[inline]
     pub(crate) fn at(self, position: usize) -> Self {
         Self(self.0.wrapping_add(position as u64 * Self::STEP))
     }
 
     #[inline]
-    pub(super) fn round(self) -> u64 {
+    pub(super) fn generation(self) -> u64 {
         self.0 >> SLOT_BITS
     }
 
     #[inline]
     pub(super) fn state(self, phase: u64) -> u64 {
-        self.round() << 8 | phase
+        self.generation() << 8 | phase
     }
 }

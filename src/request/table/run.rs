@@ -17,7 +17,7 @@
 //!   `unread`. Then it belongs to the thread that takes the bit from there.
 //! - The thread that finds `unread` empty puts the run on the queue's list. So it is there at most
 //!   once.
-//! - The run's slot is freed after the last answer was consumed, and its next round follows those
+//! - The run's slot is freed after the last answer was consumed, and its next generation follows those
 //!   of all its commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
