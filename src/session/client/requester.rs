@@ -21,8 +21,8 @@ use crate::session::client::wait::{Outcome, Wait};
 use crate::types::Term;
 
 /// Probes are sent or checked so many times within the session's limit. An attempt that is lost
-/// takes two of these rounds, so there is time for four.
-const PROBE_ROUNDS: u32 = 8;
+/// takes two of these intervals, so there is time for four.
+const PROBES_PER_TIMEOUT: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Requester<W> {
@@ -48,7 +48,7 @@ pub(super) struct Requester<W> {
 
 /// The time between two probes of a request to `node`.
 pub(super) fn probe_interval(node: &Node, limit: Duration) -> Duration {
-    (limit / PROBE_ROUNDS).min(node.timeout() / 2)
+    (limit / PROBES_PER_TIMEOUT).min(node.timeout() / 2)
 }
 
 /// Replaces `bytes` by the request for a command.
@@ -302,15 +302,15 @@ impl<W: Wait> Requester<W> {
     ) -> Outcome {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
-        let round = probe_interval(node, self.limit).min(self.longest_probe_interval);
+        let interval = probe_interval(node, self.limit).min(self.longest_probe_interval);
         let (mut pending, mut wait) = match self.first_attempt.take() {
             Some(late) => (late?, Duration::ZERO),
             None => {
                 let attempt = node.with_attempt_timeout(deadline.left(&self.nodes));
                 if self.is_keep_alive {
-                    (attempt.keep_alive(&self.bytes)?, round)
+                    (attempt.keep_alive(&self.bytes)?, interval)
                 } else {
-                    (propose(&attempt, self.term, &self.bytes)?, round)
+                    (propose(&attempt, self.term, &self.bytes)?, interval)
                 }
             }
         };
@@ -327,7 +327,7 @@ impl<W: Wait> Requester<W> {
                 }
                 Err(unanswered) => pending = unanswered,
             }
-            wait = round;
+            wait = interval;
             let faster = self.probe(&mut probes, deadline.left(&self.nodes));
             if let Some(reply) = late_reply(overtaken) {
                 return Ok(reply);
