@@ -1,7 +1,7 @@
 //! Tasks that wait until there is room for another request, or only for a pause.
 //!
 //! A thread that makes room notifies no task: that would cost every request something. Instead the
-//! thread `limits` looks once in a while, as long as tasks wait, and lets as many of them continue
+//! thread `limits` checks once in a while, as long as tasks wait, and lets as many of them continue
 //! as there is room for, in the order in which they came. The reply stage wakes them, because
 //! wakers are user code.
 
@@ -16,18 +16,18 @@ use storage::lock::Mutex;
 
 use crate::util::panic;
 
-/// The time between two looks, and the shortest pause.
-const LOOK_EVERY_US: u64 = 1_000;
-/// The most tasks that continue after one look: other callers take room, too.
+/// The time between two checks, and the shortest pause.
+const CHECK_INTERVAL_US: u64 = 1_000;
+/// The most tasks that continue after one check: other callers take room, too.
 const MOST_AT_ONCE: usize = 256;
 
 /// The tasks that wait for one node.
 pub(crate) struct WaitingTasks {
     /// In the order in which they came. As long as the list of tasks that the embedder lets wait.
     waiting: Mutex<Vec<Arc<Turn>>>,
-    /// When the thread `limits` looks again; `u64::MAX` while no task waits. Written under the lock
+    /// When the thread `limits` checks again; `u64::MAX` while no task waits. Written under the lock
     /// of `waiting`.
-    next_look_us: AtomicU64,
+    next_check_us: AtomicU64,
     /// The tasks that the reply stage has to wake.
     released: Mutex<Vec<Arc<Turn>>>,
     has_released: AtomicBool,
@@ -48,7 +48,7 @@ impl WaitingTasks {
     pub(super) fn new(limits: Waker, reply: Waker) -> Self {
         Self {
             waiting: Mutex::default(),
-            next_look_us: AtomicU64::new(u64::MAX),
+            next_check_us: AtomicU64::new(u64::MAX),
             released: Mutex::default(),
             has_released: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
@@ -67,7 +67,7 @@ impl WaitingTasks {
         });
         let mut waiting = self.waiting.lock();
         waiting.push(turn.clone());
-        let is_sooner = self.next_look_us.fetch_min(from_us, Ordering::AcqRel) > from_us;
+        let is_sooner = self.next_check_us.fetch_min(from_us, Ordering::AcqRel) > from_us;
         drop(waiting);
         if is_sooner {
             self.limits.wake();
@@ -75,13 +75,13 @@ impl WaitingTasks {
         Wait { tasks: self, turn }
     }
 
-    pub(super) fn next_look_us(&self) -> u64 {
-        self.next_look_us.load(Ordering::Acquire)
+    pub(super) fn next_check_us(&self) -> u64 {
+        self.next_check_us.load(Ordering::Acquire)
     }
 
     /// Lets tasks continue whose time has come, as many as there is `room` for. Runs no user code,
     /// unless the node has ended. Returns how many there were.
-    pub(super) fn look(&self, now_us: u64, room: usize) -> usize {
+    pub(super) fn check(&self, now_us: u64, room: usize) -> usize {
         self.release(self.take_due(now_us, room))
     }
 
@@ -98,11 +98,11 @@ impl WaitingTasks {
                 room -= usize::from(turn.needs_room);
                 due.push(turn.clone());
             } else {
-                next_us = next_us.min(turn.from_us.max(now_us + LOOK_EVERY_US));
+                next_us = next_us.min(turn.from_us.max(now_us + CHECK_INTERVAL_US));
             }
             !has_come
         });
-        self.next_look_us.store(next_us, Ordering::Release);
+        self.next_check_us.store(next_us, Ordering::Release);
         due
     }
 
@@ -199,24 +199,24 @@ mod tests {
     #[test]
     fn tasks_continue_in_order_as_far_as_there_is_room() {
         let tasks = tasks();
-        assert_eq!(tasks.next_look_us(), u64::MAX);
+        assert_eq!(tasks.next_check_us(), u64::MAX);
         let mut waits = [(10, true), (10, true), (10, false), (5_000, true)]
             .map(|(from_us, needs_room)| tasks.clone().wait(from_us, needs_room));
-        assert_eq!(tasks.next_look_us(), 10);
-        assert_eq!(tasks.look(9, 8), 0, "it is too early");
-        assert_eq!(tasks.look(10, 1), 2, "one with room, and the pause");
+        assert_eq!(tasks.next_check_us(), 10);
+        assert_eq!(tasks.check(9, 8), 0, "it is too early");
+        assert_eq!(tasks.check(10, 1), 2, "one with room, and the pause");
         assert_eq!(waits.each_mut().map(is_ready), [true, false, true, false]);
         assert_eq!((tasks.wake_released(), tasks.wake_released()), (2, 0));
-        assert_eq!(tasks.next_look_us(), 1_010);
-        assert_eq!(tasks.look(1_010, 0), 0, "there is no room");
-        assert_eq!(tasks.look(2_010, 8), 1);
-        assert_eq!(tasks.next_look_us(), 5_000);
+        assert_eq!(tasks.next_check_us(), 1_010);
+        assert_eq!(tasks.check(1_010, 0), 0, "there is no room");
+        assert_eq!(tasks.check(2_010, 8), 1);
+        assert_eq!(tasks.next_check_us(), 5_000);
         assert!(is_ready(&mut waits[1]) && !is_ready(&mut waits[3]));
         tasks.end();
         assert!(is_ready(&mut waits[3]));
         assert!(
             is_ready(&mut tasks.clone().wait(9_000, true)),
-            "no thread looks"
+            "no thread checks"
         );
     }
 
@@ -245,8 +245,8 @@ mod tests {
         let tasks = tasks();
         drop(tasks.clone().wait(0, true));
         let mut wait = tasks.clone().wait(0, true);
-        assert_eq!(tasks.look(0, 1), 1);
+        assert_eq!(tasks.check(0, 1), 1);
         assert!(is_ready(&mut wait));
-        assert_eq!(tasks.next_look_us(), u64::MAX);
+        assert_eq!(tasks.next_check_us(), u64::MAX);
     }
 }

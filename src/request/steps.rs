@@ -75,7 +75,7 @@ impl Steps {
         &self,
         is_read: bool,
         deadline: Option<Instant>,
-        look: impl FnMut() -> Option<T>,
+        check: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         let quick = if is_read { QUICK_READS } else { QUICK_COMMANDS };
         if self.latest.load(Ordering::Relaxed) & quick == 0
@@ -83,7 +83,7 @@ impl Steps {
         {
             return None;
         }
-        let found = Idler::poll_for_answer(deadline, look);
+        let found = Idler::poll_for_answer(deadline, check);
         self.is_polled.store(false, Ordering::Relaxed);
         found
     }
@@ -106,17 +106,17 @@ mod tests {
         let steps = Steps::default();
         let (mut network, mut apply) = (SeenStep::default(), SeenStep::default());
         let next = |seen: &mut SeenStep, answers| steps.since(seen, answers).map(|it| it.next);
-        let mut look = || (next(&mut network, false), next(&mut apply, true));
-        assert_eq!(look(), (None, None));
+        let mut check = || (next(&mut network, false), next(&mut apply, true));
+        assert_eq!(check(), (None, None));
         steps.publish(&OF_A_PEER);
-        assert_eq!(look(), (Some(Expect::Step), None));
-        assert_eq!(look(), (None, None), "a heartbeat is no step");
+        assert_eq!(check(), (Some(Expect::Step), None));
+        assert_eq!(check(), (None, None), "a heartbeat is no step");
         steps.publish(&Progress {
             is_in_flight: false,
             is_awaited: true,
             ..OF_A_PEER
         });
-        assert_eq!(look(), (Some(Expect::Request), Some(Expect::Request)));
+        assert_eq!(check(), (Some(Expect::Request), Some(Expect::Request)));
     }
 
     #[test]

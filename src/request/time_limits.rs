@@ -31,7 +31,7 @@ pub(crate) struct Limits {
     search_every_us: u64,
     /// The next search comes no earlier.
     not_before_us: u64,
-    /// How long this thread may sleep: its next work, when it last looked.
+    /// How long this thread may sleep: its next work, when it last checked.
     next_us: u64,
 }
 
@@ -63,8 +63,8 @@ impl Limits {
             self.not_before_us = now_us + self.search_every_us;
         }
         let (waiting, mut released) = (self.table.waiting(), 0);
-        if now_us >= waiting.next_look_us() {
-            released = waiting.look(now_us, (self.ring_room)().min(self.table.room()));
+        if now_us >= waiting.next_check_us() {
+            released = waiting.check(now_us, (self.ring_room)().min(self.table.room()));
         }
         self.next_us = self.next_work_us();
         expired + unparked + released
@@ -72,7 +72,7 @@ impl Limits {
 
     fn next_work_us(&self) -> u64 {
         self.next_search_us()
-            .min(self.table.waiting().next_look_us())
+            .min(self.table.waiting().next_check_us())
     }
 
     fn next_search_us(&self) -> u64 {

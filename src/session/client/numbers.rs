@@ -25,8 +25,8 @@ use crate::request::token::Token;
 use crate::session::client::background::run_in_background;
 use crate::session::client::window::{Queued, Window};
 
-/// The time between two looks of the reaper. It counts its looks, so a paused process is no stall.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// The time between two checks of the reaper. It counts its checks, so a paused process is no stall.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// In place of the token of a first attempt.
 const IN_BACKGROUND: Token = Token(u64::MAX);
 
@@ -36,7 +36,7 @@ pub(super) struct Numbers {
     commands: Box<[Command]>,
     /// They do not keep the nodes running.
     nodes: Vec<Node>,
-    /// The looks after which a command that still waits for its first attempt is abandoned.
+    /// The checks after which a command that still waits for its first attempt is abandoned.
     patience: u32,
     has_reaper: AtomicBool,
     /// A task has come back for a number that it lost before it was sent.
@@ -57,13 +57,13 @@ struct Stall {
     oldest: Sequence,
     /// The commands below this number are older than the stall.
     next: Sequence,
-    looks: u32,
+    checks: u32,
 }
 
 impl Numbers {
     /// A future that is polled begins its retries within `probe_interval`.
     pub(super) fn new(window: Window, nodes: &[Node], probe_interval: Duration) -> Self {
-        let patience = probe_interval.saturating_mul(2).as_micros() / LOOK_EVERY.as_micros();
+        let patience = probe_interval.saturating_mul(2).as_micros() / CHECK_INTERVAL.as_micros();
         Self {
             commands: (0..window.len()).map(|_| Command::default()).collect(),
             window,
@@ -116,40 +116,40 @@ impl Numbers {
         &self.commands[(sequence % self.commands.len() as u64) as usize]
     }
 
-    /// Takes the oldest numbers back, as far as they are abandoned. `grace` is in looks.
-    fn look(&self, stall: &mut Stall, grace: u32) {
+    /// Takes the oldest numbers back, as far as they are abandoned. `grace` is in checks.
+    fn check(&self, stall: &mut Stall, grace: u32) {
         let oldest = self.window.acked_below();
-        if oldest != stall.oldest || stall.looks >= self.patience {
-            let (next, looks) = (self.window.next(), 0);
+        if oldest != stall.oldest || stall.checks >= self.patience {
+            let (next, checks) = (self.window.next(), 0);
             *stall = Stall {
                 oldest,
                 next,
-                looks,
+                checks,
             };
             return;
         }
         let older = oldest..stall.next;
-        stall.looks += 1;
-        for sequence in older.take_while(|it| self.is_abandoned(*it, stall.looks, grace)) {
+        stall.checks += 1;
+        for sequence in older.take_while(|it| self.is_abandoned(*it, stall.checks, grace)) {
             self.window.take_back(sequence);
         }
     }
 
-    fn is_abandoned(&self, sequence: Sequence, looks: u32, grace: u32) -> bool {
+    fn is_abandoned(&self, sequence: Sequence, checks: u32, grace: u32) -> bool {
         let command = self.command(sequence);
         if self.window.is_finished(sequence) {
             return true;
         }
         if command.sequence.load(Acquire) != sequence {
-            return looks >= grace;
+            return checks >= grace;
         }
         let node = self.nodes.get(command.node.load(Relaxed) as usize);
         let attempt = self.attempt(sequence);
         let is_settled = |node: &Node| node.shared().requests.table.is_settled(attempt);
-        attempt != IN_BACKGROUND && (node.is_some_and(is_settled) || looks >= self.patience)
+        attempt != IN_BACKGROUND && (node.is_some_and(is_settled) || checks >= self.patience)
     }
 
-    /// Dismisses the reaper, unless tasks wait. Returns whether the caller may stop looking.
+    /// Dismisses the reaper, unless tasks wait. Returns whether the caller may stop checking.
     fn rests(&self) -> bool {
         if self.window.has_waiters() {
             return false;
@@ -172,9 +172,9 @@ async fn reaper(numbers: Weak<Numbers>) -> Option<()> {
             if numbers.was_hasty.swap(false, Relaxed) {
                 grace = grace.saturating_mul(2).min(numbers.patience);
             }
-            numbers.look(&mut stall, grace);
+            numbers.check(&mut stall, grace);
             let mut nodes = numbers.nodes.iter();
-            (nodes.find(|node| !node.has_stopped())?).pause(LOOK_EVERY)
+            (nodes.find(|node| !node.has_stopped())?).pause(CHECK_INTERVAL)
         };
         pause.await;
     }
