@@ -131,7 +131,7 @@ impl Numbers {
         let older = oldest..stall.next;
         stall.checks += 1;
         for sequence in older.take_while(|it| self.is_abandoned(*it, stall.checks, grace)) {
-            self.window.take_back(sequence);
+            self.window.release(sequence);
         }
     }
 

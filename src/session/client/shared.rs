@@ -252,8 +252,8 @@ impl Inner {
             }
             let new = || Commands::new(main, opener.window());
             let commands = self.commands.get_or_init(new);
-            let ticket = match commands.numbers.window.try_take() {
-                Some(ticket) => ticket,
+            let permit = match commands.numbers.window.try_take() {
+                Some(permit) => permit,
                 None => {
                     has_waited = true;
                     let queued = Box::pin(deadline.limit(&main.nodes, commands.numbers.queue()));
@@ -262,7 +262,7 @@ impl Inner {
             };
             let numbered = Numbered {
                 session,
-                sequence: ticket.sequence,
+                sequence: permit.sequence,
                 term,
                 deadline,
             };
@@ -347,7 +347,7 @@ impl Inner {
         let retries = outcome_in_background(async move {
             let answered = numbered.retry(&numbers, &mut requester).await;
             let outcome = answered.and_then(|answered| numbered.outcome(&numbers, answered));
-            numbers.window.take_back(sequence);
+            numbers.window.release(sequence);
             (outcome, requester.at())
         });
         let (outcome, answered_at) = retries.await;

@@ -9,7 +9,7 @@
 //! one, and get their numbers in order.
 //!
 //! Invariants: `acked_below <= next <= acked_below + len`, and each number is finished by its
-//! ticket, or earlier by the reaper (`numbers.rs`).
+//! permit, or earlier by the reaper (`numbers.rs`).
 //!
 //! All atomics are sequentially consistent, because two pairs of threads each store and then load:
 //! those that finish neighbouring numbers, and one that queues with one that makes room. So one of
@@ -50,12 +50,12 @@ struct Waiter {
 }
 
 /// A number in flight. Dropping it finishes the number.
-pub(super) struct Ticket<'a> {
+pub(super) struct Permit<'a> {
     window: &'a Window,
     pub(super) sequence: Sequence,
 }
 
-/// A place in the queue, and the future of its ticket.
+/// A place in the queue, and the future of its permit.
 pub(super) struct Queued<'a> {
     window: &'a Window,
     waiter: Arc<Waiter>,
@@ -101,21 +101,21 @@ impl Window {
         self.slot(sequence).load(SeqCst) >= sequence
     }
 
-    /// Finishes a number, whether or not its ticket is still held.
+    /// Finishes a number, whether or not its permit is still held.
     #[inline]
-    pub(super) fn take_back(&self, sequence: Sequence) {
+    pub(super) fn release(&self, sequence: Sequence) {
         if self.finish(sequence) && self.has_waiters() {
             self.admit_waiters();
         }
     }
 
     /// Takes the next number, unless the window is full or others wait.
-    pub(super) fn try_take(&self) -> Option<Ticket<'_>> {
+    pub(super) fn try_take(&self) -> Option<Permit<'_>> {
         if self.has_waiters.load(SeqCst) {
             return None;
         }
         let (window, sequence) = (self, self.allocate()?);
-        Some(Ticket { window, sequence })
+        Some(Permit { window, sequence })
     }
 
     /// Queues for a number.
@@ -187,24 +187,24 @@ impl Window {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.window.take_back(self.sequence);
+        self.window.release(self.sequence);
     }
 }
 
 impl<'a> Queued<'a> {
-    /// Leaves the queue, with the ticket if it has come.
-    fn leave(&self) -> Option<Ticket<'a>> {
+    /// Leaves the queue, with the permit if it has come.
+    fn leave(&self) -> Option<Permit<'a>> {
         let (window, sequence) = (self.window, self.waiter.sequence.swap(LEFT, SeqCst));
-        (!matches!(sequence, NONE | LEFT)).then(|| Ticket { window, sequence })
+        (!matches!(sequence, NONE | LEFT)).then(|| Permit { window, sequence })
     }
 }
 
 impl<'a> Future for Queued<'a> {
-    type Output = Ticket<'a>;
+    type Output = Permit<'a>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ticket<'a>> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Permit<'a>> {
         self.waiter.task.register(context.waker());
         if self.waiter.sequence.load(SeqCst) == NONE {
             return Poll::Pending;
@@ -227,9 +227,9 @@ mod tests {
 
     use super::*;
 
-    fn poll<'a>(queued: &mut Queued<'a>) -> Option<Ticket<'a>> {
+    fn poll<'a>(queued: &mut Queued<'a>) -> Option<Permit<'a>> {
         match Pin::new(queued).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(ticket) => Some(ticket),
+            Poll::Ready(permit) => Some(permit),
             Poll::Pending => None,
         }
     }
@@ -253,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_that_was_taken_back_does_not_touch_its_successor() {
+    fn a_permit_that_was_released_does_not_touch_its_successor() {
         let window = Window::new(1, 2);
         let late = window.try_take().expect("free");
-        window.take_back(late.sequence);
+        window.release(late.sequence);
         let [second, third] = [(); 2].map(|()| window.try_take().expect("free"));
         drop((third, late));
         assert_eq!(window.acked_below(), 2);
@@ -279,21 +279,21 @@ mod tests {
             if round.is_multiple_of(3) {
                 drop(window.queue());
             }
-            let ticket = window.try_take().unwrap_or_else(|| {
+            let permit = window.try_take().unwrap_or_else(|| {
                 let mut queued = window.queue();
                 let deadline = crate::util::clock::deadline(DEADLINE);
-                let ticket = crate::request::park::park_until(deadline, |waker| {
+                let permit = crate::request::park::park_until(deadline, |waker| {
                     match Pin::new(&mut queued).poll(&mut Context::from_waker(waker)) {
-                        Poll::Ready(ticket) => Some(ticket),
+                        Poll::Ready(permit) => Some(permit),
                         Poll::Pending => None,
                     }
                 });
                 assert!(!crate::util::clock::time_left(deadline).is_zero());
-                ticket.expect("it is woken")
+                permit.expect("it is woken")
             });
             let low = window.acked_below();
-            assert!((low..low + 3).contains(&ticket.sequence));
-            ticket.sequence
+            assert!((low..low + 3).contains(&permit.sequence));
+            permit.sequence
         };
         let mut all: Vec<_> = std::thread::scope(|scope| {
             let threads = [(); 6].map(|()| scope.spawn(|| Vec::from_iter((0..2000).map(take))));
