@@ -37,10 +37,10 @@ pub(super) struct Numbers {
     /// They do not keep the nodes running.
     nodes: Vec<Node>,
     /// The checks after which a command that still waits for its first attempt is abandoned.
-    patience: u32,
+    max_checks: u32,
     has_reaper: AtomicBool,
     /// A task has come back for a number that it lost before it was sent.
-    was_hasty: AtomicBool,
+    was_premature: AtomicBool,
 }
 
 #[derive(Default)]
@@ -63,14 +63,14 @@ struct Stall {
 impl Numbers {
     /// A future that is polled begins its retries within `probe_interval`.
     pub(super) fn new(window: Window, nodes: &[Node], probe_interval: Duration) -> Self {
-        let patience = probe_interval.saturating_mul(2).as_micros() / CHECK_INTERVAL.as_micros();
+        let max_checks = probe_interval.saturating_mul(2).as_micros() / CHECK_INTERVAL.as_micros();
         Self {
             commands: (0..window.len()).map(|_| Command::default()).collect(),
             window,
             nodes: nodes.iter().map(Node::borrowed).collect(),
-            patience: patience.clamp(2, u32::MAX.into()) as u32,
+            max_checks: max_checks.clamp(2, u32::MAX.into()) as u32,
             has_reaper: AtomicBool::new(false),
-            was_hasty: AtomicBool::new(false),
+            was_premature: AtomicBool::new(false),
         }
     }
 
@@ -88,7 +88,7 @@ impl Numbers {
     pub(super) fn acked_below_for(&self, sequence: Sequence) -> Option<Sequence> {
         let acked_below = self.window.acked_below();
         if acked_below > sequence {
-            self.was_hasty.store(true, Relaxed);
+            self.was_premature.store(true, Relaxed);
             return None;
         }
         Some(acked_below)
@@ -119,7 +119,7 @@ impl Numbers {
     /// Takes the oldest numbers back, as far as they are abandoned. `grace` is in checks.
     fn check(&self, stall: &mut Stall, grace: u32) {
         let oldest = self.window.acked_below();
-        if oldest != stall.oldest || stall.checks >= self.patience {
+        if oldest != stall.oldest || stall.checks >= self.max_checks {
             let (next, checks) = (self.window.next(), 0);
             *stall = Stall {
                 oldest,
@@ -146,7 +146,7 @@ impl Numbers {
         let node = self.nodes.get(command.node.load(Relaxed) as usize);
         let attempt = self.attempt(sequence);
         let is_settled = |node: &Node| node.shared().requests.table.is_settled(attempt);
-        attempt != IN_BACKGROUND && (node.is_some_and(is_settled) || checks >= self.patience)
+        attempt != IN_BACKGROUND && (node.is_some_and(is_settled) || checks >= self.max_checks)
     }
 
     /// Dismisses the reaper, unless tasks wait. Returns whether the caller may stop checking.
@@ -169,8 +169,8 @@ async fn reaper(numbers: Weak<Numbers>) -> Option<()> {
             if numbers.rests() {
                 return None;
             }
-            if numbers.was_hasty.swap(false, Relaxed) {
-                grace = grace.saturating_mul(2).min(numbers.patience);
+            if numbers.was_premature.swap(false, Relaxed) {
+                grace = grace.saturating_mul(2).min(numbers.max_checks);
             }
             numbers.check(&mut stall, grace);
             let mut nodes = numbers.nodes.iter();
