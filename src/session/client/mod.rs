@@ -3,9 +3,9 @@
 mod background;
 mod blocking;
 mod error;
+mod in_flight;
 mod keeper;
 mod lease;
-mod numbers;
 mod opener;
 mod requester;
 mod shared;

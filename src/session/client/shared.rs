@@ -19,9 +19,9 @@ use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::session::client::background::outcome_in_background;
 use crate::session::client::error::SessionError;
+use crate::session::client::in_flight::InFlight;
 use crate::session::client::keeper::{Closing, close_in_background};
 use crate::session::client::lease::SessionLease;
-use crate::session::client::numbers::Numbers;
 use crate::session::client::opener::Opener;
 use crate::session::client::requester::{
     Answered, Requester, encode_command, probe_interval, propose,
@@ -73,7 +73,7 @@ struct Inner {
 }
 
 struct Commands {
-    numbers: Arc<Numbers>,
+    in_flight: Arc<InFlight>,
     /// For the first attempts on each node: a handle with their timeout, and their timer.
     attempts: Vec<(Node, Arc<Timer>)>,
 }
@@ -225,15 +225,15 @@ impl Commands {
         let window = Window::new(1, window.clamp(1, MAX_WINDOW) as usize);
         let interval = |node| probe_interval(node, main.limit).min(LONGEST_PROBE_INTERVAL);
         let longest = main.nodes.iter().map(interval).max().unwrap_or_default();
-        let numbers = Arc::new(Numbers::new(window, &main.nodes, longest));
+        let in_flight = Arc::new(InFlight::new(window, &main.nodes, longest));
         // A command is late after one or two firings, so its first probe is in time.
         let attempts = main.nodes.iter().map(|node| {
-            let timer = Timer::new(numbers.clone(), interval(node) / 2);
+            let timer = Timer::new(in_flight.clone(), interval(node) / 2);
             (node.with_attempt_timeout(main.limit), timer)
         });
         Self {
             attempts: attempts.collect(),
-            numbers,
+            in_flight,
         }
     }
 }
@@ -252,11 +252,11 @@ impl Inner {
             }
             let new = || Commands::new(main, opener.window());
             let commands = self.commands.get_or_init(new);
-            let permit = match commands.numbers.window.try_take() {
+            let permit = match commands.in_flight.window.try_take() {
                 Some(permit) => permit,
                 None => {
                     has_waited = true;
-                    let queued = Box::pin(deadline.limit(&main.nodes, commands.numbers.queue()));
+                    let queued = Box::pin(deadline.limit(&main.nodes, commands.in_flight.queue()));
                     queued.await.map_err(SessionError::Refused)?
                 }
             };
@@ -294,15 +294,15 @@ impl Inner {
         command: &[u8],
         has_time: bool,
     ) -> Result<Option<Reply>, SessionError> {
-        let (numbers, sequence, at) = (&commands.numbers, numbered.sequence, self.main.at());
-        let Some(acked_below) = numbers.acked_below_for(sequence) else {
+        let (in_flight, sequence, at) = (&commands.in_flight, numbered.sequence, self.main.at());
+        let Some(acked_below) = in_flight.acked_below_for(sequence) else {
             return Ok(None);
         };
         let attempts = commands.attempts.get(at).filter(|_| has_time);
         let mut first_attempt =
             attempts.map(|(node, _)| numbered.propose_on(node, acked_below, command));
         let token = first_attempt.iter().flatten().next().map(Pending::token);
-        numbers.begin(sequence, at, token);
+        in_flight.begin(sequence, at, token);
         if let (Some((node, timer)), Some(Ok(attempt))) = (attempts, &mut first_attempt) {
             match timer.outcome(node, sequence, attempt).await {
                 Some(Ok(reply)) if Answer::decode(&reply.bytes) == Answer::TooFar => {
@@ -310,10 +310,11 @@ impl Inner {
                 }
                 Some(Ok(reply)) => {
                     let in_doubt = false;
-                    return numbered.outcome(numbers, Answered { reply, in_doubt });
+                    return numbered.outcome(in_flight, Answered { reply, in_doubt });
                 }
                 Some(Err(refused))
-                    if refused.definitely_not_applied() && numbers.window.is_finished(sequence) =>
+                    if refused.definitely_not_applied()
+                        && in_flight.window.is_finished(sequence) =>
                 {
                     return Ok(None);
                 }
@@ -321,19 +322,19 @@ impl Inner {
                 None => {}
             }
         }
-        Box::pin(self.retry(numbers, *numbered, command, at, first_attempt)).await
+        Box::pin(self.retry(in_flight, *numbered, command, at, first_attempt)).await
     }
 
     /// Sends a command until it has its answer, from the node at position `at` on.
     async fn retry(
         &self,
-        numbers: &Arc<Numbers>,
+        in_flight: &Arc<InFlight>,
         numbered: Numbered,
         command: &[u8],
         at: usize,
         first_attempt: Option<Result<Pending, ProposeError>>,
     ) -> Result<Option<Reply>, SessionError> {
-        let (numbers, sequence) = (numbers.clone(), numbered.sequence);
+        let (in_flight, sequence) = (in_flight.clone(), numbered.sequence);
         let nodes = self.opener.nodes.clone();
         let mut requester = Requester::new(nodes, Duration::ZERO, numbered.session);
         *requester.at.get_mut() = at;
@@ -341,13 +342,13 @@ impl Inner {
         (requester.term, requester.first_attempt) = (numbered.term, first_attempt);
         requester.set_command(sequence, sequence, command);
         // A number that was taken back may have a successor in its place.
-        if !numbers.window.is_finished(sequence) {
-            numbers.begin(sequence, at, None);
+        if !in_flight.window.is_finished(sequence) {
+            in_flight.begin(sequence, at, None);
         }
         let retries = outcome_in_background(async move {
-            let answered = numbered.retry(&numbers, &mut requester).await;
-            let outcome = answered.and_then(|answered| numbered.outcome(&numbers, answered));
-            numbers.window.release(sequence);
+            let answered = numbered.retry(&in_flight, &mut requester).await;
+            let outcome = answered.and_then(|answered| numbered.outcome(&in_flight, answered));
+            in_flight.window.release(sequence);
             (outcome, requester.at())
         });
         let (outcome, answered_at) = retries.await;
@@ -366,8 +367,8 @@ impl Numbered {
         command: &[u8],
     ) -> Result<Pending, ProposeError> {
         thread_local!(static REQUEST: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
-        let (mut request, numbers) = (REQUEST.take(), (self.sequence, acked_below));
-        encode_command(&mut request, self.session, numbers, command);
+        let (mut request, header) = (REQUEST.take(), (self.sequence, acked_below));
+        encode_command(&mut request, self.session, header, command);
         let attempt = propose(node, self.term, &request);
         if request.capacity() <= KEEP_COMMAND_BYTES {
             REQUEST.set(request);
@@ -379,14 +380,14 @@ impl Numbered {
     /// there for older ones.
     async fn retry(
         &self,
-        numbers: &Numbers,
+        in_flight: &InFlight,
         requester: &mut Requester<Await>,
     ) -> Result<Answered, SessionError> {
         let mut backoff = Backoff::new();
         let mut in_doubt = false;
         loop {
             requester.limit = self.deadline.left(&requester.nodes);
-            let acked_below = numbers.window.acked_below().min(self.sequence);
+            let acked_below = in_flight.window.acked_below().min(self.sequence);
             requester.set_numbers(self.sequence, acked_below);
             let mut answered = match requester.retry().await {
                 Err(_) if in_doubt => return Err(SessionError::Unknown),
@@ -415,11 +416,11 @@ impl Numbered {
     #[inline]
     fn outcome(
         &self,
-        numbers: &Numbers,
+        in_flight: &InFlight,
         answered: Answered,
     ) -> Result<Option<Reply>, SessionError> {
         let is_too_old = Answer::decode(&answered.reply.bytes) == Answer::TooOld;
-        if !is_too_old || !numbers.window.is_finished(self.sequence) {
+        if !is_too_old || !in_flight.window.is_finished(self.sequence) {
             answered.into_reply(self.session, self.sequence).map(Some)
         } else if answered.in_doubt {
             Err(SessionError::Unknown)

@@ -18,23 +18,23 @@ use ringraft_session::Sequence;
 use crate::node::{Node, WeakNode};
 use crate::request::pending::Pending;
 use crate::session::client::background::run_in_background;
-use crate::session::client::numbers::Numbers;
+use crate::session::client::in_flight::InFlight;
 use crate::session::client::wait::Outcome;
 
 /// The task of a timer outlives its session by this time at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Timer {
-    numbers: Arc<Numbers>,
+    in_flight: Arc<InFlight>,
     interval: Duration,
     late_below: AtomicU64,
     is_set: AtomicBool,
 }
 
 impl Timer {
-    pub(super) fn new(numbers: Arc<Numbers>, interval: Duration) -> Arc<Self> {
+    pub(super) fn new(in_flight: Arc<InFlight>, interval: Duration) -> Arc<Self> {
         Arc::new(Self {
-            numbers,
+            in_flight,
             interval: interval.min(MAX_INTERVAL),
             late_below: AtomicU64::new(0),
             is_set: AtomicBool::new(false),
@@ -62,8 +62,8 @@ impl Timer {
     fn wake_late(&self, node: &Node, sequence: Sequence) {
         self.late_below.store(sequence, SeqCst);
         // A firing that misses the token of an attempt is followed by another.
-        for late in self.numbers.window.acked_below()..sequence {
-            let token = self.numbers.attempt(late);
+        for late in self.in_flight.window.acked_below()..sequence {
+            let token = self.in_flight.attempt(late);
             node.shared().requests.table.wake_early(token);
         }
     }
@@ -71,12 +71,12 @@ impl Timer {
     /// Turns the timer off, unless commands are in flight. Returns whether the caller may stop
     /// firing.
     fn rests(&self) -> bool {
-        if !self.numbers.window.is_empty() {
+        if !self.in_flight.window.is_empty() {
             return false;
         }
         self.is_set.store(false, SeqCst);
         // A command that has begun meanwhile may have seen that it was set.
-        self.numbers.window.is_empty() || self.is_set.swap(true, SeqCst)
+        self.in_flight.window.is_empty() || self.is_set.swap(true, SeqCst)
     }
 }
 
@@ -85,13 +85,13 @@ async fn fire(timer: Weak<Timer>, node: WeakNode) -> Option<()> {
     loop {
         let (begun_below, interval) = timer
             .upgrade()
-            .map(|it| (it.numbers.window.next(), it.interval))?;
+            .map(|it| (it.in_flight.window.next(), it.interval))?;
         let pause = node.upgrade()?.pause(interval);
         pause.await;
         let (timer, node) = (timer.upgrade()?, node.upgrade()?);
         // A node that stops keeps no time, so all its commands watch themselves.
         if node.has_stopped() {
-            timer.wake_late(&node, timer.numbers.window.next());
+            timer.wake_late(&node, timer.in_flight.window.next());
             return None;
         }
         timer.wake_late(&node, begun_below);

@@ -9,7 +9,7 @@
 //! one, and get their numbers in order.
 //!
 //! Invariants: `acked_below <= next <= acked_below + len`, and each number is finished by its
-//! permit, or earlier by the reaper (`numbers.rs`).
+//! permit, or earlier by the reaper (`in_flight.rs`).
 //!
 //! All atomics are sequentially consistent, because two pairs of threads each store and then load:
 //! those that finish neighbouring numbers, and one that queues with one that makes room. So one of

@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// In place of the token of a first attempt.
 const IN_BACKGROUND: Token = Token(u64::MAX);
 
-pub(super) struct Numbers {
+pub(super) struct InFlight {
     pub(super) window: Window,
     /// For each number in the window, or for an earlier one.
     commands: Box<[Command]>,
@@ -60,7 +60,7 @@ struct Stall {
     checks: u32,
 }
 
-impl Numbers {
+impl InFlight {
     /// A future that is polled begins its retries within `probe_interval`.
     pub(super) fn new(window: Window, nodes: &[Node], probe_interval: Duration) -> Self {
         let max_checks = probe_interval.saturating_mul(2).as_micros() / CHECK_INTERVAL.as_micros();
@@ -161,19 +161,19 @@ impl Numbers {
 }
 
 /// Keeps neither the session nor a node alive.
-async fn reaper(numbers: Weak<Numbers>) -> Option<()> {
+async fn reaper(in_flight: Weak<InFlight>) -> Option<()> {
     let (mut stall, mut grace) = (Stall::default(), 1u32);
     loop {
         let pause = {
-            let numbers = numbers.upgrade()?;
-            if numbers.rests() {
+            let in_flight = in_flight.upgrade()?;
+            if in_flight.rests() {
                 return None;
             }
-            if numbers.was_premature.swap(false, Relaxed) {
-                grace = grace.saturating_mul(2).min(numbers.max_checks);
+            if in_flight.was_premature.swap(false, Relaxed) {
+                grace = grace.saturating_mul(2).min(in_flight.max_checks);
             }
-            numbers.check(&mut stall, grace);
-            let mut nodes = numbers.nodes.iter();
+            in_flight.check(&mut stall, grace);
+            let mut nodes = in_flight.nodes.iter();
             (nodes.find(|node| !node.has_stopped())?).pause(CHECK_INTERVAL)
         };
         pause.await;
