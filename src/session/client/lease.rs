@@ -5,7 +5,7 @@
 //!
 //! A holder *relies* on the lease while its work runs, and from a call of `remaining` until it
 //! drops its handle. It says so before it looks at `has_ended`. A close sets `has_ended` before it
-//! looks at `reliances`, and waits for these. So one of the two sees the other.
+//! looks at `holders`, and waits for these. So one of the two sees the other.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -59,29 +59,29 @@ pub struct SessionLease {
     /// They do not keep the nodes running.
     nodes: Arc<[Node]>,
     /// Set by `remaining`.
-    reliance: OnceLock<Reliance>,
+    holder: OnceLock<Holder>,
 }
 
 /// Delays the close of a session, at most until it could expire.
 #[derive(Debug)]
-struct Reliance(Arc<Liveness>);
+struct Holder(Arc<Liveness>);
 
-impl Reliance {
-    fn on(liveness: &Arc<Liveness>) -> Self {
-        liveness.reliances.fetch_add(1, SeqCst);
+impl Holder {
+    fn register(liveness: &Arc<Liveness>) -> Self {
+        liveness.holders.fetch_add(1, SeqCst);
         Self(liveness.clone())
     }
 }
 
-impl Clone for Reliance {
+impl Clone for Holder {
     fn clone(&self) -> Self {
-        Self::on(&self.0)
+        Self::register(&self.0)
     }
 }
 
-impl Drop for Reliance {
+impl Drop for Holder {
     fn drop(&mut self) {
-        if self.0.reliances.fetch_sub(1, SeqCst) == 1 && self.0.has_ended() {
+        if self.0.holders.fetch_sub(1, SeqCst) == 1 && self.0.has_ended() {
             self.0.changed.notify();
         }
     }
@@ -94,7 +94,7 @@ pub(super) struct Liveness {
     /// The session may expire from then on. Until then a holder has time to stop.
     expires_us: AtomicU64,
     has_ended: AtomicBool,
-    reliances: AtomicUsize,
+    holders: AtomicUsize,
     changed: Signal,
 }
 
@@ -146,7 +146,7 @@ impl Liveness {
     /// Ends the lease. Returns the time for which a holder may still rely on it.
     pub(super) fn revoke(&self, nodes: &[Node]) -> Duration {
         self.end();
-        if self.reliances.load(SeqCst) == 0 {
+        if self.holders.load(SeqCst) == 0 {
             return Duration::ZERO;
         }
         let until_us = self.expires_us.load(SeqCst);
@@ -160,7 +160,7 @@ impl Liveness {
             if left.is_zero() {
                 return Some(());
             }
-            let is_released = || (self.reliances.load(SeqCst) == 0).then_some(());
+            let is_released = || (self.holders.load(SeqCst) == 0).then_some(());
             let released = self.changed.until(is_released);
             let outcome = Deadline::after(nodes, left).limit(nodes, released).await;
             if outcome == Err(ProposeError::Stopped) {
@@ -177,11 +177,11 @@ impl Liveness {
 impl SessionLease {
     pub(super) fn new(liveness: Arc<Liveness>, nodes: &[Node]) -> Self {
         let nodes = nodes.iter().map(Node::borrowed).collect();
-        let reliance = OnceLock::new();
+        let holder = OnceLock::new();
         Self {
             liveness,
             nodes,
-            reliance,
+            holder,
         }
     }
 
@@ -198,7 +198,7 @@ impl SessionLease {
     /// A [close](crate::session::SharedSession::close) waits until this handle is dropped, or the session
     /// could expire.
     pub fn remaining(&self) -> Duration {
-        self.reliance.get_or_init(|| Reliance::on(&self.liveness));
+        self.holder.get_or_init(|| Holder::register(&self.liveness));
         self.left()
     }
 
@@ -217,7 +217,7 @@ impl SessionLease {
     /// # Errors
     /// [`LeaseError`]: `work` was not begun, or not finished.
     pub async fn while_valid<T>(&self, work: impl Future<Output = T>) -> Result<T, LeaseError> {
-        let _reliance = Reliance::on(&self.liveness);
+        let _holder = Holder::register(&self.liveness);
         self.liveness.changed.until(|| self.verdict()).await?;
         let (mut work, mut lapse) = (pin!(work), pin!(self.until_lapsed()));
         poll_fn(|context| match lapse.as_mut().poll(context) {
