@@ -134,7 +134,7 @@ impl Session {
     /// # Errors
     /// As [`propose`](Self::propose). A session that could not be closed is evicted in time.
     pub fn close(mut self) -> Result<(), SessionError> {
-        self.keeper.liveness.end();
+        self.keeper.lease_state.end();
         self.requester.acked_below = self.tracker.acked_below();
         at_once(self.requester.close())
     }
@@ -158,8 +158,8 @@ impl Session {
     /// Brings the lease up to date with the outcome of a request.
     fn note<T>(&self, sent: Sending, outcome: &Result<T, SessionError>) {
         match outcome {
-            Ok(_) => self.keeper.liveness.renew(sent, &self.requester.nodes),
-            Err(SessionError::Expired { .. }) => self.keeper.liveness.end(),
+            Ok(_) => self.keeper.lease_state.renew(sent, &self.requester.nodes),
+            Err(SessionError::Expired { .. }) => self.keeper.lease_state.end(),
             Err(_) => {}
         }
     }

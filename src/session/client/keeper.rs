@@ -16,7 +16,7 @@ use crate::error::ProposeError;
 use crate::node::Node;
 use crate::request::pending::Pending;
 use crate::session::client::background::{Background, run_in_background};
-use crate::session::client::lease::{Liveness, Sending, SessionLease};
+use crate::session::client::lease::{LeaseState, Sending, SessionLease};
 use crate::session::client::time::{Backoff, Deadline};
 use crate::util::clock::micros;
 
@@ -33,7 +33,7 @@ const INTERVAL_WITHOUT_EXPIRY: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) session: u64,
-    pub(super) liveness: Arc<Liveness>,
+    pub(super) lease_state: Arc<LeaseState>,
     /// One for each node.
     tasks: Vec<Background>,
 }
@@ -43,7 +43,7 @@ impl Keeper {
     pub(super) fn new(session: u64) -> Self {
         Self {
             session,
-            liveness: Arc::default(),
+            lease_state: Arc::default(),
             tasks: Vec::new(),
         }
     }
@@ -51,15 +51,18 @@ impl Keeper {
     /// Sends keep-alives through each node. Without an `interval`, they follow the expiry in force.
     pub(super) fn start(&mut self, nodes: &[Node], interval: Option<Duration>) {
         let start = |node: &Node| {
-            let liveness = self.liveness.clone();
-            Background::start(keep(node.borrowed(), self.session, liveness, interval))
+            let lease_state = self.lease_state.clone();
+            Background::start(keep(node.borrowed(), self.session, lease_state, interval))
         };
         self.tasks = nodes.iter().map(start).collect();
     }
 
     pub(super) fn closing(&self) -> Closing {
-        let (session, liveness) = (self.session, self.liveness.clone());
-        Closing { session, liveness }
+        let (session, lease_state) = (self.session, self.lease_state.clone());
+        Closing {
+            session,
+            lease_state,
+        }
     }
 
     /// Begins the keep-alives if there are none.
@@ -67,13 +70,13 @@ impl Keeper {
         if self.tasks.is_empty() {
             self.start(nodes, None);
         }
-        SessionLease::new(self.liveness.clone(), nodes)
+        SessionLease::new(self.lease_state.clone(), nodes)
     }
 }
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        self.liveness.end();
+        self.lease_state.end();
     }
 }
 
@@ -81,7 +84,7 @@ impl Drop for Keeper {
 async fn keep(
     node: Node,
     session: u64,
-    liveness: Arc<Liveness>,
+    lease_state: Arc<LeaseState>,
     interval: Option<Duration>,
 ) -> Option<()> {
     let (mut request, acked_below) = (Vec::new(), 0);
@@ -92,7 +95,7 @@ async fn keep(
     .encode(&mut request);
     let nodes = slice::from_ref(&node);
     let mut in_flight: Vec<(Sending, Pending)> = Vec::new();
-    while !liveness.has_ended() && !node.has_left() {
+    while !lease_state.has_ended() && !node.has_left() {
         let by_expiry = || node.session_expiry().map(keep_alive_interval);
         let interval = (interval.or_else(by_expiry)).unwrap_or(INTERVAL_WITHOUT_EXPIRY);
         let tick = (interval / TICKS).max(SHORTEST_TICK);
@@ -122,9 +125,9 @@ async fn keep(
                 drop(in_flight.remove(at));
                 match outcome {
                     Ok(reply) if Answer::decode(&reply.bytes) == Answer::Done => {
-                        liveness.renew(sent, nodes);
+                        lease_state.renew(sent, nodes);
                     }
-                    Ok(_) => liveness.end(),
+                    Ok(_) => lease_state.end(),
                     // No later one is in flight. A timeout is no reason for more load.
                     Err(error) if at == in_flight.len() && error != ProposeError::Unknown => {
                         pause = after(1);
@@ -136,7 +139,7 @@ async fn keep(
         })
         .await;
     }
-    liveness.on_node_stopped();
+    lease_state.on_node_stopped();
     None
 }
 
@@ -144,7 +147,7 @@ async fn keep(
 #[derive(Clone)]
 pub(super) struct Closing {
     pub(super) session: u64,
-    pub(super) liveness: Arc<Liveness>,
+    pub(super) lease_state: Arc<LeaseState>,
 }
 
 /// Closes a session in the background: tries the nodes in turn, for `limit` at most, and keeps none
@@ -158,8 +161,11 @@ pub(super) fn close_in_background(nodes: &[Node], first: usize, closing: Closing
 }
 
 async fn close(mut nodes: Vec<Node>, closing: Closing, limit: Duration) -> Option<()> {
-    let Closing { session, liveness } = closing;
-    liveness.until_revoked(&nodes).await?;
+    let Closing {
+        session,
+        lease_state,
+    } = closing;
+    lease_state.until_revoked(&nodes).await?;
     let mut request = Vec::new();
     Request::Close { session }.encode(&mut request);
     let deadline = Deadline::after(&nodes, limit);

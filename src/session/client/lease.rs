@@ -55,7 +55,7 @@ use crate::util::clock::micros;
 /// - all nodes restart with clocks that were set forward, or a backup is restored.
 #[derive(Clone, Debug)]
 pub struct SessionLease {
-    liveness: Arc<Liveness>,
+    lease_state: Arc<LeaseState>,
     /// They do not keep the nodes running.
     nodes: Arc<[Node]>,
     /// Set by `remaining`.
@@ -64,12 +64,12 @@ pub struct SessionLease {
 
 /// Delays the close of a session, at most until it could expire.
 #[derive(Debug)]
-struct Holder(Arc<Liveness>);
+struct Holder(Arc<LeaseState>);
 
 impl Holder {
-    fn register(liveness: &Arc<Liveness>) -> Self {
-        liveness.holders.fetch_add(1, SeqCst);
-        Self(liveness.clone())
+    fn register(lease_state: &Arc<LeaseState>) -> Self {
+        lease_state.holders.fetch_add(1, SeqCst);
+        Self(lease_state.clone())
     }
 }
 
@@ -89,7 +89,7 @@ impl Drop for Holder {
 
 /// The client's knowledge of whether one session exists.
 #[derive(Debug, Default)]
-pub(super) struct Liveness {
+pub(super) struct LeaseState {
     valid_until_us: AtomicU64,
     /// The session may expire from then on. Until then a holder has time to stop.
     expires_us: AtomicU64,
@@ -119,7 +119,7 @@ impl Sending {
     }
 }
 
-impl Liveness {
+impl LeaseState {
     /// One of `nodes` has applied a request of the session.
     pub(super) fn renew(&self, sent: Sending, nodes: &[Node]) {
         let Some(now) = expiry(nodes) else {
@@ -175,11 +175,11 @@ impl Liveness {
 }
 
 impl SessionLease {
-    pub(super) fn new(liveness: Arc<Liveness>, nodes: &[Node]) -> Self {
+    pub(super) fn new(lease_state: Arc<LeaseState>, nodes: &[Node]) -> Self {
         let nodes = nodes.iter().map(Node::borrowed).collect();
         let holder = OnceLock::new();
         Self {
-            liveness,
+            lease_state,
             nodes,
             holder,
         }
@@ -187,9 +187,9 @@ impl SessionLease {
 
     /// The lease of a session that has ended, or belongs to another client.
     pub(super) fn ended() -> Self {
-        let liveness = Arc::<Liveness>::default();
-        liveness.end();
-        Self::new(liveness, &[])
+        let lease_state = Arc::<LeaseState>::default();
+        lease_state.end();
+        Self::new(lease_state, &[])
     }
 
     /// The time for which the session will not end. Zero: it may have ended. Reads the clock, and
@@ -198,12 +198,13 @@ impl SessionLease {
     /// A [close](crate::session::SharedSession::close) waits until this handle is dropped, or the session
     /// could expire.
     pub fn remaining(&self) -> Duration {
-        self.holder.get_or_init(|| Holder::register(&self.liveness));
+        self.holder
+            .get_or_init(|| Holder::register(&self.lease_state));
         self.left()
     }
 
     fn left(&self) -> Duration {
-        let until_us = self.liveness.valid_until_us.load(SeqCst);
+        let until_us = self.lease_state.valid_until_us.load(SeqCst);
         if self.has_ended() {
             return Duration::ZERO;
         }
@@ -217,8 +218,8 @@ impl SessionLease {
     /// # Errors
     /// [`LeaseError`]: `work` was not begun, or not finished.
     pub async fn while_valid<T>(&self, work: impl Future<Output = T>) -> Result<T, LeaseError> {
-        let _holder = Holder::register(&self.liveness);
-        self.liveness.changed.until(|| self.verdict()).await?;
+        let _holder = Holder::register(&self.lease_state);
+        self.lease_state.changed.until(|| self.verdict()).await?;
         let (mut work, mut lapse) = (pin!(work), pin!(self.until_lapsed()));
         poll_fn(|context| match lapse.as_mut().poll(context) {
             Poll::Ready(()) if self.has_ended() => Poll::Ready(Err(LeaseError::Ended)),
@@ -242,7 +243,7 @@ impl SessionLease {
     /// Checks the lease in each poll.
     async fn until_lapsed(&self) {
         let has_lapsed = || self.left().is_zero().then_some(());
-        let mut lapsed = pin!(self.liveness.changed.until(has_lapsed));
+        let mut lapsed = pin!(self.lease_state.changed.until(has_lapsed));
         loop {
             // On each node, since one of them may hang.
             let left = self.left();
@@ -262,7 +263,7 @@ impl SessionLease {
 
     /// Without a node, no timer could end the work in time.
     fn has_ended(&self) -> bool {
-        self.liveness.has_ended() || self.running().next().is_none()
+        self.lease_state.has_ended() || self.running().next().is_none()
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> {

@@ -161,7 +161,7 @@ impl<W: Wait> Requester<W> {
             Answer::Opened { session, window } => {
                 self.session = session;
                 let keeper = Keeper::new(session);
-                keeper.liveness.renew(sent, &self.nodes);
+                keeper.lease_state.renew(sent, &self.nodes);
                 Ok((keeper, window))
             }
             other => Err(unexpected(other, "opening a session")),

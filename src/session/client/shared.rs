@@ -188,12 +188,15 @@ impl SharedSession {
         let Some(closing) = opener.close() else {
             return Ok(());
         };
-        let Closing { session, liveness } = closing.clone();
-        if !liveness.revoke(&main.nodes).is_zero() {
+        let Closing {
+            session,
+            lease_state,
+        } = closing.clone();
+        if !lease_state.revoke(&main.nodes).is_zero() {
             // The caller may be the holder's work, which is about to be dropped.
             close_in_background(&main.nodes, main.at(), closing, main.limit);
             let deadline = Deadline::after(&main.nodes, main.limit);
-            let revoked = deadline.limit(&main.nodes, liveness.until_revoked(&main.nodes));
+            let revoked = deadline.limit(&main.nodes, lease_state.until_revoked(&main.nodes));
             let revoked = revoked.await.map_err(SessionError::Refused)?;
             revoked.ok_or(SessionError::Refused(ProposeError::Stopped))?;
         }
@@ -211,7 +214,7 @@ impl SharedSession {
         let Some(closing) = opener.close() else {
             return;
         };
-        let mut revoked = std::pin::pin!(closing.liveness.until_revoked(&main.nodes));
+        let mut revoked = std::pin::pin!(closing.lease_state.until_revoked(&main.nodes));
         crate::request::park::park_until(crate::util::clock::deadline(main.limit), |waker| {
             let mut context = std::task::Context::from_waker(waker);
             revoked.as_mut().poll(&mut context).is_ready().then_some(())
