@@ -8,7 +8,7 @@ use ringraft_session::{Answer, Request, SequenceTracker};
 use crate::node::{Consistency, Node};
 use crate::session::client::error::SessionError;
 use crate::session::client::keeper::Keeper;
-use crate::session::client::lease::{Sending, SessionLease};
+use crate::session::client::lease::{SendTime, SessionLease};
 use crate::session::client::requester::{Requester, unexpected};
 use crate::session::client::wait::{Block, at_once};
 use crate::types::Term;
@@ -119,7 +119,7 @@ impl Session {
             acked_below,
         };
         self.requester.acked_below = acked_below;
-        let sent = Sending::now(&self.requester.nodes);
+        let sent = SendTime::now(&self.requester.nodes);
         let outcome = match Answer::decode(&at_once(self.requester.request(keep))?.bytes) {
             Answer::Done => Ok(()),
             Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
@@ -147,7 +147,7 @@ impl Session {
         self.requester.term = term;
         self.requester
             .set_command(sequence, self.tracker.acked_below(), command);
-        let sent = Sending::now(&self.requester.nodes);
+        let sent = SendTime::now(&self.requester.nodes);
         let answered = at_once(self.requester.retry());
         self.tracker.ack(sequence);
         let outcome = answered?.into_reply(self.tracker.session(), sequence);
@@ -156,7 +156,7 @@ impl Session {
     }
 
     /// Brings the lease up to date with the outcome of a request.
-    fn note<T>(&self, sent: Sending, outcome: &Result<T, SessionError>) {
+    fn note<T>(&self, sent: SendTime, outcome: &Result<T, SessionError>) {
         match outcome {
             Ok(_) => self.keeper.lease_state.renew(sent, &self.requester.nodes),
             Err(SessionError::Expired { .. }) => self.keeper.lease_state.end(),

@@ -16,7 +16,7 @@ use crate::error::ProposeError;
 use crate::node::Node;
 use crate::request::pending::Pending;
 use crate::session::client::background::{Background, run_in_background};
-use crate::session::client::lease::{LeaseState, Sending, SessionLease};
+use crate::session::client::lease::{LeaseState, SendTime, SessionLease};
 use crate::session::client::time::{Backoff, Deadline};
 use crate::util::clock::micros;
 
@@ -94,7 +94,7 @@ async fn keep(
     }
     .encode(&mut request);
     let nodes = slice::from_ref(&node);
-    let mut in_flight: Vec<(Sending, Pending)> = Vec::new();
+    let mut in_flight: Vec<(SendTime, Pending)> = Vec::new();
     while !lease_state.has_ended() && !node.has_left() {
         let by_expiry = || node.session_expiry().map(keep_alive_interval);
         let interval = (interval.or_else(by_expiry)).unwrap_or(INTERVAL_WITHOUT_EXPIRY);
@@ -106,7 +106,7 @@ async fn keep(
         let limit = interval
             .saturating_mul(TIMEOUT_INTERVALS)
             .max(node.timeout());
-        let sent = Sending::now(nodes);
+        let sent = SendTime::now(nodes);
         let mut pause = match node.framed().with_timeout(limit).keep_alive(&request) {
             Ok(pending) => {
                 in_flight.push((sent, pending));

@@ -100,7 +100,7 @@ pub(super) struct LeaseState {
 
 /// The moment before a request is sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sending {
+pub(super) struct SendTime {
     at_us: u64,
     expiry: Option<Duration>,
 }
@@ -110,7 +110,7 @@ fn expiry(nodes: &[Node]) -> Option<Duration> {
     nodes.iter().filter_map(Node::lease_expiry).min()
 }
 
-impl Sending {
+impl SendTime {
     pub(super) fn now(nodes: &[Node]) -> Self {
         Self {
             at_us: now_us(nodes),
@@ -121,7 +121,7 @@ impl Sending {
 
 impl LeaseState {
     /// One of `nodes` has applied a request of the session.
-    pub(super) fn renew(&self, sent: Sending, nodes: &[Node]) {
+    pub(super) fn renew(&self, sent: SendTime, nodes: &[Node]) {
         let Some(now) = expiry(nodes) else {
             return;
         };

@@ -15,7 +15,7 @@ use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::session::client::error::SessionError;
 use crate::session::client::keeper::Keeper;
-use crate::session::client::lease::Sending;
+use crate::session::client::lease::SendTime;
 use crate::session::client::time::{Backoff, Deadline};
 use crate::session::client::wait::{Outcome, Wait};
 use crate::types::Term;
@@ -156,7 +156,7 @@ impl<W: Wait> Requester<W> {
 
     /// Opens a session. Returns its keeper, which sends nothing yet, and its window.
     pub(super) async fn open(&mut self) -> Result<(Keeper, u32), SessionError> {
-        let sent = Sending::now(&self.nodes);
+        let sent = SendTime::now(&self.nodes);
         match Answer::decode(&self.request(Request::Open).await?.bytes) {
             Answer::Opened { session, window } => {
                 self.session = session;
