@@ -10,7 +10,7 @@ use crate::session::client::error::SessionError;
 use crate::session::client::keeper::Keeper;
 use crate::session::client::lease::{SendTime, SessionLease};
 use crate::session::client::requester::{Requester, unexpected};
-use crate::session::client::wait::{Block, at_once};
+use crate::session::client::wait::{Block, run_blocking};
 use crate::types::Term;
 
 /// A client session that sends one command at a time and blocks. See the [module](crate::session).
@@ -32,7 +32,7 @@ impl Session {
     /// evicted.
     pub fn open(nodes: impl Into<Vec<Node>>, limit: Duration) -> Result<Self, SessionError> {
         let mut requester = Requester::new(nodes.into(), limit, 0);
-        let (keeper, window) = at_once(requester.open())?;
+        let (keeper, window) = run_blocking(requester.open())?;
         Ok(Self {
             tracker: SequenceTracker::new(keeper.session, window),
             keeper,
@@ -86,7 +86,7 @@ impl Session {
     /// # Errors
     /// [`SessionError::Read`].
     pub fn read(&self, query: &[u8], consistency: Consistency) -> Result<Vec<u8>, SessionError> {
-        Ok(at_once(self.requester.read(query, consistency))?.bytes)
+        Ok(run_blocking(self.requester.read(query, consistency))?.bytes)
     }
 
     /// Keeps the session alive in the background, until it is dropped: each of its present nodes
@@ -120,7 +120,7 @@ impl Session {
         };
         self.requester.acked_below = acked_below;
         let sent = SendTime::now(&self.requester.nodes);
-        let outcome = match Answer::decode(&at_once(self.requester.request(keep))?.bytes) {
+        let outcome = match Answer::decode(&run_blocking(self.requester.request(keep))?.bytes) {
             Answer::Done => Ok(()),
             Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
             other => Err(unexpected(other, &format!("keeping session {session}"))),
@@ -136,7 +136,7 @@ impl Session {
     pub fn close(mut self) -> Result<(), SessionError> {
         self.keeper.lease_state.end();
         self.requester.acked_below = self.tracker.acked_below();
-        at_once(self.requester.close())
+        run_blocking(self.requester.close())
     }
 
     fn send(&mut self, term: Option<Term>, command: &[u8]) -> Result<Vec<u8>, SessionError> {
@@ -148,7 +148,7 @@ impl Session {
         self.requester
             .set_command(sequence, self.tracker.acked_below(), command);
         let sent = SendTime::now(&self.requester.nodes);
-        let answered = at_once(self.requester.retry());
+        let answered = run_blocking(self.requester.retry());
         self.tracker.ack(sequence);
         let outcome = answered?.into_reply(self.tracker.session(), sequence);
         self.note(sent, &outcome);

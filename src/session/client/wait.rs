@@ -65,7 +65,7 @@ impl Wait for Block {
 }
 
 /// The result of a future that blocks instead of being pending.
-pub(super) fn at_once<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn run_blocking<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => unreachable!("it blocks until it is ready"),
