@@ -125,7 +125,7 @@ impl Session {
             Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
             other => Err(unexpected(other, &format!("keeping session {session}"))),
         };
-        self.note(sent, &outcome);
+        self.update_lease(sent, &outcome);
         outcome
     }
 
@@ -151,12 +151,12 @@ impl Session {
         let answered = run_blocking(self.requester.retry());
         self.tracker.ack(sequence);
         let outcome = answered?.into_reply(self.tracker.session(), sequence);
-        self.note(sent, &outcome);
+        self.update_lease(sent, &outcome);
         Ok(outcome?.bytes)
     }
 
     /// Brings the lease up to date with the outcome of a request.
-    fn note<T>(&self, sent: SendTime, outcome: &Result<T, SessionError>) {
+    fn update_lease<T>(&self, sent: SendTime, outcome: &Result<T, SessionError>) {
         match outcome {
             Ok(_) => self.keeper.lease_state.renew(sent, &self.requester.nodes),
             Err(SessionError::Expired { .. }) => self.keeper.lease_state.end(),
