@@ -52,7 +52,7 @@ impl Session {
 
     /// Changes how long each later request is retried.
     pub fn set_limit(&mut self, limit: Duration) {
-        self.requester.limit = limit;
+        self.requester.timeout = limit;
     }
 
     /// Returns the sequence numbers, for a client that continues with many commands in flight.

@@ -103,11 +103,11 @@ async fn keep(
             let into_tick = Duration::from_micros(node.shared().clock.now_us() % micros(tick));
             node.pause(tick * ticks - into_tick)
         };
-        let limit = interval
+        let timeout = interval
             .saturating_mul(TIMEOUT_INTERVALS)
             .max(node.timeout());
         let sent = SendTime::now(nodes);
-        let mut pause = match node.framed().with_timeout(limit).keep_alive(&request) {
+        let mut pause = match node.framed().with_timeout(timeout).keep_alive(&request) {
             Ok(pending) => {
                 in_flight.push((sent, pending));
                 after(TICKS)
@@ -153,14 +153,19 @@ pub(super) struct Closing {
 /// Closes a session in the background: tries the nodes in turn, for `limit` at most, and keeps none
 /// of them running. The first attempt is proposed before the call returns, unless a holder relies
 /// on the lease.
-pub(super) fn close_in_background(nodes: &[Node], first: usize, closing: Closing, limit: Duration) {
+pub(super) fn close_in_background(
+    nodes: &[Node],
+    first: usize,
+    closing: Closing,
+    timeout: Duration,
+) {
     let mut nodes = Vec::from_iter(nodes.iter().map(Node::borrowed));
     let first = first.min(nodes.len());
     nodes.rotate_left(first);
-    run_in_background(close(nodes, closing, limit));
+    run_in_background(close(nodes, closing, timeout));
 }
 
-async fn close(mut nodes: Vec<Node>, closing: Closing, limit: Duration) -> Option<()> {
+async fn close(mut nodes: Vec<Node>, closing: Closing, timeout: Duration) -> Option<()> {
     let Closing {
         session,
         lease_state,
@@ -168,9 +173,9 @@ async fn close(mut nodes: Vec<Node>, closing: Closing, limit: Duration) -> Optio
     lease_state.until_revoked(&nodes).await?;
     let mut request = Vec::new();
     Request::Close { session }.encode(&mut request);
-    let deadline = Deadline::after(&nodes, limit);
+    let deadline = Deadline::after(&nodes, timeout);
     let mut backoff = Backoff::new();
-    let share = limit.checked_div(nodes.len() as u32)?;
+    let share = timeout.checked_div(nodes.len() as u32)?;
     while !deadline.left(&nodes).is_zero() {
         let proposed = nodes
             .first()?

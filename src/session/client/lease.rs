@@ -162,7 +162,7 @@ impl LeaseState {
             }
             let is_released = || (self.holders.load(SeqCst) == 0).then_some(());
             let released = self.changed.until(is_released);
-            let outcome = Deadline::after(nodes, left).limit(nodes, released).await;
+            let outcome = Deadline::after(nodes, left).timeout(nodes, released).await;
             if outcome == Err(ProposeError::Stopped) {
                 return None;
             }

@@ -31,7 +31,7 @@ pub(super) struct Opener {
     changed: Signal,
     /// They do not keep the nodes running.
     pub(super) nodes: Vec<Node>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 #[derive(Default)]
@@ -47,14 +47,14 @@ struct State {
 }
 
 impl Opener {
-    pub(super) fn new(nodes: &[Node], limit: Duration) -> Self {
+    pub(super) fn new(nodes: &[Node], timeout: Duration) -> Self {
         Self {
             id: AtomicU64::new(0),
             window: AtomicU32::new(0),
             state: Mutex::default(),
             changed: Signal::default(),
             nodes: nodes.iter().map(Node::borrowed).collect(),
-            limit,
+            timeout,
         }
     }
 
@@ -96,7 +96,7 @@ impl Opener {
                 (state.openings != openings || state.is_closed).then(|| state.error.clone())
             });
             let leaderless = || self.nodes.iter().all(|node| node.leader().is_none());
-            match deadline.limit(&self.nodes, ended).await {
+            match deadline.timeout(&self.nodes, ended).await {
                 Ok(Some(error)) if !error.is_transient() => return Err(error),
                 Ok(_) => {}
                 Err(ProposeError::Busy) if leaderless() => {
@@ -109,7 +109,7 @@ impl Opener {
     }
 
     async fn open_next(self: Arc<Self>) -> Option<()> {
-        let mut requester = Requester::<Await>::new(self.nodes.clone(), self.limit, 0);
+        let mut requester = Requester::<Await>::new(self.nodes.clone(), self.timeout, 0);
         let mut opened = requester.open().await;
         if let Ok((keeper, _)) = &mut opened {
             keeper.start(&self.nodes, None);
@@ -127,7 +127,7 @@ impl Opener {
         drop(state);
         self.changed.notify();
         let unwanted = opened?.0.closing();
-        close_in_background(&self.nodes, 0, unwanted, self.limit);
+        close_in_background(&self.nodes, 0, unwanted, self.timeout);
         None
     }
 

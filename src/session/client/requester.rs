@@ -29,7 +29,7 @@ pub(super) struct Requester<W> {
     pub(super) nodes: Vec<Node>,
     /// Position in `nodes` of the next one to try.
     pub(super) at: AtomicUsize,
-    pub(super) limit: Duration,
+    pub(super) timeout: Duration,
     /// The id of the session; 0 until it is open.
     pub(super) session: u64,
     /// The client has finished all commands below this number. Probes repeat it.
@@ -47,8 +47,8 @@ pub(super) struct Requester<W> {
 }
 
 /// The time between two probes of a request to `node`.
-pub(super) fn probe_interval(node: &Node, limit: Duration) -> Duration {
-    (limit / PROBES_PER_TIMEOUT).min(node.timeout() / 2)
+pub(super) fn probe_interval(node: &Node, timeout: Duration) -> Duration {
+    (timeout / PROBES_PER_TIMEOUT).min(node.timeout() / 2)
 }
 
 /// Replaces `bytes` by the request for a command.
@@ -113,11 +113,11 @@ impl Answered {
 }
 
 impl<W: Wait> Requester<W> {
-    pub(super) fn new(nodes: Vec<Node>, limit: Duration, session: u64) -> Self {
+    pub(super) fn new(nodes: Vec<Node>, timeout: Duration, session: u64) -> Self {
         Self {
             nodes,
             at: AtomicUsize::new(0),
-            limit,
+            timeout,
             session,
             acked_below: 1,
             bytes: Vec::new(),
@@ -222,11 +222,11 @@ impl<W: Wait> Requester<W> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(ReadError::WouldDeadlock);
         }
-        let deadline = Deadline::after(&self.nodes, self.limit);
+        let deadline = Deadline::after(&self.nodes, self.timeout);
         let mut backoff = Backoff::new();
         let mut stopped = 0;
         for (at, node) in self.nodes.iter().enumerate().cycle().skip(self.at()) {
-            let share = self.limit / self.nodes.len() as u32;
+            let share = self.timeout / self.nodes.len() as u32;
             let attempt = node.with_attempt_timeout(share.min(deadline.left(&self.nodes)));
             let error = match async { W::read(attempt.read(request, consistency)?).await }.await {
                 Ok(reply) => {
@@ -253,7 +253,7 @@ impl<W: Wait> Requester<W> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(SessionError::Refused(ProposeError::WouldDeadlock));
         }
-        let deadline = Deadline::after(&self.nodes, self.limit);
+        let deadline = Deadline::after(&self.nodes, self.timeout);
         let mut backoff = Backoff::new();
         let mut in_doubt = false;
         let mut stopped = 0; // Attempts in a row that found no node that will ever take it.
@@ -302,7 +302,7 @@ impl<W: Wait> Requester<W> {
     ) -> Outcome {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
-        let interval = probe_interval(node, self.limit).min(self.longest_probe_interval);
+        let interval = probe_interval(node, self.timeout).min(self.longest_probe_interval);
         let (mut pending, mut wait) = match self.first_attempt.take() {
             Some(late) => (late?, Duration::ZERO),
             None => {
@@ -341,7 +341,7 @@ impl<W: Wait> Requester<W> {
     }
 
     /// Keeps one probe in flight on each node. Returns the position of a node that has applied one.
-    fn probe(&self, probes: &mut Vec<Option<Pending>>, limit: Duration) -> Option<usize> {
+    fn probe(&self, probes: &mut Vec<Option<Pending>>, timeout: Duration) -> Option<usize> {
         let keep = Request::Keep {
             session: self.session,
             acked_below: self.acked_below,
@@ -353,7 +353,9 @@ impl<W: Wait> Requester<W> {
             *probe = match probe.take().map(|probe| probe.wait_timeout(Duration::ZERO)) {
                 Some(Ok(Ok(_))) => return Some(at),
                 Some(Err(unanswered)) => Some(unanswered),
-                Some(Ok(Err(_))) | None => node.with_attempt_timeout(limit).propose(&request).ok(),
+                Some(Ok(Err(_))) | None => {
+                    node.with_attempt_timeout(timeout).propose(&request).ok()
+                }
             };
         }
         None

@@ -194,13 +194,13 @@ impl SharedSession {
         } = closing.clone();
         if !lease_state.revoke(&main.nodes).is_zero() {
             // The caller may be the holder's work, which is about to be dropped.
-            close_in_background(&main.nodes, main.at(), closing, main.limit);
-            let deadline = Deadline::after(&main.nodes, main.limit);
-            let revoked = deadline.limit(&main.nodes, lease_state.until_revoked(&main.nodes));
+            close_in_background(&main.nodes, main.at(), closing, main.timeout);
+            let deadline = Deadline::after(&main.nodes, main.timeout);
+            let revoked = deadline.timeout(&main.nodes, lease_state.until_revoked(&main.nodes));
             let revoked = revoked.await.map_err(SessionError::Refused)?;
             revoked.ok_or(SessionError::Refused(ProposeError::Stopped))?;
         }
-        let mut requester = Requester::<Await>::new(main.nodes.clone(), main.limit, session);
+        let mut requester = Requester::<Await>::new(main.nodes.clone(), main.timeout, session);
         *requester.at.get_mut() = main.at();
         requester.close().await?;
         opener.on_closed();
@@ -215,24 +215,24 @@ impl SharedSession {
             return;
         };
         let mut revoked = std::pin::pin!(closing.lease_state.until_revoked(&main.nodes));
-        crate::request::park::park_until(crate::util::clock::deadline(main.limit), |waker| {
+        crate::request::park::park_until(crate::util::clock::deadline(main.timeout), |waker| {
             let mut context = std::task::Context::from_waker(waker);
             revoked.as_mut().poll(&mut context).is_ready().then_some(())
         });
-        close_in_background(&main.nodes, main.at(), closing.clone(), main.limit);
+        close_in_background(&main.nodes, main.at(), closing.clone(), main.timeout);
     }
 }
 
 impl Commands {
     fn new(main: &Requester<Await>, window: u32) -> Self {
         let window = Window::new(1, window.clamp(1, MAX_WINDOW) as usize);
-        let interval = |node| probe_interval(node, main.limit).min(LONGEST_PROBE_INTERVAL);
+        let interval = |node| probe_interval(node, main.timeout).min(LONGEST_PROBE_INTERVAL);
         let longest = main.nodes.iter().map(interval).max().unwrap_or_default();
         let in_flight = Arc::new(InFlight::new(window, &main.nodes, longest));
         // A command is late after one or two firings, so its first probe is in time.
         let attempts = main.nodes.iter().map(|node| {
             let timer = Timer::new(in_flight.clone(), interval(node) / 2);
-            (node.with_attempt_timeout(main.limit), timer)
+            (node.with_attempt_timeout(main.timeout), timer)
         });
         Self {
             attempts: attempts.collect(),
@@ -244,7 +244,7 @@ impl Commands {
 impl Inner {
     async fn propose(&self, term: Option<Term>, command: &[u8]) -> Result<Reply, SessionError> {
         let Self { opener, main, .. } = self;
-        let deadline = Deadline::after(&main.nodes, main.limit);
+        let deadline = Deadline::after(&main.nodes, main.timeout);
         let mut has_waited = false;
         loop {
             // The boxes keep the future of a command small.
@@ -259,7 +259,8 @@ impl Inner {
                 Some(permit) => permit,
                 None => {
                     has_waited = true;
-                    let queued = Box::pin(deadline.limit(&main.nodes, commands.in_flight.queue()));
+                    let queued =
+                        Box::pin(deadline.timeout(&main.nodes, commands.in_flight.queue()));
                     queued.await.map_err(SessionError::Refused)?
                 }
             };
@@ -270,7 +271,7 @@ impl Inner {
                 deadline,
             };
             // The timer would come too late for a command with less time.
-            let has_time = !has_waited || deadline.left(&main.nodes) > main.limit / 2;
+            let has_time = !has_waited || deadline.left(&main.nodes) > main.timeout / 2;
             match self.send(commands, &numbered, command, has_time).await {
                 Ok(Some(reply)) => return Ok(reply),
                 Ok(None) => {}
@@ -389,7 +390,7 @@ impl Numbered {
         let mut backoff = Backoff::new();
         let mut in_doubt = false;
         loop {
-            requester.limit = self.deadline.left(&requester.nodes);
+            requester.timeout = self.deadline.left(&requester.nodes);
             let acked_below = in_flight.window.acked_below().min(self.sequence);
             requester.set_numbers(self.sequence, acked_below);
             let mut answered = match requester.retry().await {
@@ -436,7 +437,7 @@ impl Numbered {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(closing) = self.opener.close() {
-            close_in_background(&self.main.nodes, self.main.at(), closing, self.main.limit);
+            close_in_background(&self.main.nodes, self.main.at(), closing, self.main.timeout);
         }
     }
 }

@@ -57,8 +57,8 @@ pub(super) struct Deadline {
 
 impl Deadline {
     #[inline]
-    pub(super) fn after(nodes: &[Node], limit: Duration) -> Self {
-        let at_us = now_us(nodes).saturating_add(micros(limit));
+    pub(super) fn after(nodes: &[Node], timeout: Duration) -> Self {
+        let at_us = now_us(nodes).saturating_add(micros(timeout));
         Self { at_us }
     }
 
@@ -70,7 +70,7 @@ impl Deadline {
     }
 
     /// Waits for a future. `Busy`: the deadline has come first. `Stopped`: all nodes have.
-    pub(super) async fn limit<T>(
+    pub(super) async fn timeout<T>(
         self,
         nodes: &[Node],
         future: impl Future<Output = T>,

@@ -30,7 +30,7 @@ pub(super) trait Wait: Default {
         &mut self,
         node: &Node,
         pending: Pending,
-        limit: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Outcome, Pending>> + Send;
 
     /// Waits before the next attempt, which is on `node`.
@@ -54,9 +54,9 @@ impl Wait for Block {
         &mut self,
         _: &Node,
         pending: Pending,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, Pending> {
-        pending.wait_timeout(limit)
+        pending.wait_timeout(timeout)
     }
 
     async fn pause(&mut self, _: &Node, pause: Duration) {
@@ -99,17 +99,17 @@ impl Wait for Await {
         &mut self,
         node: &Node,
         mut pending: Pending,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, Pending> {
         let nodes = slice::from_ref(node);
-        let due = Deadline::after(nodes, limit);
+        let due = Deadline::after(nodes, timeout);
         // A timer of an earlier request serves first, unless it would come too late.
-        self.timer.take_if(|(_, length)| limit < *length);
+        self.timer.take_if(|(_, length)| timeout < *length);
         loop {
             let is_own = self.timer.is_none();
             let (timer, _) = self
                 .timer
-                .get_or_insert_with(|| (node.pause(due.left(nodes)), limit));
+                .get_or_insert_with(|| (node.pause(due.left(nodes)), timeout));
             let outcome = poll_fn(|context| match Pin::new(&mut pending).poll(context) {
                 Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
                 Poll::Pending => Pin::new(&mut *timer).poll(context).map(|()| None),
