@@ -30,7 +30,7 @@ use storage::lock::Mutex;
 /// No command has this number.
 const NONE: Sequence = 0;
 /// The number of a waiter whose task has given up.
-const LEFT: Sequence = Sequence::MAX;
+const CANCELLED: Sequence = Sequence::MAX;
 
 pub(super) struct Window {
     next: CachePadded<AtomicU64>,
@@ -44,7 +44,7 @@ pub(super) struct Window {
 
 #[derive(Default)]
 struct Waiter {
-    /// `NONE`, and then its number or `LEFT`.
+    /// `NONE`, and then its number or `CANCELLED`.
     sequence: AtomicU64,
     task: AtomicWaker,
 }
@@ -124,7 +124,7 @@ impl Window {
         let mut waiters = self.waiters();
         // Tasks that give up must not pile up behind a command that hangs.
         if waiters.len() == waiters.capacity() {
-            waiters.retain(|it| it.sequence.load(SeqCst) != LEFT);
+            waiters.retain(|it| it.sequence.load(SeqCst) != CANCELLED);
         }
         waiters.push_back(waiter.clone());
         self.has_waiters.store(true, SeqCst);
@@ -165,7 +165,7 @@ impl Window {
     fn admit_next(&self) -> Option<Arc<Waiter>> {
         let mut waiters = self.waiters();
         while let Some(first) = waiters.front() {
-            if first.sequence.load(SeqCst) != LEFT {
+            if first.sequence.load(SeqCst) != CANCELLED {
                 let sequence = self.allocate()?;
                 if (first
                     .sequence
@@ -196,8 +196,8 @@ impl Drop for Permit<'_> {
 impl<'a> Queued<'a> {
     /// Leaves the queue, with the permit if it has come.
     fn leave(&self) -> Option<Permit<'a>> {
-        let (window, sequence) = (self.window, self.waiter.sequence.swap(LEFT, SeqCst));
-        (!matches!(sequence, NONE | LEFT)).then(|| Permit { window, sequence })
+        let (window, sequence) = (self.window, self.waiter.sequence.swap(CANCELLED, SeqCst));
+        (!matches!(sequence, NONE | CANCELLED)).then(|| Permit { window, sequence })
     }
 }
 
