@@ -183,7 +183,7 @@ impl Node {
             .ingress
             .propose
             .try_send_many_waking_if(runs, fill, wakes);
-        let answered = table.untake_many(&tokens[sent..runs]);
+        let answered = table.cancel_many(&tokens[sent..runs]);
         if table.ended() {
             tokens[..sent]
                 .iter()

@@ -224,7 +224,7 @@ impl Node {
 
     /// Refuses a request for which there is no room, unless it has its answer already.
     pub(super) fn busy(&self, token: Token) -> Result<Token, Failure> {
-        if self.inner.shared.requests.table.untake(token) {
+        if self.inner.shared.requests.table.cancel(token) {
             Err(self.no_room())
         } else {
             Ok(token)

@@ -162,7 +162,7 @@ fn an_old_token_does_not_reach_a_later_request_of_its_slot() {
         assert!(!seen.contains(&token) && token != old, "{token:?}");
         table.complete(old, Ok(1), &[]);
         assert!(table.is_open(token), "answered by {old:?}");
-        assert!(table.untake(token));
+        assert!(table.cancel(token));
         seen.push(token);
     }
 }
@@ -262,7 +262,7 @@ fn a_request_that_expires_before_it_is_sent_is_answered_once() {
         .take(Caller::default(), 0, 10, b"")
         .expect("a slot is free");
     assert_eq!(table.expire(100), 1);
-    assert!(!table.untake(token), "it has its answer");
+    assert!(!table.cancel(token), "it has its answer");
     assert_eq!(table.taken(), 1, "the slot belongs to the caller");
     assert_eq!(replied.drain(usize::MAX, |_| ()), 1);
     let answer = Pending::<ProposeError>::new(table.clone(), token).wait();
@@ -284,7 +284,7 @@ fn a_request_that_expires_before_its_run_is_refused_leaves_no_gap() {
     });
     assert_eq!(table.next_expiry_us(), 10);
     table.complete(tokens[1], Err(Failure::TimedOut), &[]);
-    assert_eq!(table.untake_many(&tokens), 2);
+    assert_eq!(table.cancel_many(&tokens), 2);
     let mut answers = Vec::new();
     queue.drain(usize::MAX, |answer| {
         answers.push((answer.tag, answer.result))
@@ -326,7 +326,7 @@ fn for_runs() -> (Arc<Table>, CompletionQueue) {
     let all = Vec::from_iter(
         (0..SLOTS).map(|_| table.take(Caller::default(), 0, u64::MAX, b"").unwrap()),
     );
-    assert_eq!(table.untake_many(&all), 0);
+    assert_eq!(table.cancel_many(&all), 0);
     let queue = CompletionQueue::open(table.clone(), 0, || ()).expect("a place is free");
     (table, queue)
 }

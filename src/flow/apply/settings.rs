@@ -261,7 +261,7 @@ impl Change {
             slot.inline.clear();
             slot.inline.extend_from_slice(command);
         });
-        let is_refused = sent.is_err() && requests.table.untake(token);
+        let is_refused = sent.is_err() && requests.table.cancel(token);
         (!is_refused).then(|| Pending::new(requests.table.clone(), token))
     }
 }

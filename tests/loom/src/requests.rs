@@ -280,7 +280,7 @@ fn a_request_that_was_not_sent_is_taken_back_or_expires() {
                 .table
                 .take(Caller::default(), 0, DEADLINE_US, b"")
                 .unwrap();
-            (!node.table.untake(token)).then(|| node.table.collect(token))
+            (!node.table.cancel(token)).then(|| node.table.collect(token))
         };
         race(&node, take_back, Node::expire).0.map(outcome)
     });
@@ -358,7 +358,7 @@ fn a_search_for_expired_requests_loses_no_deadline() {
     explore([DEADLINE_US], || {
         let node = Node::with_room(1);
         let earlier = node.table.take(Caller::default(), 0, 1, b"").unwrap();
-        assert!(node.table.untake(earlier));
+        assert!(node.table.cancel(earlier));
         let ((token, _pending), _) = race(&node, Node::request, |node| node.table.expire(1));
         node.reply(token, 1);
         node.table.next_expiry_us()
