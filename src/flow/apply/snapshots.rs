@@ -149,7 +149,7 @@ impl Snapshotter {
         while let Some(call) = handoff.next_call() {
             work += 1;
             if shared.requests.table.is_open(call.caller) {
-                shared.requests.table.lift_limit(call.caller);
+                shared.requests.table.clear_deadline(call.caller);
                 self.answer(shared, state, notes, call, now_us)?;
             }
         }

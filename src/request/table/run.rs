@@ -156,7 +156,7 @@ impl Table {
         sink: SinkId,
         tags: impl ExactSizeIterator<Item = u64>,
         now_us: u64,
-        limit_us: u64,
+        timeout_us: u64,
     ) -> Option<(Token, usize)> {
         if tags.len() == 0 {
             return None;
@@ -174,11 +174,11 @@ impl Table {
         run.unanswered.store(low_bits(count), Ordering::Relaxed);
         run.withheld.store(0, Ordering::Relaxed);
         run.unconsumed.store(low_bits(count), Ordering::Relaxed);
-        let deadline_us = now_us.saturating_add(limit_us);
+        let deadline_us = now_us.saturating_add(timeout_us);
         let token = found
             .slot
             .open((found.number(), count), caller, (now_us, deadline_us), &[]);
-        self.announce(deadline_us);
+        self.publish_deadline(deadline_us);
         Some((token, count))
     }
 

@@ -327,7 +327,7 @@ fn the_next_request_does_not_inherit_a_term() {
 fn the_next_request_keeps_its_timeout() {
     explore([Err(TimedOut)], || {
         let node = Node::with_room(1);
-        let (token, next) = reuse_during(&node, Table::lift_limit);
+        let (token, next) = reuse_during(&node, Table::clear_deadline);
         node.expire();
         node.reply(token, 2);
         outcome(next.wait())
