@@ -211,7 +211,7 @@ impl State {
                 self.advance(header); // So a fault names this entry.
                 self.guard("new_term", |machine| machine.new_term(term, index, time_us))?;
                 // Every entry of an earlier term that is in the log is applied by now.
-                shared.requests.table.replace_before(term);
+                shared.requests.table.fail_dropped_before(term);
             }
             KIND_RESTORED if shared.identity.machine.kind == Kind::Sessions as u16 => {
                 let claim = Header {

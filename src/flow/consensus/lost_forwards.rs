@@ -45,7 +45,7 @@ impl Engine {
             .take()
             .expect("a deadline belongs to lost proposals");
         let table = &self.shared.requests.table;
-        table.give_up_sent(lost.term, lost.before_us);
+        table.fail_lost_forwards(lost.term, lost.before_us);
         1
     }
 }

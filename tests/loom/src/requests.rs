@@ -317,7 +317,7 @@ fn the_next_request_does_not_inherit_a_term() {
     explore([Ok(2)], || {
         let node = Node::with_room(1);
         let (token, next) = reuse_during(&node, |table, token| table.sent(token, 1));
-        node.table.replace_before(2);
+        node.table.fail_dropped_before(2);
         node.reply(token, 2);
         outcome(next.wait())
     });
@@ -347,7 +347,8 @@ fn a_new_term_drops_only_the_requests_of_earlier_ones() {
             node.table.sent(token, 2);
             (first, token, next)
         };
-        let ((first, token, next), ()) = race(&node, reuse, |node| node.table.replace_before(2));
+        let ((first, token, next), ()) =
+            race(&node, reuse, |node| node.table.fail_dropped_before(2));
         node.reply(token, 2);
         (outcome(first), outcome(next.wait()))
     });
