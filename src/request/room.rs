@@ -24,23 +24,23 @@ const MOST_AT_ONCE: usize = 256;
 /// The tasks that wait for one node.
 pub(crate) struct WaitingTasks {
     /// In the order in which they came. As long as the list of tasks that the embedder lets wait.
-    waiting: Mutex<Vec<Arc<Turn>>>,
+    waiting: Mutex<Vec<Arc<Waiter>>>,
     /// When the thread `limits` checks again; `u64::MAX` while no task waits. Written under the lock
     /// of `waiting`.
     next_check_us: AtomicU64,
     /// The tasks that the reply stage has to wake.
-    released: Mutex<Vec<Arc<Turn>>>,
+    released: Mutex<Vec<Arc<Waiter>>>,
     has_released: AtomicBool,
     has_ended: AtomicBool,
     limits: Waker,
     reply: Waker,
 }
 
-struct Turn {
+struct Waiter {
     /// The earliest time at which the task continues.
     from_us: u64,
     needs_room: bool,
-    has_come: AtomicBool,
+    is_due: AtomicBool,
     task: AtomicWaker,
 }
 
@@ -59,20 +59,23 @@ impl WaitingTasks {
 
     /// Completes at `from_us`, or when there is room after that. Also when the node ends.
     pub(crate) fn wait(self: Arc<Self>, from_us: u64, needs_room: bool) -> Wait {
-        let turn = Arc::new(Turn {
+        let waiter = Arc::new(Waiter {
             from_us,
             needs_room,
-            has_come: AtomicBool::new(false),
+            is_due: AtomicBool::new(false),
             task: AtomicWaker::new(),
         });
         let mut waiting = self.waiting.lock();
-        waiting.push(turn.clone());
+        waiting.push(waiter.clone());
         let is_sooner = self.next_check_us.fetch_min(from_us, Ordering::AcqRel) > from_us;
         drop(waiting);
         if is_sooner {
             self.limits.wake();
         }
-        Wait { tasks: self, turn }
+        Wait {
+            tasks: self,
+            waiter,
+        }
     }
 
     pub(super) fn next_check_us(&self) -> u64 {
@@ -85,34 +88,34 @@ impl WaitingTasks {
         self.release(self.take_due(now_us, room))
     }
 
-    fn take_due(&self, now_us: u64, room: usize) -> Vec<Arc<Turn>> {
+    fn take_due(&self, now_us: u64, room: usize) -> Vec<Arc<Waiter>> {
         let (mut room, mut next_us) = (room.min(MOST_AT_ONCE), u64::MAX);
         let mut due = Vec::new();
         let mut waiting = self.waiting.lock();
-        waiting.retain(|turn| {
-            if Arc::strong_count(turn) == 1 {
+        waiting.retain(|waiter| {
+            if Arc::strong_count(waiter) == 1 {
                 return false; // Its task gave up.
             }
-            let has_come = turn.from_us <= now_us && (!turn.needs_room || room > 0);
-            if has_come {
-                room -= usize::from(turn.needs_room);
-                due.push(turn.clone());
+            let is_due = waiter.from_us <= now_us && (!waiter.needs_room || room > 0);
+            if is_due {
+                room -= usize::from(waiter.needs_room);
+                due.push(waiter.clone());
             } else {
-                next_us = next_us.min(turn.from_us.max(now_us + CHECK_INTERVAL_US));
+                next_us = next_us.min(waiter.from_us.max(now_us + CHECK_INTERVAL_US));
             }
-            !has_come
+            !is_due
         });
         self.next_check_us.store(next_us, Ordering::Release);
         due
     }
 
-    fn release(&self, mut due: Vec<Arc<Turn>>) -> usize {
+    fn release(&self, mut due: Vec<Arc<Waiter>>) -> usize {
         let count = due.len();
         if count == 0 {
             return 0;
         }
-        for turn in &due {
-            turn.has_come.store(true, Ordering::Release);
+        for waiter in &due {
+            waiter.is_due.store(true, Ordering::Release);
         }
         self.released.lock().append(&mut due);
         // Either this thread sees that the node has ended, or `end` sees these tasks.
@@ -148,10 +151,10 @@ impl WaitingTasks {
     }
 }
 
-fn wake(turns: &[Arc<Turn>]) {
-    for turn in turns {
+fn wake(waiters: &[Arc<Waiter>]) {
+    for waiter in waiters {
         panic::contain("the waker of a task that waits for room", || {
-            turn.task.wake()
+            waiter.task.wake()
         });
     }
 }
@@ -159,12 +162,12 @@ fn wake(turns: &[Arc<Turn>]) {
 /// The future of a task that waits.
 pub(crate) struct Wait {
     tasks: Arc<WaitingTasks>,
-    turn: Arc<Turn>,
+    waiter: Arc<Waiter>,
 }
 
 impl Wait {
     fn is_over(&self) -> bool {
-        self.turn.has_come.load(Ordering::Acquire) || self.tasks.has_ended.load(Ordering::SeqCst)
+        self.waiter.is_due.load(Ordering::Acquire) || self.tasks.has_ended.load(Ordering::SeqCst)
     }
 }
 
@@ -173,7 +176,7 @@ impl Future for Wait {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if !self.is_over() {
-            self.turn.task.register(context.waker());
+            self.waiter.task.register(context.waker());
             if !self.is_over() {
                 return Poll::Pending;
             }
