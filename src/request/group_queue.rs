@@ -62,13 +62,13 @@ impl GroupQueue {
 
     pub(super) fn drain(&mut self, limit: usize, mut each: impl FnMut(Completion<'_>)) -> usize {
         let (table, id, group) = (&*self.table, self.id, self.group);
-        let (mut heard, mut has_taken) = (0, false);
-        while heard < limit {
-            let left = limit - heard;
-            let hear = |request: Caller, outcome: Result<Index, Failure>, reply: &[u8]| {
+        let (mut delivered, mut has_taken) = (0, false);
+        while delivered < limit {
+            let left = limit - delivered;
+            let deliver = |request: Caller, outcome: Result<Index, Failure>, reply: &[u8]| {
                 // An answer for the previous queue at this index has no reader.
                 if request.sink == id {
-                    heard += 1;
+                    delivered += 1;
                     each(Completion {
                         group,
                         tag: request.tag,
@@ -78,14 +78,14 @@ impl GroupQueue {
                 }
             };
             match self.next {
-                _ if !self.unread.is_empty() => table.consume_run(&mut self.unread, left, hear),
-                Some(slot) => self.unread = table.consume_linked(slot, &mut self.next, hear),
+                _ if !self.unread.is_empty() => table.consume_run(&mut self.unread, left, deliver),
+                Some(slot) => self.unread = table.consume_linked(slot, &mut self.next, deliver),
                 // The list is taken once at most: answers may arrive as fast as `each` takes them.
                 None if std::mem::replace(&mut has_taken, true) => break,
                 None => self.next = table.sinks().list(id).take(|slot| table.link(slot)),
             }
         }
-        heard
+        delivered
     }
 
     /// Lets the next answer notify, unless one is available. Returns whether none is.
