@@ -17,7 +17,7 @@ pub(crate) struct Driving {
     /// The thread that last polled the driver, or has made it; 0 once the driver has ended.
     thread: AtomicUsize,
     /// The last thread that has waited for a handover in vain.
-    keeper: AtomicUsize,
+    stalled_thread: AtomicUsize,
     was_polled: AtomicBool,
     /// A group has ended since the last poll.
     has_ended_group: AtomicBool,
@@ -31,7 +31,7 @@ impl Driving {
     pub(crate) fn new(waker: Waker) -> Self {
         Self {
             thread: AtomicUsize::new(own_thread::thread()),
-            keeper: AtomicUsize::new(0),
+            stalled_thread: AtomicUsize::new(0),
             was_polled: AtomicBool::new(false),
             has_ended_group: AtomicBool::new(false),
             waker,
@@ -89,9 +89,10 @@ impl Driving {
         }
         let (thread, begin) = (own_thread::thread(), Instant::now());
         while self.is_this_thread() {
-            if self.keeper.load(Ordering::Relaxed) == thread || begin.elapsed() >= HANDOVER_TIMEOUT
+            if self.stalled_thread.load(Ordering::Relaxed) == thread
+                || begin.elapsed() >= HANDOVER_TIMEOUT
             {
-                self.keeper.store(thread, Ordering::Relaxed);
+                self.stalled_thread.store(thread, Ordering::Relaxed);
                 return true;
             }
             std::thread::sleep(HANDOVER_TIMEOUT / 100);
