@@ -31,6 +31,11 @@ pub(super) fn run_in_background(work: impl Future<Output = Option<()>> + Send + 
     Task::start(work);
 }
 
+/// Returns the waker of a new task. `work` is first polled when that waker is woken.
+pub(super) fn start_on_wake(work: impl Future<Output = Option<()>> + Send + 'static) -> Waker {
+    Task::new(work).into()
+}
+
 /// Runs `work` whether or not the returned future is polled again. Dropping that future ends it.
 pub(super) async fn outcome_in_background<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
@@ -54,14 +59,18 @@ impl Background {
 }
 
 impl Task {
-    /// Polls `work` for the first time. The wakers that it leaves keep the task alive.
-    fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Arc<Self> {
-        let task = Arc::new(Self {
+    fn new(work: impl Future<Output = Option<()>> + Send + 'static) -> Arc<Self> {
+        Arc::new(Self {
             work: Mutex::new(Some(Box::pin(work))),
             wakes: AtomicU32::new(0),
             poller: AtomicUsize::new(0),
             is_cancelled: AtomicBool::new(false),
-        });
+        })
+    }
+
+    /// Polls `work` for the first time. The wakers that it leaves keep the task alive.
+    fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Arc<Self> {
+        let task = Self::new(work);
         task.clone().wake();
         task
     }

@@ -7,6 +7,7 @@ mod in_flight;
 mod keeper;
 mod lease;
 mod opener;
+mod reaper;
 mod requester;
 mod shared;
 mod signal;

@@ -27,7 +27,7 @@ use crate::session::client::requester::{
     Answered, Requester, encode_command, probe_interval, propose,
 };
 use crate::session::client::time::{Backoff, Deadline};
-use crate::session::client::timer::Timer;
+use crate::session::client::timer::{NodeTimer, Timer};
 use crate::session::client::wait::Await;
 use crate::session::client::window::Window;
 use crate::types::Term;
@@ -74,8 +74,7 @@ struct Inner {
 
 struct Commands {
     in_flight: Arc<InFlight>,
-    /// For the first attempts on each node: a handle with their timeout, and their timer.
-    attempts: Vec<(Node, Arc<Timer>)>,
+    timer: Arc<Timer>,
 }
 
 /// The number and the conditions of a command.
@@ -226,18 +225,13 @@ impl SharedSession {
 impl Commands {
     fn new(main: &Requester<Await>, window: u32) -> Self {
         let window = Window::new(1, window.clamp(1, MAX_WINDOW) as usize);
-        let interval = |node| probe_interval(node, main.timeout).min(LONGEST_PROBE_INTERVAL);
-        let longest = main.nodes.iter().map(interval).max().unwrap_or_default();
-        let in_flight = Arc::new(InFlight::new(window, &main.nodes, longest));
-        // A command is late after one or two firings, so its first probe is in time.
-        let attempts = main.nodes.iter().map(|node| {
-            let timer = Timer::new(in_flight.clone(), interval(node) / 2);
-            (node.with_attempt_timeout(main.timeout), timer)
+        let in_flight = Arc::new(InFlight::new(window));
+        let node_timers = main.nodes.iter().map(|node| {
+            let interval = probe_interval(node, main.timeout).min(LONGEST_PROBE_INTERVAL);
+            NodeTimer::new(node, main.timeout, interval)
         });
-        Self {
-            attempts: attempts.collect(),
-            in_flight,
-        }
+        let timer = Timer::new(in_flight.clone(), node_timers.collect());
+        Self { in_flight, timer }
     }
 }
 
@@ -259,8 +253,7 @@ impl Inner {
                 Some(permit) => permit,
                 None => {
                     has_waited = true;
-                    let queued =
-                        Box::pin(deadline.timeout(&main.nodes, commands.in_flight.queue()));
+                    let queued = Box::pin(deadline.timeout(&main.nodes, commands.timer.queue()));
                     queued.await.map_err(SessionError::Refused)?
                 }
             };
@@ -302,13 +295,13 @@ impl Inner {
         let Some(acked_below) = in_flight.acked_below_for(sequence) else {
             return Ok(None);
         };
-        let attempts = commands.attempts.get(at).filter(|_| has_time);
+        let node_timer = commands.timer.of_node(at).filter(|_| has_time);
         let mut first_attempt =
-            attempts.map(|(node, _)| numbered.propose_on(node, acked_below, command));
+            node_timer.map(|it| numbered.propose_on(&it.node, acked_below, command));
         let token = first_attempt.iter().flatten().next().map(Pending::token);
         in_flight.begin(sequence, at, token);
-        if let (Some((node, timer)), Some(Ok(attempt))) = (attempts, &mut first_attempt) {
-            match timer.outcome(node, sequence, attempt).await {
+        if let (Some(node_timer), Some(Ok(attempt))) = (node_timer, &mut first_attempt) {
+            match commands.timer.outcome(node_timer, sequence, attempt).await {
                 Some(Ok(reply)) if Answer::decode(&reply.bytes) == Answer::TooFar => {
                     first_attempt = None;
                 }

@@ -27,6 +27,8 @@ use crossbeam_utils::CachePadded;
 use ringraft_session::Sequence;
 use storage::lock::Mutex;
 
+use crate::util::panic;
+
 /// No command has this number.
 const NONE: Sequence = 0;
 /// The number of a waiter whose task has given up.
@@ -158,7 +160,11 @@ impl Window {
     /// Gives the free numbers to the tasks that wait.
     fn admit_waiters(&self) {
         while let Some(waiter) = self.admit_next() {
-            waiter.task.wake(); // User code, so not under the lock.
+            // A waker is user code. So it runs without the lock, and its panic must not end the
+            // timer's task, which releases numbers too.
+            panic::contain("the waker of a task that waits for a session", || {
+                waiter.task.wake()
+            });
         }
     }
 
