@@ -85,6 +85,10 @@ impl GroupQueue {
                 None => self.next = table.sinks().list(id).take(|slot| table.link(slot)),
             }
         }
+        debug_assert!(
+            delivered <= limit,
+            "{delivered} answers exceed the limit of {limit}"
+        );
         delivered
     }
 

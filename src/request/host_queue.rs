@@ -104,11 +104,13 @@ impl HostQueue {
             }
             self.last = self.due[0];
             let slot = &mut self.slots[self.last];
+            debug_assert!(slot.is_due, "mark {} has a turn, but is not due", self.last);
             self.due.rotate_left(1); // It stays due if `each` panics.
             for queue in &mut slot.queues {
                 count += queue.drain(limit - count, &mut each);
             }
             if slot.queues.iter_mut().all(GroupQueue::arm) {
+                debug_assert_eq!(self.due.back(), Some(&self.last));
                 slot.is_due = false;
                 self.due.pop_back();
             }

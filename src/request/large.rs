@@ -63,7 +63,12 @@ impl LargeCommands {
 
     /// Returns the buffer of a command that no longer waits.
     pub(crate) fn reclaim(&self, buffer: Vec<u8>) {
-        self.waiting.fetch_sub(buffer.len(), Ordering::Relaxed);
+        let waiting = self.waiting.fetch_sub(buffer.len(), Ordering::Relaxed);
+        debug_assert!(
+            buffer.len() <= waiting,
+            "{} bytes are reclaimed, but only {waiting} were reserved",
+            buffer.len()
+        );
         self.reuse(buffer);
     }
 

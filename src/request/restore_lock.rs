@@ -38,7 +38,8 @@ impl RestoreLock {
     }
 
     pub(super) fn release(&self) {
-        self.count.fetch_sub(1, Ordering::SeqCst);
+        let before = self.count.fetch_sub(1, Ordering::SeqCst);
+        debug_assert_ne!(before, 0, "a read guard is released twice");
     }
 
     pub(super) fn is_superseded(&self, index: Index) -> bool {

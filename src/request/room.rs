@@ -25,8 +25,8 @@ const MOST_AT_ONCE: usize = 256;
 pub(crate) struct WaitingTasks {
     /// In the order in which they came. As long as the list of tasks that the embedder lets wait.
     waiting: Mutex<Vec<Arc<Waiter>>>,
-    /// When the thread `limits` checks again; `u64::MAX` while no task waits. Written under the lock
-    /// of `waiting`.
+    /// When the thread `limits` checks again; `u64::MAX` while no task waits. Written under the
+    /// lock of `waiting`.
     next_check_us: AtomicU64,
     /// The tasks that the reply stage has to wake.
     released: Mutex<Vec<Arc<Waiter>>>,

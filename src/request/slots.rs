@@ -99,6 +99,7 @@ impl<'a, T> Found<'a, T> {
     /// Like [`Slots::take`], among the slots from this one to the end of its word.
     #[inline]
     fn take_in_word(&self, most: usize) -> Option<(Self, usize)> {
+        debug_assert_ne!(most, 0, "a request takes at least one slot");
         let (chunk, word) = (self.chunk, &self.chunk.free[self.at / BITS].0);
         let mut free = word.load(Ordering::Relaxed);
         loop {
@@ -128,6 +129,16 @@ impl<'a, T> Found<'a, T> {
     /// Frees those slots of [`span`](Self::span) whose bit is set in `which`.
     #[inline]
     pub(super) fn free_in_span(&self, count: usize, which: u64) {
+        debug_assert!(
+            count <= self.at % BITS + 1,
+            "{count} slots up to slot {} do not share a word",
+            self.number()
+        );
+        debug_assert_eq!(
+            which & !low_bits(count),
+            0,
+            "slots beyond a span of {count}"
+        );
         let bits = which << ((self.at + 1 - count) % BITS);
         let before = self.chunk.free[self.at / BITS]
             .0
@@ -260,6 +271,10 @@ impl<T> Slots<T> {
     /// Makes the chunk that begins with slot `first`, unless it exists. Returns its length.
     #[cold]
     fn make_chunk(&self, first: usize) -> usize {
+        assert!(
+            first == 0 || (first.is_power_of_two() && first >= FIRST),
+            "no chunk begins with slot {first}"
+        );
         let len = first.max(FIRST);
         self.chunks[chunk_of(first)].get_or_init(|| self.new_chunk(first, len));
         len

@@ -44,6 +44,7 @@ impl Token {
     /// The token of a slot's current generation, from its state.
     #[inline]
     pub(super) fn of(state: u64, slot: usize) -> Self {
+        debug_assert!(slot < MAX_SLOTS, "slot {slot} overlaps the generation");
         Self((state >> 8) << SLOT_BITS | slot as u64)
     }
 

@@ -17,8 +17,8 @@
 //!   `unread`. Then it belongs to the thread that takes the bit from there.
 //! - The thread that finds `unread` empty puts the run on the queue's list. So it is there at most
 //!   once.
-//! - The run's slot is freed after the last answer was consumed, and its next generation follows those
-//!   of all its commands.
+//! - The run's slot is freed after the last answer was consumed, and its next generation follows
+//!   those of all its commands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -215,6 +215,11 @@ impl Table {
             unanswered == bit,
             run.withheld.load(Ordering::Relaxed) | bit,
         );
+        debug_assert_eq!(
+            new & unanswered,
+            bit,
+            "a command without an answer is withheld"
+        );
         let mut withheld = 0;
         if let Err(failure) = outcome {
             self.failures.count(failure, false);
@@ -235,7 +240,11 @@ impl Table {
         if is_last {
             slot.state.store(first.state(DONE), Ordering::Release);
         }
-        let is_unlisted = withheld == 0 && run.unread.fetch_add(new, Ordering::AcqRel) == 0;
+        let is_unlisted = withheld == 0 && {
+            let unread = run.unread.fetch_add(new, Ordering::AcqRel);
+            debug_assert_eq!(unread & new, 0, "an answer is published twice");
+            unread == 0
+        };
         if !is_last {
             slot.state.store(first.state(OPEN), Ordering::Release);
         }
@@ -272,6 +281,11 @@ impl Table {
         );
         let first = Token::of(found.slot.state.load(Ordering::Relaxed), unread.slot);
         let span = found.span(count);
+        debug_assert_eq!(
+            before & !low_bits(count),
+            0,
+            "answers beyond a run of {count}"
+        );
         let seen = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..limit.min(before.count_ones() as usize) {
                 let position = unread.positions.trailing_zeros() as usize;
@@ -297,13 +311,14 @@ impl Table {
         }));
         self.hops.answered(first.0);
         let (consumed, own) = (before ^ unread.positions, 1 << (count - 1));
-        if found
-            .slot
-            .run
-            .unconsumed
-            .fetch_sub(consumed, Ordering::AcqRel)
-            == consumed
-        {
+        let run = &found.slot.run;
+        let unconsumed = run.unconsumed.fetch_sub(consumed, Ordering::AcqRel);
+        debug_assert_eq!(
+            unconsumed & consumed,
+            consumed,
+            "an answer is consumed twice"
+        );
+        if unconsumed == consumed {
             release(&found, first, count, consumed | own);
         } else {
             found.free_in_span(count, consumed & !own);
@@ -348,6 +363,12 @@ fn prefetch_for_write(_address: *const u8) {
 /// Ends a run that belongs to this thread, and frees the slots at these positions, the run's own
 /// among them.
 pub(super) fn release(found: &FoundSlot<'_>, first: Token, count: usize, positions: u64) {
+    debug_assert_eq!(first.slot(), found.number(), "the token names another slot");
+    debug_assert_eq!(
+        positions >> (count - 1),
+        1,
+        "the last of {count} slots is the run's own"
+    );
     found
         .slot
         .state
