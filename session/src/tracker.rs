@@ -71,6 +71,12 @@ impl SequenceTracker {
             self.acked.pop_front();
             self.acked_below += 1;
         }
+        debug_assert!(
+            self.acked.len() <= self.window as usize,
+            "{} numbers in flight exceed the window of {}",
+            self.acked.len(),
+            self.window
+        );
     }
 }
 

@@ -470,6 +470,7 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
             return false; // The wrapped machine has to be told first.
         }
         if std::mem::take(&mut self.is_held) {
+            debug_assert!(self.current.is_some(), "no command is held");
             return true;
         }
         self.finish_current();

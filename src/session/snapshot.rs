@@ -41,6 +41,9 @@ pub(super) struct Captured {
 
 impl Captured {
     pub(super) fn of(table: &Table) -> Self {
+        if cfg!(debug_assertions) {
+            table.assert_consistent();
+        }
         let sessions = table.sorted();
         let mut out = Vec::with_capacity(96 + sessions.len() * 96);
         out.extend_from_slice(if table.has_claims {
@@ -188,6 +191,9 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
             bytes: bytes.into(),
         };
         table.add_long(index, long);
+    }
+    if cfg!(debug_assertions) {
+        table.assert_consistent();
     }
     table.publish();
     Ok(table)

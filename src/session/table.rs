@@ -30,7 +30,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
 use ringraft_session::wire::Claim;
-use ringraft_session::{Answer, Request, Sequence, SessionLimits};
+use ringraft_session::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits};
 
 use super::SessionMetrics;
 use crate::entry::FROM_OWNER;
@@ -257,6 +257,8 @@ impl Table {
             return false;
         };
         let session = &mut self.sessions[slot.session_index as usize];
+        debug_assert_eq!(slot.session_index, self.newest, "session {}", slot.session);
+        debug_assert!(session.is_applied(slot.sequence), "{slot:?} has no answer");
         let mark = if session.key == 0 { 0 } else { FROM_OWNER };
         let is_successor = !entry.is_claim
             && entry.timer.is_none()
@@ -343,6 +345,8 @@ impl Table {
         if is_from_owner && answer == Stored::NotApplied && follows_gap() {
             return Err(Answer::OutOfOrder);
         }
+        // Otherwise the next line would drop the answer that is about to be returned.
+        debug_assert!(low <= sequence, "low {low} passes command {sequence}");
         self.drop_answers_below(session_index, low);
         match answer {
             Stored::NotApplied => Ok(Some(AnswerSlot {
@@ -368,6 +372,15 @@ impl Table {
     /// Stores the first answer to a command that [`admit`](Self::admit) let through.
     #[inline(always)]
     pub(super) fn store_answer(&mut self, slot: &AnswerSlot, answer: &[u8]) {
+        if cfg!(debug_assertions) {
+            let session = &self.sessions[slot.session_index as usize];
+            assert_eq!(session.id, slot.session, "the session has ended meanwhile");
+            assert_eq!(session.used_at, slot.index, "a later entry was admitted");
+            assert!(
+                !session.is_applied(slot.sequence),
+                "{slot:?} is applied twice"
+            );
+        }
         if answer.len() > SHORT_BYTES {
             return self.store_long_answer(slot, answer);
         }
@@ -475,6 +488,12 @@ impl Table {
         };
         let before = self.by_id.insert(id, session_index);
         assert_eq!(before, None, "session {id} was opened twice");
+        assert!(
+            self.by_id.len() <= self.limits.sessions as usize,
+            "{} sessions exceed the limit of {}",
+            self.by_id.len(),
+            self.limits.sessions
+        );
         self.link_newest(session_index);
         session_index
     }
@@ -564,10 +583,12 @@ impl Table {
     /// Evicts long answers, oldest first, until the rest fits the limit.
     fn evict_long_answers(&mut self) {
         while self.long_bytes > self.limits.kept_bytes
-            && let Some((_, long)) = self.long.pop_first()
+            && let Some((index, long)) = self.long.pop_first()
         {
             self.long_bytes -= long.bytes.len() as u64;
-            self.sessions[long.session_index as usize].put(long.sequence, Stored::Evicted);
+            let session = &mut self.sessions[long.session_index as usize];
+            debug_assert_eq!(session.answer(long.sequence), Stored::Long(index));
+            session.put(long.sequence, Stored::Evicted);
         }
     }
 
@@ -576,6 +597,8 @@ impl Table {
             let session = &self.sessions[session_index as usize];
             (session.older, session.newer)
         };
+        debug_assert_eq!(older == NONE, self.oldest == session_index);
+        debug_assert_eq!(newer == NONE, self.newest == session_index);
         match self.sessions.get_mut(older as usize) {
             Some(session) => session.newer = newer,
             None => self.oldest = newer,
@@ -588,6 +611,8 @@ impl Table {
 
     fn link_newest(&mut self, session_index: u32) {
         let newest = self.newest;
+        debug_assert_ne!(newest, session_index, "the session is linked already");
+        debug_assert_eq!(newest == NONE, self.oldest == NONE);
         match self.sessions.get_mut(newest as usize) {
             Some(session) => session.newer = session_index,
             None => self.oldest = session_index,
@@ -595,6 +620,33 @@ impl Table {
         let session = &mut self.sessions[session_index as usize];
         (session.older, session.newer) = (newest, NONE);
         self.newest = session_index;
+    }
+
+    /// Checks that the list, the index, the free places and the long answers describe the same
+    /// sessions. It reads the whole table, so only debug builds call it, for each snapshot.
+    pub(super) fn assert_consistent(&self) {
+        let mut count = 0;
+        let mut older = NONE;
+        let mut at = self.oldest;
+        while let Some(session) = self.sessions.get(at as usize) {
+            let id = session.id;
+            assert_eq!(session.older, older, "the link of session {id}");
+            assert_eq!(self.by_id.get(&id), Some(&at), "the index of session {id}");
+            count += 1;
+            older = at;
+            at = session.newer;
+        }
+        assert_eq!(older, self.newest, "the end of the list");
+        assert_eq!(count, self.by_id.len(), "linked and indexed sessions");
+        assert_eq!(count + self.free.len(), self.sessions.len(), "all places");
+        for (&index, long) in &self.long {
+            let session = &self.sessions[long.session_index as usize];
+            assert_eq!(session.answer(long.sequence), Stored::Long(index));
+            assert!(
+                SHORT_BYTES < long.bytes.len(),
+                "entry {index} has a short answer"
+            );
+        }
     }
 
     /// All sessions, ordered by id.
@@ -660,6 +712,11 @@ impl Table {
 
 impl Session {
     fn at(&self, sequence: Sequence) -> usize {
+        debug_assert!(
+            self.slots.len().is_power_of_two(),
+            "{} slots",
+            self.slots.len()
+        );
         (sequence & (self.slots.len() as u64 - 1)) as usize
     }
 
@@ -684,6 +741,11 @@ impl Session {
 
     #[inline]
     fn slot(&mut self, sequence: Sequence) -> &mut Stored {
+        debug_assert!(
+            self.low <= sequence && sequence - self.low < u64::from(MAX_WINDOW),
+            "command {sequence} is outside of every window from {}",
+            self.low
+        );
         let len = (sequence - self.low) as usize + 1;
         if len > self.slots.len() {
             self.grow(len.next_power_of_two());

@@ -77,6 +77,7 @@ impl Task {
 
     fn poll(&self, context: &mut Context<'_>) {
         let mut work = self.work.lock();
+        debug_assert_eq!(self.poller.load(Ordering::Relaxed), 0, "two polls overlap");
         self.poller.store(own_thread::thread(), Ordering::Relaxed);
         work.take_if(|work| {
             work.as_mut().poll(context).is_ready() || self.is_cancelled.load(Ordering::Relaxed)

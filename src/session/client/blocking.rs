@@ -144,6 +144,11 @@ impl Session {
             let what = "the session was opened with a window of 0".to_owned();
             return Err(SessionError::UnexpectedAnswer(what));
         };
+        debug_assert_eq!(
+            sequence,
+            self.tracker.acked_below(),
+            "another command is in flight"
+        );
         self.requester.term = term;
         self.requester
             .set_command(sequence, self.tracker.acked_below(), command);

@@ -81,6 +81,10 @@ impl InFlight {
     /// position `node`. Without a token, the command is retried in the background.
     #[inline]
     pub(super) fn begin(&self, sequence: Sequence, node: usize, attempt: Option<Token>) {
+        debug_assert!(
+            sequence < self.window.next(),
+            "number {sequence} was never taken"
+        );
         let record = self.record(sequence);
         record.token.store(attempt.unwrap_or(RETRYING).0, Relaxed);
         record.node.store(node as u32, Relaxed);

@@ -81,7 +81,9 @@ impl Clone for Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        if self.0.holders.fetch_sub(1, SeqCst) == 1 && self.0.has_ended() {
+        let holders = self.0.holders.fetch_sub(1, SeqCst);
+        assert_ne!(holders, 0, "a holder was not counted");
+        if holders == 1 && self.0.has_ended() {
             self.0.changed.notify();
         }
     }
@@ -128,6 +130,10 @@ impl LeaseState {
         let expiry = sent.expiry.map_or(now, |then| then.min(now));
         let until_us = sent.at_us.saturating_add(micros(lease_time(expiry)));
         let expires_us = sent.at_us.saturating_add(micros(expiry));
+        debug_assert!(
+            until_us <= expires_us,
+            "a lease until {until_us} µs outlasts a session that can expire at {expires_us} µs"
+        );
         self.expires_us.fetch_max(expires_us, SeqCst);
         self.valid_until_us.fetch_max(until_us, SeqCst);
         self.changed.notify();

@@ -115,6 +115,8 @@ impl Opener {
             keeper.start(&self.nodes, None);
         }
         let mut state = self.state.lock();
+        assert!(state.is_opening, "an opening ends that has not begun");
+        self.assert_consistent(&state);
         state.is_opening = false;
         state.openings += 1;
         state.error = opened.as_ref().err().cloned();
@@ -124,6 +126,7 @@ impl Opener {
             self.id.store(keeper.session, Ordering::Release);
             state.keeper = Some(keeper);
         }
+        self.assert_consistent(&state);
         drop(state);
         self.changed.notify();
         let unwanted = opened?.0.closing();
@@ -138,6 +141,7 @@ impl Opener {
         if ended.is_some() {
             self.id.store(0, Ordering::Release);
         }
+        self.assert_consistent(&state);
         // The keeper's drop wakes the holders of its lease, so the lock goes first.
         drop(state);
     }
@@ -154,6 +158,7 @@ impl Opener {
             .map(Keeper::closing)
             .or(state.closing.take());
         state.closing = closing.clone();
+        self.assert_consistent(&state);
         drop(state);
         self.changed.notify();
         closing
@@ -161,5 +166,25 @@ impl Opener {
 
     pub(super) fn on_closed(&self) {
         self.state.lock().closing = None;
+    }
+
+    /// Checks the invariants at the head of this file. The caller holds the lock of `state`.
+    fn assert_consistent(&self, state: &State) {
+        let session = state.keeper.as_ref().map(|keeper| keeper.session);
+        assert_eq!(
+            self.id(),
+            session.unwrap_or(0),
+            "the id is not the keeper's"
+        );
+        if state.is_opening || state.is_closed {
+            assert_eq!(
+                session, None,
+                "a session is open beside an opening or after a close"
+            );
+        }
+        assert!(
+            state.is_closed || state.closing.is_none(),
+            "a close was not asked for"
+        );
     }
 }

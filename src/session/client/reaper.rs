@@ -91,10 +91,17 @@ impl Reaper {
             return;
         }
         self.stall.checks += 1;
+        let Self {
+            max_checks, grace, ..
+        } = *self;
+        assert!(
+            (1..=max_checks).contains(&grace),
+            "a grace of {grace} exceeds {max_checks} checks"
+        );
         let is_abandoned = |sequence| match in_flight.progress(sequence) {
-            Progress::Unsent => self.stall.checks >= self.grace,
+            Progress::Unsent => self.stall.checks >= grace,
             Progress::FirstAttempt { node, token } => {
-                has_definite_answer(node, token) || self.stall.checks >= self.max_checks
+                has_definite_answer(node, token) || self.stall.checks >= max_checks
             }
             Progress::Retrying => false,
         };

@@ -144,6 +144,13 @@ impl<W: Wait> Requester<W> {
 
     /// Replaces the header of the present command.
     pub(super) fn set_numbers(&mut self, sequence: Sequence, acked_below: Sequence) {
+        debug_assert!(
+            matches!(
+                Request::decode(&self.bytes),
+                Some((Request::Numbered { .. }, _))
+            ),
+            "the request is no command, so its header has another length"
+        );
         self.acked_below = acked_below;
         let mut header = Vec::new();
         encode_command(&mut header, self.session, (sequence, acked_below), &[]);

@@ -267,7 +267,11 @@ impl Inner {
             let has_time = !has_waited || deadline.left(&main.nodes) > main.timeout / 2;
             match self.send(commands, &numbered, command, has_time).await {
                 Ok(Some(reply)) => return Ok(reply),
-                Ok(None) => {}
+                Ok(None) => debug_assert!(
+                    commands.in_flight.window.is_finished(numbered.sequence),
+                    "command {} starts again, although it still has its number",
+                    numbered.sequence
+                ),
                 Err(SessionError::Expired { in_doubt }) => {
                     opener.on_end(session);
                     if in_doubt {

@@ -106,6 +106,11 @@ impl NodeTimer {
 
     /// Declares the commands below `late_below` late, and wakes those that wait on this node.
     fn fire(&self, in_flight: &InFlight, late_below: Sequence) {
+        let before = self.late_below.load(SeqCst);
+        assert!(
+            before <= late_below,
+            "late_below falls from {before} to {late_below}"
+        );
         self.late_below.store(late_below, SeqCst);
         // A command whose token is not recorded yet is missed here. Its future reads `late_below`
         // after it has recorded the token, or else the next firing wakes it.

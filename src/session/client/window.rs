@@ -147,6 +147,11 @@ impl Window {
 
     /// Marks a number as finished. Returns whether that has made room.
     fn finish(&self, sequence: Sequence) -> bool {
+        debug_assert!(
+            sequence != NONE && sequence < self.next(),
+            "number {sequence} was never taken: the next one is {}",
+            self.next()
+        );
         // A number that was taken back has a successor in its slot.
         self.slot(sequence).fetch_max(sequence, SeqCst);
         let advance = |low| (self.slot(low).load(SeqCst) == low).then_some(low + 1);
@@ -154,7 +159,22 @@ impl Window {
         while self.acked_below.try_update(SeqCst, SeqCst, advance).is_ok() {
             has_advanced = true;
         }
+        if cfg!(debug_assertions) {
+            self.assert_bounds();
+        }
         has_advanced
+    }
+
+    /// Checks `acked_below <= next <= acked_below + len`. Other threads may raise both numbers
+    /// meanwhile, so each comparison reads its smaller side first.
+    fn assert_bounds(&self) {
+        let acked_below = self.acked_below();
+        let next = self.next();
+        let end = self.acked_below() + self.len() as u64;
+        assert!(
+            (acked_below..=end).contains(&next),
+            "the next number {next} is outside of the window {acked_below}..={end}"
+        );
     }
 
     /// Gives the free numbers to the tasks that wait.
