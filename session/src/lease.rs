@@ -1,19 +1,25 @@
-//! The lease of a session: the time for which its client knows that the session has not expired.
+//! The *lease* of a session is the time for which its client knows that the session has not
+//! expired.
 //!
 //! A request that the group has applied in the session has a log time no earlier than the moment at
-//! which the client sent it. So the session lasts for `expire_after` from that moment. The client
-//! counts on two thirds of that time: the rest is for the clocks, and for the holder to stop.
+//! which the client sent it. So the session lasts for at least `expire_after` from that moment. The
+//! lease takes two thirds of that time. The last third is a margin for the drift of clocks, and for
+//! the holder of a lock to stop its work.
+//!
+//! For example, `expire_after` is 6 s, and a keep-alive that was sent at 10 s is confirmed at 13 s.
+//! The lease then lasts until 14 s, and the session until 16 s at least.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The time from the sending of a request to the end of the lease that its answer grants.
+/// Returns the time from the sending of a request to the end of the lease that its answer grants.
 #[doc(hidden)]
 pub fn lease_time(expire_after: Duration) -> Duration {
     expire_after / 3 * 2
 }
 
-/// The interval of keep-alives at which a lease outlasts the loss of two of them.
+/// Returns the interval of keep-alives. It is a quarter of the lease, so the lease outlasts the
+/// loss of two keep-alives in a row.
 #[doc(hidden)]
 pub fn keep_alive_interval(expire_after: Duration) -> Duration {
     (expire_after / 6).max(Duration::from_millis(1))

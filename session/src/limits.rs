@@ -11,7 +11,7 @@ use crate::take_u64;
 /// The largest [`SessionLimits::window`].
 pub const MAX_WINDOW: u32 = 1 << 15;
 
-/// No table gets this full.
+/// Stands for no limit on the number of sessions, since no table can get this full.
 const UNLIMITED_SESSIONS: u32 = u32::MAX - 1;
 
 /// Bounds of the session table.
@@ -36,14 +36,17 @@ pub struct SessionLimits {
     /// Total bytes of stored answers longer than 22 bytes. The oldest are evicted first; 0 stores
     /// none. Default: 64 MiB.
     pub kept_bytes: u64,
-    /// Evicts a session that was not used for this long, by the time in the log, at the next
-    /// command. A wrong wall clock has no effect, except after an outage of the whole cluster: then
-    /// the voters' wall clocks decide how long the outage was. `None`: sessions are evicted only
-    /// when the table is full. Default: `None`. Minimum: 1 µs.
+    /// Evicts a session that was not used for this long. The time is the log's, and the next
+    /// command of any client causes the eviction. A wrong wall clock has no effect, except after an
+    /// outage of the whole cluster: then the voters' wall clocks decide how long the outage was.
+    /// With `None`, sessions are evicted only when the table is full. Default: `None`. Minimum: 1
+    /// µs.
     ///
-    /// A node that is restarted with a shorter one lowers it by a quarter at a time, each time
-    /// after the expiry in force, so that no session ends within its lease. That takes up to four
-    /// times the old value. The other limits change with the first step.
+    /// A node that is restarted with a shorter expiry lowers the effective expiry in steps, so that
+    /// no session ends within its lease. Each step waits for the effective expiry, and then takes
+    /// off a quarter of it. For example, 60 s become 45 s after 60 s, and about 34 s after another
+    /// 45 s. All steps together take up to four times the old value. The other limits change with
+    /// the first step.
     pub expire_after: Option<Duration>,
 }
 

@@ -11,7 +11,8 @@ pub struct SequenceTracker {
     window: u32,
     /// The client has finished every command below this number.
     acked_below: Sequence,
-    /// `acked[n]` is the state of `acked_below + n`.
+    /// `acked[n]` says whether the client has finished command `acked_below + n`. There is one
+    /// element for each allocated number from `acked_below` on, so the first one is never true.
     acked: VecDeque<bool>,
 }
 
@@ -36,7 +37,10 @@ impl SequenceTracker {
         self.acked_below
     }
 
-    /// Allocates the number of a new command. `None` while the window is full.
+    /// Allocates the number of a new command. Returns `None` while the window is full.
+    ///
+    /// The window counts from the oldest unfinished command. For example, with a window of 3 and
+    /// commands 1 to 3 in flight, finishing 2 and 3 frees no number until 1 is finished too.
     pub fn allocate(&mut self) -> Option<Sequence> {
         if self.acked.len() >= self.window as usize {
             return None;
@@ -59,7 +63,9 @@ impl SequenceTracker {
     /// Marks `sequence` as finished: the client has its answer, or no longer wants it.
     ///
     /// A command that was given up without an outcome may still be applied, until a later command
-    /// tells the group an `acked_below` above its number.
+    /// tells the group an `acked_below` above its number. For example, the client gives up command
+    /// 5, and sends command 6 with an `acked_below` of 6. A delayed copy of 5 is applied if it
+    /// reaches the log before 6, and is refused afterwards.
     pub fn ack(&mut self, sequence: Sequence) {
         if let Some(acked) = sequence
             .checked_sub(self.acked_below)

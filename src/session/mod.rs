@@ -3,9 +3,11 @@
 //! [`Session`].
 //!
 //! A client that loses its leader may get [`Unknown`](crate::error::ProposeError::Unknown): the
-//! command was applied, will be, or never will be. Sending it again could apply it twice. In a
-//! session the client numbers its commands, and the session table, which is part of the replicated
-//! state, remembers which numbers were applied and how they were answered first.
+//! command was applied, will be, or never will be. Sending the command again could apply it twice.
+//! In a session the client numbers its commands. The *session table*, which is part of the
+//! replicated state, remembers which numbers were applied, and the first answer to each. For
+//! example, node A applies command 5 and stops before it answers. The client sends command 5 again
+//! to node B, whose table returns the stored answer instead of applying the command again.
 //!
 //! ```
 //! use std::time::Duration;
@@ -43,10 +45,10 @@
 //!
 //! # Guarantees
 //!
-//! The client may send a command of its session any number of times, to any nodes and in any order:
-//! it is applied once, and every attempt gets the first answer. [`Answer`] has the other outcomes.
-//! What they mean, and what the client should do, is in the [table](ringraft_session#answers) of
-//! `ringraft-session`.
+//! The client may send a command of its session any number of times, to any nodes and in any order.
+//! The command is applied once, and every attempt gets the first answer. [`Answer`] lists the other
+//! outcomes. A [table](ringraft_session#answers) in `ringraft-session` says what each of them
+//! means, and what the client should do.
 //!
 //! That small crate is all that a client in another process needs, if it reaches the nodes over a
 //! protocol of your own: the server proposes the client's bytes unchanged, on a
@@ -54,14 +56,15 @@
 //!
 //! # Limits and eviction
 //!
-//! [`SessionLimits`] bounds the table. When it is full, a new session evicts the least recently
-//! used one; long answers are evicted oldest first; `expire_after` evicts idle sessions. Order and
-//! age are taken from the log (index, and the leader's timestamp), never from a node's clock, so
-//! all nodes evict the same. [`SessionMetrics`] counts evictions; each one is logged at `debug`.
+//! [`SessionLimits`] bounds the table. When the table is full, a new session evicts the least
+//! recently used session. Long answers are evicted oldest first, and `expire_after` evicts idle
+//! sessions. Order and age come from the index and the leader's timestamp in the log, and never
+//! from a node's clock, so all nodes evict the same sessions. [`SessionMetrics`] counts the
+//! evictions, and each is logged at `debug`.
 //!
-//! The limits in force come from the log ([`StateMachine::settings`]). A group begins with those of
-//! its first leader. A node that is restarted with other limits than it had changes them for the
-//! whole group, and so does [`Request::SetLimits`].
+//! The effective limits come from the log ([`StateMachine::settings`]). A group begins with the
+//! limits of its first leader. A node that is restarted with other limits than it had changes the
+//! limits for the whole group, and so does [`Request::SetLimits`].
 //!
 //! # Locks that end with a session
 //!
@@ -69,13 +72,17 @@
 //! [`Entry::session`] names the session of a command, and [`StateMachine::end_session`] is called
 //! when it has ended. A [restore](crate::Builder::restore) ends all sessions of its backup.
 //!
-//! Every command lets idle sessions expire, also one of another client. In a group without commands
-//! nothing expires: a client that waits for a lock keeps its own session alive, and that is enough.
-//! The holder of a lock acts only while its [`SessionLease`] is valid, which needs
-//! [`SessionLimits::with_leases`].
+//! Idle sessions expire when the next command of any client is applied. So nothing expires in a
+//! group without commands. A client that waits for a lock keeps its own session alive, and those
+//! keep-alives are enough to expire the session of a lost holder. The holder of a lock acts only
+//! while its [`SessionLease`] is valid, which needs [`SessionLimits::with_leases`].
 //!
 //! Raft thesis §6.3.
 
+// This file connects the session table to the wrapped machine. `table.rs` has the table and its
+// rules, `snapshot.rs` stores the table in snapshots and checkpoints, and `redo.rs` stores it with
+// each batch. That code is replicated, and must be deterministic. `client/` has the clients, which
+// share only the bytes of `ringraft-session` with it.
 mod client;
 mod redo;
 mod snapshot;
@@ -111,19 +118,20 @@ use table::{Admission, AnswerSlot, Table};
 /// Wraps a state machine so that it gets each command of a session exactly once: retries are
 /// deduplicated, and so idempotent. See the [module](self).
 ///
-/// Send all commands and queries through a session of this module, or `ringraft-client`.
-/// They put a [`Request`] before each, and take the verdict off each answer ([`Answer::decode`]).
-/// [`Node::propose`](crate::Node::propose) and [`Node::read`](crate::Node::read) do not, so the
-/// node refuses them, except on a [framed](crate::Node::framed) handle.
+/// Send all commands and queries through a session of this module, or through `ringraft-client`.
+/// These clients put a [`Request`] header before each command and query, and decode each
+/// [`Answer`]. [`Node::propose`](crate::Node::propose) and [`Node::read`](crate::Node::read) add no
+/// header, so the node refuses them, except on a [framed](crate::Node::framed) handle.
 ///
 /// Whether a group uses sessions is fixed at its first start. The data directory records it, and a
 /// node refuses to start with the other kind of machine, since that would misread every command;
 /// peers refuse each other for the same reason. (Directories written by older versions lack the
 /// record.)
 ///
-/// Make it the outermost state machine. Inside a wrapper of yours the node does not know of it, so
-/// the feed shows the headers of requests, [`Node::serve`](crate::Node::serve) writes none, bare
-/// commands are not refused, and sessions have no lease.
+/// Make `Sessions` the outermost state machine. If a wrapper of yours is around it, the node does
+/// not know that the group has sessions. The feed then shows the headers of requests,
+/// [`Node::serve`](crate::Node::serve) adds no headers, commands without a header are not refused,
+/// and sessions have no lease.
 ///
 /// The wrapped machine must answer session commands on every node, and the answer must depend only
 /// on the state and the command, because every node stores it for retries. [`Entry::local`] is
@@ -136,13 +144,16 @@ use table::{Admission, AnswerSlot, Table};
 #[derive(Debug)]
 #[doc(alias("exactly_once", "idempotent", "deduplication"))]
 pub struct Sessions<S> {
+    /// The wrapped machine.
     machine: S,
     table: Table,
-    /// The limits that this node was started with. Those in force are in the table.
+    /// The limits that this node was started with. The effective limits are in the table.
     configured: SessionLimits,
-    /// The index of the checkpoint that was loaded at the start.
+    /// The index of the checkpoint that was loaded at the start, or 0. Only the stored changes
+    /// after it are redone.
     loaded: Index,
-    /// Set if the wrapped machine saves changes.
+    /// Records the table's inputs (`redo.rs`). Set only if the wrapped machine saves its changes
+    /// with each batch.
     redo_log: Option<Box<RedoLog>>,
 }
 
@@ -177,8 +188,9 @@ impl<S: StateMachine> Sessions<S> {
         &self.machine
     }
 
-    /// Replaces table and state by those of a snapshot. The wrapped machine reads its state with
-    /// `restore`.
+    /// Replaces the table and the wrapped machine's state by the contents of a snapshot. The table
+    /// comes first in the snapshot, and `restore` reads the rest. After an error the old table
+    /// stays.
     fn read(
         &mut self,
         from: &mut dyn io::Read,
@@ -192,7 +204,7 @@ impl<S: StateMachine> Sessions<S> {
     }
 }
 
-/// The bytes of a request, followed by `rest`.
+/// Returns the header of `request`, followed by `rest`.
 fn command(request: Request, rest: &[u8]) -> Vec<u8> {
     let mut command = Vec::new();
     request.encode(&mut command);
@@ -253,7 +265,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.read(from, |machine, from| machine.migrate(version, from))
     }
 
-    /// The digest of the wrapped machine, combined with one of the table.
+    /// Returns the wrapped machine's digest, combined with a digest of the table.
     fn digest(&self) -> io::Result<StateDigest> {
         let inner = self.machine.digest()?;
         let value = self.table.digest(inner.value);
@@ -325,13 +337,16 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 }
 
-/// The table is part of checkpoints and changes, so it is stored atomically with the state.
+/// The table is part of each checkpoint and of each batch's changes, so it is stored atomically
+/// with the wrapped machine's state. Otherwise a crash could keep a command's effect and lose the
+/// record of its number, and a retry would apply the command again.
 impl<S: StateMachine> DurableState for Sessions<S> {
     fn save_checkpoint(
         &mut self,
         mut checkpoint: Checkpoint,
     ) -> io::Result<Option<CheckpointFlush>> {
         Captured::of(&self.table).write(&mut checkpoint.sessions)?;
+        // The checkpoint has the whole table, so the inputs so far are no longer needed.
         if let Some(log) = &mut self.redo_log {
             **log = RedoLog::default();
         }
@@ -368,7 +383,8 @@ impl<S: StateMachine> DurableState for Sessions<S> {
     }
 }
 
-/// Not generic, so that the filter is compiled in this crate, together with the table.
+/// Applies a batch to `machine` through a [`SessionFilter`]. This function is not generic, so the
+/// filter is compiled in this crate, where the table's code can be inlined into it.
 fn apply_filtered(
     machine: &mut dyn StateMachine,
     table: &mut Table,
@@ -380,16 +396,28 @@ fn apply_filtered(
     }
 }
 
-/// The batch that the wrapped machine sees: passes on the commands to apply, and stores their
-/// answers.
+/// The batch that the wrapped machine sees. For each entry of the outer batch it asks the table,
+/// and passes on only the commands that are to be applied, without their headers. It stores the
+/// answer to a command when the machine asks for the next one.
+///
+/// The machine must learn that a session has ended before it applies the next command, but it
+/// cannot be called while it is inside `apply`. So the filter ends the batch early. For example,
+/// entry 7 is a command of session B that asks for a lock, and its log time expires session A,
+/// which holds that lock:
+///
+/// 1. `advance` admits entry 7, finds that A has ended, and returns false. The machine's `apply`
+///    returns.
+/// 2. The filter calls `end_session` for A, which frees the lock.
+/// 3. The filter calls `apply` again. That batch begins with the *held* command of entry 7, and B
+///    gets the lock.
 struct SessionFilter<'a, L> {
+    /// The node's batch, whose commands still have their headers.
     outer: &'a mut L,
     table: &'a mut Table,
-    /// The command that the wrapped machine is applying: its offset in the entry, and where to
-    /// store its answer.
+    /// The command that the wrapped machine is applying: the length of its header, and the place
+    /// for its answer in the table. A plain command or a timer has no such place.
     current: Option<(usize, Option<AnswerSlot>)>,
-    /// The current command ended sessions. The batch ended before it, so that the wrapped machine
-    /// could be told first, and the next one begins with it.
+    /// The current command is held: the table has admitted it, and the next `advance` passes it on.
     is_held: bool,
 }
 
@@ -403,6 +431,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         }
     }
 
+    /// Lets `machine` apply the whole outer batch, in one more call for each entry that ends
+    /// sessions.
     fn apply(&mut self, machine: &mut dyn StateMachine) -> io::Result<()> {
         loop {
             machine.apply(&mut Batch::lent(self))?;
@@ -420,7 +450,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         }
     }
 
-    /// Stores and completes the answer that the wrapped machine has written.
+    /// Stores the answer that the wrapped machine has written for the current command, and then
+    /// marks the reply as `Applied`.
     #[inline(always)]
     fn finish_current(&mut self) {
         if let Some((_, slot)) = &self.current {
@@ -432,8 +463,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         }
     }
 
-    /// Tells the wrapped machine and the subscribers of the sessions that have ended at the current
-    /// entry.
+    /// Tells the wrapped machine and the feed's subscribers which sessions have ended at the
+    /// current entry.
     fn end_sessions(&mut self, machine: &mut dyn StateMachine) {
         let (
             Entry {
@@ -457,6 +488,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
                 firing: &mut firing,
             });
         }
+        // The entry fires a timer, and `end_session` has just cancelled or moved that timer. So the
+        // timer must not fire.
         if firing != timer {
             self.outer.note(Note::Skipped);
             self.current = None;
@@ -467,7 +500,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
 impl<L: Lend> Lend for SessionFilter<'_, L> {
     fn advance(&mut self) -> bool {
         if !self.table.ended.is_empty() {
-            return false; // The wrapped machine has to be told first.
+            // The wrapped machine has to learn of the ended sessions first.
+            return false;
         }
         if std::mem::take(&mut self.is_held) {
             debug_assert!(self.current.is_some(), "no command is held");
@@ -475,6 +509,7 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
         }
         self.finish_current();
         while self.outer.advance() {
+            // The fast path: the entry is the next command of the same session.
             if let Some((_, Some(slot))) = &mut self.current
                 && self.table.admit_successor(slot, &self.outer.current().0)
             {
@@ -482,6 +517,8 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
             }
             let (entry, reply) = self.outer.current();
             let timer = || entry.timer.map(|_| entry.command);
+            // Plain commands and timers belong to no session. Only their log time affects the
+            // table.
             let plain = Request::plain_command(entry.command).filter(|_| !entry.is_claim);
             self.current = if let Some(command) = plain.or_else(timer) {
                 let offset = entry.command.len() - command.len();
@@ -512,6 +549,8 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
         let (offset, slot) = self.current.expect("advance found a command");
         let (entry, reply) = self.outer.current();
         let inner = Entry {
+            // Every node stores the answer to a session's command, because the retry may come to
+            // any node. So the machine has to write the answer even where no client waits.
             local: entry.local || slot.is_some(),
             session: slot.map(|slot| slot.session),
             command: &entry.command[offset..],
@@ -541,6 +580,7 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
 #[derive(Clone, Debug, Default)]
 pub struct SessionMetrics(Arc<Gauges>);
 
+/// The values behind [`SessionStatus`]. The apply stage writes them.
 #[derive(Debug, Default)]
 struct Gauges {
     sessions: AtomicU64,
@@ -550,7 +590,8 @@ struct Gauges {
     repeated: AtomicU64,
     refused: AtomicU64,
     limits: Mutex<SessionLimits>,
-    /// [`StateMachine::session_expiry`]
+    /// The effective expiry, for the keep-alives and leases of this node's clients: see
+    /// [`StateMachine::session_expiry`].
     expiry: Arc<SessionExpiry>,
 }
 
@@ -572,7 +613,7 @@ pub struct SessionStatus {
     /// Commands answered `TooOld`, `TooFar`, `NotKept`, `NotOwner` or `Expired`, or out of order,
     /// since this node started.
     pub refused: u64,
-    /// The limits in force, which need not be those that this node was started with.
+    /// The effective limits. They can differ from the limits that this node was started with.
     pub limits: SessionLimits,
 }
 

@@ -1,9 +1,19 @@
-//! The part of `Sessions` in the changes that a state on disk stores with each batch: a redo log of
-//! the table's inputs, which are the headers of the entries and the replies. `docs/file_format.md`
-//! has the bytes.
+//! The *redo log* stores the session table with each batch, for a wrapped machine that keeps its
+//! state on disk and saves its changes batch by batch.
 //!
-//! The table is a function of these inputs, so a start gets it back by the code that applies
-//! entries, without the wrapped machine.
+//! Writing the whole table for each batch would cost too much. So the redo log records only the
+//! table's *inputs*: the log time and the header of each entry, and the answer to each command. The
+//! wrapped machine stores these bytes in the same transaction as its own changes.
+//! `docs/file_format.md` has the format.
+//!
+//! The table is a function of its inputs. So a start loads the table of the last checkpoint, and
+//! feeds the later inputs to the same code that processes entries. The wrapped machine is not
+//! called, since its stored state has the effects already.
+//!
+//! For example, the last checkpoint is at index 100. Command 5 of a session is applied at index
+//! 120, and the node crashes after it has saved that batch. The node restarts behind index 120, and
+//! never applies that entry again. Only the redo log lets it answer a retry of command 5 with the
+//! first answer, instead of applying the command twice.
 
 use ringraft_session::{Answer, Request};
 use storage::feed::Note;
@@ -14,23 +24,29 @@ use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, End, Entry, Lend};
 use crate::types::{Index, NodeId};
 
-/// A timer, or a command outside of sessions. It only lets idle sessions expire.
+/// The input of a timer, or of a command outside of sessions: only a log time, which lets idle
+/// sessions expire.
 const TIME: u8 = 0;
+/// The input of any other request: its header, and the answer if a command was applied.
 const REQUEST: u8 = 1;
+/// The input of a claim.
 const CLAIM: u8 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct RedoLog {
-    /// The inputs since the last save.
+    /// The encoded inputs since the last save of changes or of a checkpoint.
     inputs: Vec<u8>,
-    /// Set if the last input was of the kind `TIME`. Another one with this time has no effect.
+    /// The log time of the last input, if that input was of the kind `TIME`. A second such input
+    /// with the same time would expire nothing more, and is left out.
     last_time_us: Option<u64>,
+    /// The buffer for the result of `complete`.
     record: Vec<u8>,
 }
 
 impl RedoLog {
-    /// Begins with the limits in force: a log from before the settings does not have them, and the
-    /// next start may be configured with others.
+    /// Returns a log whose first input sets the table's effective limits. An old Raft log may have
+    /// no entry that sets them, and the next start may be configured with other limits. That start
+    /// must still evict the same sessions when it redoes the inputs.
     pub(super) fn new(table: &Table) -> Self {
         let (mut log, mut limits) = (Self::default(), Vec::new());
         Request::SetLimits(table.limits).encode(&mut limits);
@@ -38,6 +54,8 @@ impl RedoLog {
         log
     }
 
+    /// Records an entry that has its complete `reply`. A malformed request does not change the
+    /// table, and is left out.
     fn add(&mut self, entry: &Entry<'_>, reply: &[u8]) {
         let (kind, header) = match Request::decode(entry.command) {
             _ if entry.is_claim => (CLAIM, entry.command),
@@ -67,7 +85,8 @@ impl RedoLog {
         }
     }
 
-    /// Returns the node's record of a batch, completed by the inputs since the last one.
+    /// Returns the record that the wrapped machine stores for a batch: the node's own `changes`,
+    /// followed by the inputs since the last save, under a new checksum.
     pub(super) fn complete(&mut self, changes: &[u8]) -> &[u8] {
         changes.clone_into(&mut self.record);
         self.record.append(&mut self.inputs);
@@ -76,7 +95,7 @@ impl RedoLog {
     }
 }
 
-/// An entry with the fields that the table reads.
+/// Returns an entry that has only the fields which the table reads.
 fn input(index: Index, time_us: u64, opening: u32, command: &[u8]) -> Entry<'_> {
     Entry {
         index,
@@ -93,7 +112,7 @@ fn input(index: Index, time_us: u64, opening: u32, command: &[u8]) -> Entry<'_> 
     }
 }
 
-/// Gives the inputs of a record to the table again. `None`: they are malformed.
+/// Feeds the `inputs` of one stored record to the table. Returns `None` if they are malformed.
 pub(super) fn redo(table: &mut Table, mut inputs: &[u8]) -> Option<()> {
     let (from, mut reply) = (&mut inputs, Vec::new());
     while let Some([kind]) = take(from) {
@@ -116,14 +135,16 @@ pub(super) fn redo(table: &mut Table, mut inputs: &[u8]) -> Option<()> {
             table.store_answer(&slot, answer);
         }
     }
-    table.ended.clear(); // The stored state has the effects of `end_session`.
+    // The wrapped machine was told about these ends before, and its stored state has the effects.
+    table.ended.clear();
     Some(())
 }
 
-/// A batch that adds each entry to the log, once its reply is complete.
+/// Wraps the node's batch, and adds each entry to the redo log once the entry's reply is complete.
 pub(super) struct LoggedBatch<'a, 'b> {
     batch: &'a mut Batch<'b>,
     log: &'a mut RedoLog,
+    /// The batch has a current entry, which is not in the redo log yet.
     is_at_entry: bool,
 }
 
@@ -137,6 +158,7 @@ impl<'a, 'b> LoggedBatch<'a, 'b> {
         }
     }
 
+    /// Adds the current entry to the redo log, unless it is there already.
     pub(super) fn finish_current(&mut self) {
         if std::mem::take(&mut self.is_at_entry) {
             let (entry, reply) = self.batch.current();

@@ -1,5 +1,6 @@
-//! The session table in a snapshot. It precedes the wrapped machine's state and is ordered by
-//! session id.
+//! The encoding of the session table in a snapshot or a checkpoint. In a snapshot, the table
+//! precedes the wrapped machine's state. The sessions are ordered by id, and the long answers by
+//! index.
 //!
 //! ```text
 //! "RGSESS01" │ limits: 24 bytes │ opened: u64 │ evicted: u64 │ sessions: u64
@@ -13,8 +14,10 @@
 //! Once a claim was applied, the table begins with "RGSESS02", and each `low` is followed by
 //! `key: u64`.
 //!
-//! The bytes depend on the table's state alone: two nodes that applied the same entries write the
-//! same snapshot. `read` checks everything before the new table replaces the old one.
+//! The bytes depend only on the table's logical state, and not on the positions of sessions or the
+//! sizes of their rings. So two nodes that have applied the same entries write the same bytes, even
+//! if one of them has started from a snapshot. `read` checks everything before the new table
+//! replaces the old one, and returns an error for damaged bytes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -27,15 +30,19 @@ use super::table::{LongAnswer, SHORT_BYTES, Stored, Table};
 
 const MAGIC: &[u8; 8] = b"RGSESS01";
 const MAGIC_WITH_KEYS: &[u8; 8] = b"RGSESS02";
+/// The kinds of a stored answer. A lower kind is the length of a short answer.
 const LONG: u8 = SHORT_BYTES as u8 + 1;
 const EVICTED: u8 = LONG + 1;
-/// No entry can produce a longer answer: a larger length means damage.
+/// No entry can produce a longer answer, so a larger length means that the snapshot is damaged.
 const MAX_ANSWER: u32 = 1 << 30;
 
-/// The table at the time of the capture: already encoded, with the long answers shared.
+/// A copy of the table between two batches, which another thread can write while the table changes.
 #[derive(Debug)]
 pub(super) struct Captured {
+    /// The encoded table, up to the long answers.
     table: Vec<u8>,
+    /// The index, session id, sequence number and bytes of each long answer, oldest first. The
+    /// bytes are shared with the table, and not copied.
     long: Vec<(u64, u64, u64, Arc<[u8]>)>,
 }
 
@@ -104,7 +111,7 @@ impl Captured {
     }
 }
 
-/// Reads a table and leaves the reader at the wrapped machine's state.
+/// Reads and checks a table, and leaves `from` at the start of the wrapped machine's state.
 pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<Table> {
     let from = &mut Counted { from, at: 0 };
     let magic = from.bytes()?;
@@ -127,7 +134,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
             limits.sessions
         )));
     }
-    // A damaged count must not allocate: the vector grows as sessions are read.
+    // Do not reserve `count` places: a damaged count must not cause a huge allocation.
     let mut found: Vec<Found> = Vec::new();
     for _ in 0..count {
         let session = read_session(from, table.has_claims)?;
@@ -136,12 +143,17 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
         }
         found.push(session);
     }
+    // The snapshot is ordered by id. Adding the sessions in the order of their last use rebuilds
+    // the table's list, so that this node evicts the same session next as the node that wrote it.
     found.sort_by_key(|session| session.used_at);
+    // The long answers that the sessions refer to. The snapshot must end with exactly these.
     let mut wanted = BTreeMap::new();
     let mut session_indexes = BTreeMap::new();
     let mut used_at = 0;
     for session in found {
-        // The times need not rise: a node that has diverged may have applied entries of two logs.
+        // An entry uses one session at most, so the indexes must differ. The log times are not
+        // checked: a node that has diverged may have applied entries of two logs, and still has to
+        // start.
         if session.used_at <= used_at {
             return Err(from.bad(&format!(
                 "session {} was last used at entry {}, not after the one before it at entry {used_at}",
@@ -199,7 +211,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
     Ok(table)
 }
 
-/// A decoded session.
+/// A session as the snapshot has it, before it is added to the table.
 struct Found {
     id: u64,
     key: u64,
@@ -212,7 +224,8 @@ struct Found {
 fn read_session(from: &mut Counted<'_>, has_key: bool) -> io::Result<Found> {
     let (id, used_at, used_us, low) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
     let key = if has_key { from.u64()? } else { 0 };
-    // The lower half of the index at which it was opened, so the index is not less.
+    // The lower half of an id is the lower half of the index that opened the session
+    // (`Table::new_id`). So the session was opened at this index or later.
     let opened = id & u64::from(u32::MAX);
     if used_at < opened {
         return Err(from.bad(&format!(

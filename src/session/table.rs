@@ -1,4 +1,11 @@
-//! The session table: open sessions, which of their commands were applied, and the first answers.
+//! The *session table* records the open sessions, which of their commands were applied, and the
+//! first answer to each. It is replicated state: only log entries change it, so every node makes
+//! the same decisions and evicts the same sessions. Raft thesis §6.3.
+//!
+//! # Sequence numbers
+//!
+//! Each session has a low watermark, `low`. It is the highest `acked_below` that the table has
+//! accepted from the client, who so promises never to need a lower number again.
 //!
 //! ```text
 //! one session, window 8          low              low + window
@@ -8,22 +15,42 @@
 //!                is done)        first answer, or NotKept
 //! ```
 //!
-//! Only log entries change the table, so every node evicts the same. Invariants:
+//! In this picture, a late copy of command 42 is refused with `TooOld`, whether or not 42 was ever
+//! applied. A retry of 44 gets the stored answer, and is not applied again. Command 45 is applied
+//! when it arrives, although 46 came first. Command 51 is refused with `TooFar`, unless it carries
+//! an `acked_below` of at least 44. For a command without an `acked_below`, the table moves `low`
+//! just far enough to fit the command into the window.
 //!
-//! - No sequence below `low` is ever applied again.
-//! - A sequence at or above `low` is stored here (as an answer or as `Evicted`) exactly when it has
-//!   been applied.
-//! - The list `oldest … newest` is ordered by the last entry that named each session.
+//! Invariants:
 //!
-//! A *claim* gives a session a key, and so an owner. Such a session takes only claims with that
-//! key, and commands with [`FROM_OWNER`]. A command is applied only if its number is `low`, or the
-//! one before it was applied. So the applied numbers rise, and a gap is one that the owner has
-//! given up.
+//! - No number below `low` is ever applied again, and `low` never falls.
+//! - A number at or above `low` has been applied exactly if the session stores an answer or
+//!   `Evicted` for it.
+//! - The list from `oldest` to `newest` has each open session once, ordered by the last entry that
+//!   used the session. Eviction and expiry take sessions from the oldest end.
+//! - A session that has ended is never reopened. Its commands are refused with `Expired`, because
+//!   the table no longer knows which of them were applied.
 //!
-//! Memory: a short answer (up to 22 bytes) is stored in the session's ring. The ring grows to the
-//! window that the client uses and is then reused, so there is no allocation per entry. A longer
-//! answer is one allocation and counts against `kept_bytes`; the oldest are evicted first. Raft
-//! thesis §6.3.
+//! # Owners
+//!
+//! A *claim* is a request of `ringraft-client` that gives a session a secret *key*, and so an
+//! *owner*. A session with an owner accepts only claims with the same key, and only commands with
+//! the mark [`FROM_OWNER`]. The port for clients sets that mark for a connection that has claimed
+//! the session. So a client that guesses the id can neither use, keep nor close the session.
+//!
+//! The commands of an owner are applied in the order of their numbers: a command is applied only if
+//! its number is `low`, or if the number before it was applied. For example, the owner sends 5, 6
+//! and 7, and 6 is lost on its way to the leader. Then 7 is refused with `OutOfOrder`, and the
+//! owner sends 6 and 7 again. The owner can also give 6 up, by sending 7 with an `acked_below` of
+//! 7. So a gap in the applied numbers is always one that the owner has given up.
+//!
+//! # Memory
+//!
+//! A *short* answer, of up to 22 bytes, is stored in the session's ring. The ring grows to the part
+//! of the window that the client uses, and is then reused, so a command needs no allocation. A
+//! *long* answer is one allocation, and counts against `kept_bytes`. Beyond that limit the oldest
+//! long answers of all sessions are evicted. Their commands stay applied, and a retry gets
+//! `NotKept`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -38,59 +65,66 @@ use crate::state_machine::Entry;
 use crate::types::Index;
 use crate::util::clock::micros;
 
-/// Longest answer that is stored in the ring itself.
+/// The longest answer that is stored in a session's ring. With its length and the variant, it fills
+/// 24 bytes.
 pub(super) const SHORT_BYTES: usize = 22;
-/// Null link or index of the session list.
+/// Stands for no session, in a link or at an end of the list.
 const NONE: u32 = u32::MAX;
 
 /// The state of one sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stored {
-    /// Not applied.
+    /// No command with this number was applied.
     NotApplied,
-    Short {
-        len: u8,
-        bytes: [u8; SHORT_BYTES],
-    },
-    /// Stored in `Table::long`, under the log index at which the command was applied.
+    /// The command was applied, and this is its answer.
+    Short { len: u8, bytes: [u8; SHORT_BYTES] },
+    /// The command was applied at this log index, which is the key of its answer in `Table::long`.
     Long(Index),
-    /// Applied; the answer was evicted.
+    /// The command was applied, and its long answer was evicted.
     Evicted,
 }
 
 // The memory sizes in the docs of `SessionLimits` depend on it.
 const _: () = assert!(size_of::<Stored>() == 24);
 
+/// An open session.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: u64,
-    /// The secret of its owner; 0: it has none.
+    /// The secret of the session's owner, or 0 if the session has no owner.
     pub(super) key: u64,
-    /// Index and timestamp of the last entry that named the session.
+    /// The index of the last entry that used the session.
     pub(super) used_at: Index,
+    /// The log time of that entry. The expiry counts from here.
     pub(super) used_us: u64,
-    /// No lower sequence is applied any more.
+    /// The low watermark. Commands with lower numbers are refused, and their answers are dropped.
     pub(super) low: Sequence,
-    /// A ring for `low .. low + len`, at `sequence & (len - 1)`. Its length is 0 or a power of two.
+    /// A ring with the states of the numbers `low .. low + len`, each at `sequence & (len - 1)`.
+    /// Its length is 0 or a power of two. No higher number has been applied.
     slots: Vec<Stored>,
+    /// The neighbours in the table's list, as positions in `Table::sessions`.
     older: u32,
     newer: u32,
 }
 
-/// A long answer and the session and sequence that it belongs to.
+/// A long answer, with the session and the number whose slot refers to it.
 #[derive(Clone, Debug)]
 pub(super) struct LongAnswer {
     pub(super) session_index: u32,
     pub(super) sequence: Sequence,
+    /// Shared with the snapshots that are being written.
     pub(super) bytes: Arc<[u8]>,
 }
 
-/// Where to store the answer to the command that is being applied.
+/// The place for the answer to the command that is being applied. It is valid until the table
+/// admits another entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnswerSlot {
+    /// The id of the command's session.
     pub(super) session: u64,
     session_index: u32,
     sequence: Sequence,
+    /// The index of the command's entry.
     index: Index,
 }
 
@@ -99,29 +133,40 @@ pub(super) struct AnswerSlot {
 pub(super) enum Admission {
     /// The entry has no command for the wrapped machine, and the reply is complete.
     Answered,
-    /// The entry's command is a retry, or refused. The reply is complete.
+    /// The entry's command is a retry or was refused, so it is not applied. The reply is complete.
     Skipped,
-    /// Apply the command at this offset in the entry, and pass its answer to
-    /// [`Table::store_answer`].
+    /// The command is new. Apply the bytes from this offset of the entry on, and pass the answer to
+    /// [`Table::store_answer`] before the next entry is admitted.
     Apply(usize, AnswerSlot),
 }
 
 #[derive(Debug)]
 pub(super) struct Table {
+    /// The effective limits. Only a `SetLimits` entry or a snapshot changes them.
     pub(super) limits: SessionLimits,
+    /// The open sessions, and the places of ended ones. A `session_index` is a position in this
+    /// vector. Positions differ between nodes, so no answer, snapshot or digest may depend on them.
     sessions: Vec<Session>,
+    /// The positions in `sessions` whose session has ended.
     free: Vec<u32>,
+    /// The position of each open session.
     by_id: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
+    /// The least recently used session, which is evicted first.
     oldest: u32,
+    /// The most recently used session.
     newest: u32,
+    /// The long answers of all sessions, by the index of their command's entry, and so oldest
+    /// first.
     long: BTreeMap<Index, LongAnswer>,
+    /// The total length of the answers in `long`.
     long_bytes: u64,
-    /// Sessions that have ended, until the wrapped machine is told.
+    /// The ids of the sessions that have ended, until the wrapped machine is told about them.
     pub(super) ended: Vec<u64>,
-    /// Sessions opened and sessions evicted since the group was founded.
+    /// The number of sessions that were opened since the group's bootstrap.
     pub(super) opened: u64,
+    /// The number of sessions that were evicted or have expired since the bootstrap.
     pub(super) evicted: u64,
-    /// A claim was applied since the group was founded.
+    /// A client's claim was applied since the bootstrap. From then on, snapshots store the keys.
     pub(super) has_claims: bool,
     pub(super) metrics: SessionMetrics,
 }
@@ -166,8 +211,8 @@ impl Table {
         }
     }
 
-    /// Decides about an entry that is not `Plain`. Writes the reply itself unless the command is to
-    /// be applied.
+    /// Processes an entry that is not `Plain`, and decides whether the wrapped machine applies its
+    /// command. Unless the command is to be applied, this call writes the complete `reply`.
     #[inline(never)]
     pub(super) fn admit(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Admission {
         if entry.is_claim {
@@ -237,12 +282,15 @@ impl Table {
         Admission::Answered
     }
 
-    /// The fast path of [`admit`](Self::admit) for a run of commands. `slot` is that of the entry
-    /// before, whose answer is stored. If `entry` is the next command of that session, and is to be
-    /// applied, `slot` moves on to it. Otherwise nothing changes, and the result is false.
+    /// The fast path of [`admit`](Self::admit), for consecutive commands of one session.
     ///
-    /// The entry before has made the session the newest, has expired the sessions that are idle at
-    /// its log time, and leaves no gap.
+    /// `slot` belongs to the previous entry, whose answer is stored already. If `entry` has the
+    /// next number of the same session, and is to be applied, `slot` moves on to `entry` and the
+    /// result is true. Otherwise nothing changes, and the caller has to call `admit`.
+    ///
+    /// Three steps of `admit` can be skipped, because the previous entry has done them. It has made
+    /// the session the newest. It has expired the idle sessions at the same log time. And it was
+    /// applied, so an owner's command follows no gap.
     #[inline(always)]
     pub(super) fn admit_successor(&mut self, slot: &mut AnswerSlot, entry: &Entry<'_>) -> bool {
         let Some((
@@ -276,9 +324,12 @@ impl Table {
         is_successor
     }
 
+    /// Processes a claim, which opens, keeps or closes a session with an owner. A claim also takes
+    /// over an open session that has no owner yet. `Ok` and `Err` both hold the answer.
     #[cold]
     fn claim(&mut self, entry: &Entry<'_>) -> Result<Answer<'static>, Answer<'static>> {
-        // The entry of a restore. Every claim of a client has fields.
+        // An empty claim marks the restore of a backup, and ends all sessions: their clients may
+        // have had answers that the backup lacks. A client's claim is never empty.
         if entry.command.is_empty() {
             while self.oldest != NONE {
                 self.remove(self.oldest);
@@ -300,6 +351,8 @@ impl Table {
         Ok(self.opened(session_index))
     }
 
+    /// Handles a keep-alive: drops the answers that the client has acknowledged, and frees the ring
+    /// if no answer is left.
     fn keep(&mut self, session_index: u32, acked_below: Sequence) {
         self.drop_answers_below(session_index, acked_below);
         self.sessions[session_index as usize].release_empty_ring();
@@ -312,7 +365,9 @@ impl Table {
         }
     }
 
-    /// `None`: the command was applied before, and its first answer is in `reply`.
+    /// Decides about the numbered command `sequence` of `session`, whose id may have the mark
+    /// [`FROM_OWNER`]. Returns the place for the answer if the command is new. Returns `Ok(None)`
+    /// for a retry, whose first answer is then in `reply`, and `Err` with any other answer.
     fn admit_numbered(
         &mut self,
         entry: &Entry<'_>,
@@ -323,8 +378,8 @@ impl Table {
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
         let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
         let session_index = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
-            // For 0.1.1 the mark is part of an unknown id, and its logs replay with the same
-            // answer.
+            // Answer `Expired` instead of `NotOwner`. Release 0.1.1 took the mark for a part of an
+            // unknown id, and its logs must replay with the same answers.
             Err(_) if is_from_owner => return Err(Answer::Expired),
             session_index => session_index?,
         };
@@ -337,7 +392,8 @@ impl Table {
             .unwrap_or_else(|| sequence.saturating_sub(window - 1))
             .max(session.low);
         let answer = session.answer(sequence);
-        // An applied command keeps its answer even if the window has shrunk since.
+        // Only a new command has to fit the window. For example, command 8 was applied, and the
+        // window has since shrunk to 2. A retry of 8 still gets its answer.
         if answer == Stored::NotApplied && sequence - low >= window {
             return Err(Answer::TooFar);
         }
@@ -369,7 +425,8 @@ impl Table {
         }
     }
 
-    /// Stores the first answer to a command that [`admit`](Self::admit) let through.
+    /// Stores the first answer to a command that [`admit`](Self::admit) has let through. From here
+    /// on the command counts as applied.
     #[inline(always)]
     pub(super) fn store_answer(&mut self, slot: &AnswerSlot, answer: &[u8]) {
         if cfg!(debug_assertions) {
@@ -385,7 +442,8 @@ impl Table {
             return self.store_long_answer(slot, answer);
         }
         let stored = self.sessions[slot.session_index as usize].slot(slot.sequence);
-        // Filled in place: moving bytes that were just written stalls the processor.
+        // Write the bytes straight into the ring. Building the value first and then moving it would
+        // read bytes that were just written, which stalls the processor.
         *stored = Stored::Short {
             len: answer.len() as u8,
             bytes: [0; SHORT_BYTES],
@@ -408,8 +466,12 @@ impl Table {
         self.publish();
     }
 
-    /// Looks up a session that an entry names, and marks it as the most recently used, if the entry
-    /// `may_use` a session with its key.
+    /// Returns the position of the session that an entry names, and makes that session the most
+    /// recently used. Idle sessions expire first, so an entry that comes too late does not revive
+    /// its session.
+    ///
+    /// `may_use` gets the session's key. If it returns false, the answer is `NotOwner`, and the
+    /// session is not marked as used.
     #[inline(always)]
     fn touch(
         &mut self,
@@ -420,7 +482,7 @@ impl Table {
         if self.limits.expire_after.is_some() {
             self.expire(entry.time_us);
         }
-        // The commands of a client come in batches.
+        // The commands of a client come in batches, so try the newest session before the hash map.
         let session_index = match self.sessions.get(self.newest as usize) {
             Some(newest) if newest.id == session => self.newest,
             _ => *self.by_id.get(&session).ok_or(Answer::Expired)?,
@@ -437,11 +499,16 @@ impl Table {
         Ok(session_index)
     }
 
-    /// The id of a session that this entry opens. The index alone would come back when a group goes
-    /// on from an earlier state (a backup, or a reset of its members), and a client from before
-    /// could use the session of another one. The other bits follow from a random number of the
-    /// process that has proposed the entry. Ids stay below 2^53, which JavaScript can represent, up
-    /// to index 2^53.
+    /// Returns the id for the session that `entry` opens: the entry's index, with 21 random bits
+    /// mixed in from bit 32 on. The bits come from the entry, where the proposing process has put
+    /// them, so all nodes compute the same id.
+    ///
+    /// The index alone would repeat when a group goes on from an earlier state, after a restore or
+    /// a reset of its members. For example, client A opens a session at index 100. The group is
+    /// restored from a backup of index 90, and client B opens a session at the new index 100. With
+    /// equal ids, A could get B's stored answers.
+    ///
+    /// Up to index 2^53, ids stay below 2^53, so JavaScript can represent them.
     fn new_id(&self, entry: &Entry<'_>) -> u64 {
         let mut random = u64::from(entry.opening);
         loop {
@@ -449,11 +516,13 @@ impl Table {
             if !self.by_id.contains_key(&id) {
                 return id;
             }
-            // A session that was opened 2^32 entries before, or a multiple of that.
+            // The id belongs to a session that was opened a multiple of 2^32 entries earlier.
             random += 1;
         }
     }
 
+    /// Opens a session, and returns its position. If the table is full, the least recently used
+    /// session is evicted first.
     fn open(&mut self, entry: &Entry<'_>) -> u32 {
         self.expire(entry.time_us);
         let id = self.new_id(entry);
@@ -464,7 +533,7 @@ impl Table {
         self.add(id, entry.index, entry.time_us, 0)
     }
 
-    /// Adds a session as the most recently used.
+    /// Adds a session without an owner as the most recently used, and returns its position.
     pub(super) fn add(&mut self, id: u64, used_at: Index, used_us: u64, low: Sequence) -> u32 {
         let session = Session {
             id,
@@ -527,6 +596,7 @@ impl Table {
         self.remove(self.oldest);
     }
 
+    /// Ends a session: frees its place and its answers, and adds its id to `ended`.
     fn remove(&mut self, session_index: u32) {
         self.unlink(session_index);
         let session = &mut self.sessions[session_index as usize];
@@ -541,6 +611,8 @@ impl Table {
         self.ended.push(id);
     }
 
+    /// Raises the session's `low` to `acked_below`, and drops the answers below it. A lower
+    /// `acked_below`, as a delayed request carries it, has no effect.
     #[inline]
     fn drop_answers_below(&mut self, session_index: u32, acked_below: Sequence) {
         let session = &mut self.sessions[session_index as usize];
@@ -552,7 +624,8 @@ impl Table {
         let len = session.slots.len() as u64;
         let dropped = before..acked_below.min(before.saturating_add(len));
         if self.long.is_empty() {
-            // No answer has to be read, so the loop waits for no cache miss.
+            // Without long answers, the slots can be overwritten unread, which avoids a wait for
+            // each cache miss.
             for sequence in dropped {
                 let at = session.at(sequence);
                 session.slots[at] = Stored::NotApplied;
@@ -567,6 +640,7 @@ impl Table {
         }
     }
 
+    /// Frees the long answer that `answer` refers to, if there is one.
     fn drop_long(&mut self, answer: Stored) {
         if let Stored::Long(at) = answer
             && let Some(long) = self.long.remove(&at)
@@ -580,7 +654,8 @@ impl Table {
         self.long.insert(index, long);
     }
 
-    /// Evicts long answers, oldest first, until the rest fits the limit.
+    /// Evicts long answers, oldest first, until the rest fit into `kept_bytes`. Their commands stay
+    /// marked as applied.
     fn evict_long_answers(&mut self) {
         while self.long_bytes > self.limits.kept_bytes
             && let Some((index, long)) = self.long.pop_first()
@@ -592,6 +667,7 @@ impl Table {
         }
     }
 
+    /// Takes a session out of the list.
     fn unlink(&mut self, session_index: u32) {
         let (older, newer) = {
             let session = &self.sessions[session_index as usize];
@@ -609,6 +685,7 @@ impl Table {
         }
     }
 
+    /// Adds a session that is not in the list at its newest end.
     fn link_newest(&mut self, session_index: u32) {
         let newest = self.newest;
         debug_assert_ne!(newest, session_index, "the session is linked already");
@@ -673,9 +750,13 @@ impl Table {
         &mut self.sessions[session_index as usize]
     }
 
-    /// Mixes the limits, the counters and the session that was used last into `seed`. Another set
-    /// of sessions shows in them, or in the wrapped machine's state, as soon as it matters. Nodes
-    /// of different releases compare the result, so it must not change.
+    /// Returns a hash of `seed`, the limits, the counters and the most recently used session.
+    /// Replicas compare it to detect divergence.
+    ///
+    /// The other sessions are left out, so the cost does not depend on the table's size. If they
+    /// differ between nodes, the difference shows in the counters or in the wrapped machine's state
+    /// as soon as it has an effect. Nodes of different releases compare the result, so the
+    /// computation must not change.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let mut limits = Vec::with_capacity(SessionLimits::BYTES);
         self.limits.encode(&mut limits);
@@ -695,11 +776,12 @@ impl Table {
         hasher.finish()
     }
 
+    /// Copies the effective limits to the metrics.
     pub(super) fn publish_limits(&self) {
         self.metrics.set_limits(self.limits);
     }
 
-    /// Updates the other metrics.
+    /// Copies the counters to the metrics.
     pub(super) fn publish(&self) {
         self.metrics.set(
             self.by_id.len() as u64,
@@ -711,6 +793,7 @@ impl Table {
 }
 
 impl Session {
+    /// Returns the position of `sequence` in the ring, which must not be empty.
     fn at(&self, sequence: Sequence) -> usize {
         debug_assert!(
             self.slots.len().is_power_of_two(),
@@ -720,6 +803,7 @@ impl Session {
         (sequence & (self.slots.len() as u64 - 1)) as usize
     }
 
+    /// Returns the state of `sequence`, which must not be below `low`.
     fn answer(&self, sequence: Sequence) -> Stored {
         if sequence - self.low < self.slots.len() as u64 {
             self.slots[self.at(sequence)]
@@ -728,7 +812,8 @@ impl Session {
         }
     }
 
-    /// Reads only the variant: a copy of an answer that was just written stalls the processor.
+    /// Whether `sequence`, which must not be below `low`, was applied. Unlike `answer`, this reads
+    /// only the variant: copying an answer that was just written stalls the processor.
     #[inline]
     fn is_applied(&self, sequence: Sequence) -> bool {
         sequence - self.low < self.slots.len() as u64
@@ -739,6 +824,7 @@ impl Session {
         *self.slot(sequence) = answer;
     }
 
+    /// Returns the slot of `sequence`, and grows the ring if it does not reach that far.
     #[inline]
     fn slot(&mut self, sequence: Sequence) -> &mut Stored {
         debug_assert!(
@@ -754,13 +840,15 @@ impl Session {
         &mut self.slots[at]
     }
 
-    /// An idle client then takes the same memory whatever its window.
+    /// Frees the ring if it has no answer, so that an idle session takes the same memory whatever
+    /// window it has used.
     fn release_empty_ring(&mut self) {
         if self.stored_answers().next().is_none() {
             self.slots = Vec::new();
         }
     }
 
+    /// Replaces the ring by one of `len` slots, and moves each number's state to its new position.
     #[cold]
     fn grow(&mut self, len: usize) {
         let slots = std::mem::replace(&mut self.slots, vec![Stored::NotApplied; len]);

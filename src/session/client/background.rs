@@ -1,5 +1,14 @@
-//! Tasks of a session that need no thread and no runtime. Each is a future that its own waker
-//! polls, on the reply stage of a node.
+//! Background tasks of a session, which need no thread and no async runtime.
+//!
+//! A *task* is a future whose waker polls it at once, on the thread that calls the waker. That
+//! thread is the one that starts the task, and later mostly the reply stage of a node, which wakes
+//! a task when its request is answered or its pause has ended. So a task must not block, and code
+//! that wakes a task must hold no lock that the task takes.
+//!
+//! A task stays alive as long as one of its wakers, or its [`Background`] handle, exists.
+//!
+//! Invariant: one thread at a time polls a task. A wake-up during a poll is only counted, and the
+//! polling thread polls again afterwards. So no wake-up is lost, and polls of a task never nest.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,21 +21,29 @@ use storage::lock::Mutex;
 use crate::request::own_thread;
 use crate::session::client::signal::Signal;
 
-/// A task that ends when this handle is dropped.
+/// The handle of a task. Dropping the handle cancels the task.
+///
+/// The drop waits for a poll that is running on another thread, so the task sends no request after
+/// the drop has returned.
 pub(super) struct Background(Arc<Task>);
 
+/// The future of a task. Its result is ignored: the `Option` only lets the future end with `?`.
 type Work = Pin<Box<dyn Future<Output = Option<()>> + Send>>;
 
 struct Task {
+    /// `None` once the task has ended or was cancelled.
     work: Mutex<Option<Work>>,
-    /// The wake-ups that no poll has followed yet.
+    /// The number of wake-ups that no complete poll has followed yet. The thread that raises it
+    /// from 0 polls until it is 0 again.
     wakes: AtomicU32,
-    /// The thread that polls the work, or 0.
+    /// The thread that is polling the task, or 0 between polls.
     poller: AtomicUsize,
+    /// Set if the handle was dropped within a poll of this task. The future is dropped when that
+    /// poll returns.
     is_cancelled: AtomicBool,
 }
 
-/// Runs `work` to its end, on the threads that wake it.
+/// Starts a task that runs `work` to its end. The first poll happens within this call.
 pub(super) fn run_in_background(work: impl Future<Output = Option<()>> + Send + 'static) {
     Task::start(work);
 }
@@ -36,7 +53,8 @@ pub(super) fn start_on_wake(work: impl Future<Output = Option<()>> + Send + 'sta
     Task::new(work).into()
 }
 
-/// Runs `work` whether or not the returned future is polled again. Dropping that future ends it.
+/// Runs `work` as a task, and returns its result. After the first poll of the returned future,
+/// `work` goes on whether or not that future is polled again. Dropping that future cancels `work`.
 pub(super) async fn outcome_in_background<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
@@ -53,6 +71,7 @@ pub(super) async fn outcome_in_background<T: Send + 'static>(
 }
 
 impl Background {
+    /// Starts a task that runs `work`. The first poll happens within this call.
     pub(super) fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Self {
         Self(Task::start(work))
     }
@@ -68,7 +87,8 @@ impl Task {
         })
     }
 
-    /// Polls `work` for the first time. The wakers that it leaves keep the task alive.
+    /// Makes a task and polls it for the first time. The wakers that the poll registers keep the
+    /// task alive.
     fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Arc<Self> {
         let task = Self::new(work);
         task.clone().wake();
@@ -88,7 +108,8 @@ impl Task {
 
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
-        // A poll may wake its own task. The thread that polls already does so again.
+        // Only the first of several concurrent wake-ups polls. A later one, which may come from the
+        // poll itself, leaves `wakes` at 0 here, and makes the first one loop again.
         let mut wakes = u32::from(self.wakes.fetch_add(1, Ordering::AcqRel) == 0);
         let waker = Waker::from(self.clone());
         let mut context = Context::from_waker(&waker);
@@ -101,7 +122,8 @@ impl Wake for Task {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        // The work may have called a waker that drops this handle.
+        // A poll of this task may call a waker of the program, which drops this handle. That thread
+        // holds the lock of `work` already, so it only sets a flag.
         if self.0.poller.load(Ordering::Relaxed) == own_thread::thread() {
             self.0.is_cancelled.store(true, Ordering::Relaxed);
         } else {

@@ -1,5 +1,8 @@
-//! The session of a thread, on nodes of this process: retries each command until its outcome is
-//! known. Its requester is written as futures, which block in [`Block`] and are never pending.
+//! [`Session`], the client for a thread. It sends one command at a time to nodes of this process,
+//! and blocks until the command's outcome is known or the timeout expires.
+//!
+//! It shares `requester.rs` with the async client. With [`Block`] as its way to wait, a future of
+//! the requester blocks the thread instead of returning `Pending`, so one poll completes it.
 
 use std::time::Duration;
 
@@ -16,20 +19,23 @@ use crate::types::Term;
 /// A client session that sends one command at a time and blocks. See the [module](crate::session).
 #[derive(Debug)]
 pub struct Session {
+    /// The session's keep-alives, once they were asked for, and the state of its lease.
     keeper: Keeper,
     requester: Requester<Block>,
+    /// Hands out the sequence numbers. Between two calls, all numbers are finished.
     tracker: SequenceTracker,
 }
 
 impl Session {
-    /// Opens a session on any of `nodes`, which must run a [`Sessions`](crate::session::Sessions) machine.
+    /// Opens a session on any of `nodes`, which must run a [`Sessions`](crate::session::Sessions)
+    /// machine.
     ///
-    /// This call, and every later request, blocks and tries the nodes in turn for at most `limit`,
-    /// or until all have stopped. `Duration::MAX`: without a limit.
+    /// This call, and every later request, blocks and tries the nodes in turn. It gives up after
+    /// the timeout `limit`, or when all nodes have stopped. `Duration::MAX` sets no timeout.
     ///
     /// # Errors
-    /// `Refused`: no session was opened. `Unknown`: one may have been; it stays unused until it is
-    /// evicted.
+    /// `Refused` means that no session was opened. After `Unknown` a session may have been opened.
+    /// Such a session stays unused until it is evicted.
     pub fn open(nodes: impl Into<Vec<Node>>, limit: Duration) -> Result<Self, SessionError> {
         let mut requester = Requester::new(nodes.into(), limit, 0);
         let (keeper, window) = run_blocking(requester.open())?;
@@ -45,7 +51,7 @@ impl Session {
         self.tracker.session()
     }
 
-    /// The nodes to try. Replace those that have stopped.
+    /// The nodes that later requests try. Replace the nodes that have stopped.
     pub fn nodes(&mut self) -> &mut Vec<Node> {
         &mut self.requester.nodes
     }
@@ -55,8 +61,9 @@ impl Session {
         self.requester.timeout = limit;
     }
 
-    /// Returns the sequence numbers, for a client that continues with many commands in flight.
-    /// Ends the [keep-alives](Self::keep_alive_every).
+    /// Returns the tracker of the sequence numbers, for a client that goes on to send many commands
+    /// at a time by itself. The [keep-alives](Self::keep_alive_every) end, and the session stays
+    /// open.
     pub fn into_tracker(self) -> SequenceTracker {
         self.tracker
     }
@@ -74,14 +81,15 @@ impl Session {
     /// [`Node::propose_in_term`].
     ///
     /// # Errors
-    /// As [`propose`](Self::propose), and as soon as none of the nodes leads in `term`.
+    /// The errors of [`propose`](Self::propose). It also fails as soon as none of the nodes leads
+    /// in `term`.
     pub fn propose_in_term(&mut self, term: Term, command: &[u8]) -> Result<Vec<u8>, SessionError> {
         self.send(Some(term), command)
     }
 
-    /// Returns the wrapped machine's answer to a query. Blocks, and tries the nodes in turn, each
-    /// for an equal share of the limit at most. A read does not keep the session alive, and works
-    /// after its end.
+    /// Returns the wrapped machine's answer to a query. Blocks, and tries the nodes in turn. With
+    /// three nodes, each attempt may take a third of the timeout. A read does not keep the session
+    /// alive, and also works after the session has ended.
     ///
     /// # Errors
     /// [`SessionError::Read`].
@@ -89,18 +97,20 @@ impl Session {
         Ok(run_blocking(self.requester.read(query, consistency))?.bytes)
     }
 
-    /// Keeps the session alive in the background, until it is dropped: each of its present nodes
-    /// proposes a keep-alive now and once in each `interval`. Choose at most a third of
-    /// [`SessionLimits::expire_after`](crate::session::SessionLimits::expire_after). The session still
-    /// expires if these nodes reach no leader for that long, but not because they are overloaded.
+    /// Keeps the session alive in the background, until this handle is dropped. Each of the current
+    /// nodes proposes a keep-alive now, and then once in each `interval`. Choose at most a third of
+    /// [`SessionLimits::expire_after`](crate::session::SessionLimits::expire_after). The session
+    /// still expires if these nodes reach no leader for that long, but not because they are
+    /// overloaded.
     ///
-    /// Needs no thread and no runtime. Call it again after a change of [`nodes`](Self::nodes).
+    /// The keep-alives need no thread and no runtime. Call this method again after a change of
+    /// [`nodes`](Self::nodes).
     pub fn keep_alive_every(&mut self, interval: Duration) {
         self.keeper.start(&self.requester.nodes, Some(interval));
     }
 
-    /// Returns the session's lease, for the holder of a lock. The session keeps itself alive from
-    /// now on, unless it [does so](Self::keep_alive_every) already.
+    /// Returns the session's lease, for the holder of a lock. This call starts the keep-alives,
+    /// unless [`keep_alive_every`](Self::keep_alive_every) has started them.
     pub fn lease(&mut self) -> SessionLease {
         self.keeper.lease(&self.requester.nodes)
     }
@@ -110,7 +120,8 @@ impl Session {
     /// [`propose`](Self::propose).
     ///
     /// # Errors
-    /// `Expired`: the session has ended. After other errors it may be kept.
+    /// `Expired` means that the session has ended. After any other error, the keep-alive may or may
+    /// not have taken effect.
     pub fn keep_alive(&mut self) -> Result<(), SessionError> {
         let session = self.tracker.session();
         let acked_below = self.tracker.acked_below();
@@ -132,7 +143,8 @@ impl Session {
     /// Closes the session and frees its place in the table. Blocks like [`propose`](Self::propose).
     ///
     /// # Errors
-    /// As [`propose`](Self::propose). A session that could not be closed is evicted in time.
+    /// The errors of [`propose`](Self::propose). A session that could not be closed stays in the
+    /// table until it expires or is evicted.
     pub fn close(mut self) -> Result<(), SessionError> {
         self.keeper.lease_state.end();
         self.requester.acked_below = self.tracker.acked_below();
@@ -154,13 +166,16 @@ impl Session {
             .set_command(sequence, self.tracker.acked_below(), command);
         let sent = SendTime::now(&self.requester.nodes);
         let answered = run_blocking(self.requester.retry());
+        // The number is finished even if the outcome is unknown. The next command then carries a
+        // higher `acked_below`, so this command can never be applied after the next one.
         self.tracker.ack(sequence);
         let outcome = answered?.into_reply(self.tracker.session(), sequence);
         self.update_lease(sent, &outcome);
         Ok(outcome?.bytes)
     }
 
-    /// Brings the lease up to date with the outcome of a request.
+    /// Renews the lease if the request that was sent at `sent` has succeeded, and ends the lease if
+    /// the session has expired.
     fn update_lease<T>(&self, sent: SendTime, outcome: &Result<T, SessionError>) {
         match outcome {
             Ok(_) => self.keeper.lease_state.renew(sent, &self.requester.nodes),

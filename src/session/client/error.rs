@@ -1,4 +1,4 @@
-//! The error of a session's request.
+//! The error of a session's request, which tells the caller whether the command was applied.
 
 use std::fmt;
 
@@ -8,17 +8,19 @@ use crate::error::{ProposeError, ReadError};
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session no longer exists, or a remote client has claimed it, so this attempt was not
+    /// The session no longer exists, or a remote client has claimed it, so the last attempt was not
     /// applied. Open a new session.
     Expired {
-        /// An earlier attempt had no known outcome: the command may have been applied, at most
-        /// once.
+        /// An earlier attempt had no known outcome, so the command may have been applied, at most
+        /// once. If this is false, the command was not applied.
         in_doubt: bool,
     },
-    /// The command was applied once, but its stored answer was evicted to make room for others.
+    /// The command was applied once, but its stored answer was evicted to free space for other
+    /// answers.
     NotKept,
-    /// The timeout expired and the outcome of at least one attempt is unknown. The command may
-    /// still be applied, until a later command of this session is.
+    /// The timeout expired, and the outcome of at least one attempt is unknown. The command may
+    /// have been applied. It may also be applied later, until another request of this session tells
+    /// the group that the client has given it up.
     Unknown,
     /// The command was not applied. Carries the reason for the last refusal.
     Refused(ProposeError),
@@ -28,8 +30,8 @@ pub enum SessionError {
     UnexpectedAnswer(String),
     /// No node has answered a read. Carries the last error.
     Read(ReadError),
-    /// The command was not applied: [`SharedSession::close`](crate::session::SharedSession::close) was
-    /// called.
+    /// The command was not applied, because
+    /// [`SharedSession::close`](crate::session::SharedSession::close) was called.
     Closed,
 }
 
@@ -44,7 +46,7 @@ impl SessionError {
     }
 
     /// Whether the same request may succeed later, on the same nodes. Repeat a command only if it
-    /// was [not applied](Self::definitely_not_applied), or does no harm twice.
+    /// was [not applied](Self::definitely_not_applied), or if applying it twice does no harm.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Expired { .. } | Self::NotKept | Self::Unknown => true,

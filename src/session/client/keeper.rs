@@ -1,7 +1,16 @@
-//! Keeps an idle session alive, and closes an abandoned one, in the background.
+//! Keeps an idle session alive, and closes a session in the background.
 //!
-//! Keep-alives leave at their interval, whether or not the earlier ones have their answers: a
-//! keep-alive counts from its place in the log, but its answer waits for the state machine.
+//! A *keep-alive* is a `Request::Keep`. It marks the session as used, so that the session table
+//! does not expire it. The *keeper* of a session runs one task for each node, which proposes a
+//! keep-alive on that node at a fixed interval. Each confirmed keep-alive renews the lease
+//! (`lease.rs`). Keep-alives and closes bypass overload control, so a busy group does not lose its
+//! sessions.
+//!
+//! A task sends each keep-alive on schedule, even if earlier ones have no answer yet. A keep-alive
+//! takes effect with the log time of its entry, but its answer has to wait for the state machine.
+//! For example, sessions expire after 6 s, and the state machine of node A is 10 s behind the log.
+//! A task that waited for each answer would leave gaps of 10 s in the log, and the session would
+//! expire. With a keep-alive every second, the session survives.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,26 +29,32 @@ use crate::session::client::lease::{LeaseState, SendTime, SessionLease};
 use crate::session::client::time::{Backoff, Deadline};
 use crate::util::clock::micros;
 
-/// An interval has so many ticks. A failed request is repeated at the next one. All keepers wake at
-/// the same ticks, because the node searches all waiting tasks whenever one is due.
+/// The interval of keep-alives is divided into so many *ticks*. A refused keep-alive is repeated at
+/// the next tick. Pauses end on multiples of the tick, so the keepers of many sessions wake
+/// together. That saves work, because the node scans all waiting tasks whenever one of them is due.
 const TICKS: u32 = 8;
+/// The shortest pause that a node can time.
 const SHORTEST_TICK: Duration = Duration::from_millis(1);
-/// A keep-alive waits for its answer for so many intervals. A later one would grant no lease.
+/// The timeout of a keep-alive, in intervals, unless the node's handle has a longer one. At the
+/// default interval a lease lasts for four intervals from the sending, so a later answer would
+/// grant no lease.
 const TIMEOUT_INTERVALS: u32 = 4;
-/// Without an expiry, keep-alives only put the session behind those of lost clients for eviction.
+/// The interval if sessions never expire. A full table still evicts the least recently used
+/// session, and rare keep-alives make it evict the sessions of lost clients first.
 const INTERVAL_WITHOUT_EXPIRY: Duration = Duration::from_secs(60);
 
-/// The keep-alives and the lease of one session. Dropping it ends both.
+/// The keep-alives and the lease of one session. Dropping the keeper ends both, but does not close
+/// the session.
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) session: u64,
     pub(super) lease_state: Arc<LeaseState>,
-    /// One for each node.
+    /// One task for each node. Empty until the keep-alives are started.
     tasks: Vec<Background>,
 }
 
 impl Keeper {
-    /// Sends no keep-alives yet.
+    /// Returns a keeper that sends no keep-alives yet.
     pub(super) fn new(session: u64) -> Self {
         Self {
             session,
@@ -48,7 +63,8 @@ impl Keeper {
         }
     }
 
-    /// Sends keep-alives through each node. Without an `interval`, they follow the expiry in force.
+    /// Starts keep-alives through each of `nodes`, in place of any earlier ones. Without an
+    /// `interval`, a task uses a sixth of the effective expiry.
     pub(super) fn start(&mut self, nodes: &[Node], interval: Option<Duration>) {
         let start = |node: &Node| {
             let lease_state = self.lease_state.clone();
@@ -57,6 +73,7 @@ impl Keeper {
         self.tasks = nodes.iter().map(start).collect();
     }
 
+    /// Returns what a close of this session needs after the keeper is dropped.
     pub(super) fn closing(&self) -> Closing {
         let (session, lease_state) = (self.session, self.lease_state.clone());
         Closing {
@@ -65,7 +82,7 @@ impl Keeper {
         }
     }
 
-    /// Begins the keep-alives if there are none.
+    /// Returns the session's lease, and starts the keep-alives if none run.
     pub(super) fn lease(&mut self, nodes: &[Node]) -> SessionLease {
         if self.tasks.is_empty() {
             self.start(nodes, None);
@@ -80,7 +97,8 @@ impl Drop for Keeper {
     }
 }
 
-/// Ends with the session, or when the node stops or is removed.
+/// The task that sends keep-alives through one node. It ends with the session, or when the node
+/// stops or is removed from the group.
 async fn keep(
     node: Node,
     session: u64,
@@ -99,6 +117,7 @@ async fn keep(
         let by_expiry = || node.session_expiry().map(keep_alive_interval);
         let interval = (interval.or_else(by_expiry)).unwrap_or(INTERVAL_WITHOUT_EXPIRY);
         let tick = (interval / TICKS).max(SHORTEST_TICK);
+        // A pause until so many further ticks have begun.
         let after = |ticks: u32| {
             let into_tick = Duration::from_micros(node.shared().clock.now_us() % micros(tick));
             node.pause(tick * ticks - into_tick)
@@ -115,6 +134,7 @@ async fn keep(
             Err(ProposeError::Stopped) => break,
             Err(_) => after(1),
         };
+        // Handle the answers to all keep-alives in flight, until the next one is due.
         poll_fn(|context| {
             let mut at = 0;
             while let Some((sent, pending)) = in_flight.get_mut(at) {
@@ -127,8 +147,11 @@ async fn keep(
                     Ok(reply) if Answer::decode(&reply.bytes) == Answer::Done => {
                         lease_state.renew(sent, nodes);
                     }
+                    // Any other answer says that the session is gone, or belongs to another client.
                     Ok(_) => lease_state.end(),
-                    // No later one is in flight. A timeout is no reason for more load.
+                    // The newest keep-alive has failed, so repeat it at the next tick. Do not
+                    // repeat it early after a timeout (`Unknown`): the node is slow, and more load
+                    // would not help.
                     Err(error) if at == in_flight.len() && error != ProposeError::Unknown => {
                         pause = after(1);
                     }
@@ -143,16 +166,19 @@ async fn keep(
     None
 }
 
-/// A session that is to be closed.
+/// A session that is to be closed, with the lease whose holders the close has to wait for.
 #[derive(Clone)]
 pub(super) struct Closing {
     pub(super) session: u64,
     pub(super) lease_state: Arc<LeaseState>,
 }
 
-/// Closes a session in the background: tries the nodes in turn, for `limit` at most, and keeps none
-/// of them running. The first attempt is proposed before the call returns, unless a holder relies
-/// on the lease.
+/// Closes a session in a background task, which keeps none of the nodes running. The task first
+/// waits until the lease has no holder, or the session could expire. Then it tries the nodes in
+/// turn from position `first` on, for `timeout` at most.
+///
+/// If the lease has no holder, the first attempt is proposed before this call returns. So a
+/// shutdown that follows the call still finishes the close.
 pub(super) fn close_in_background(
     nodes: &[Node],
     first: usize,
@@ -175,6 +201,7 @@ async fn close(mut nodes: Vec<Node>, closing: Closing, timeout: Duration) -> Opt
     Request::Close { session }.encode(&mut request);
     let deadline = Deadline::after(&nodes, timeout);
     let mut backoff = Backoff::new();
+    // Each attempt gets an equal share of the timeout, so a node that hangs cannot use it all up.
     let share = timeout.checked_div(nodes.len() as u32)?;
     while !deadline.left(&nodes).is_zero() {
         let proposed = nodes

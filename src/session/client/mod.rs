@@ -1,4 +1,66 @@
-//! The clients of sessions that run in the process of a node.
+//! The clients of sessions that run in the process of a node: [`Session`] for a thread, and
+//! [`SharedSession`] for async tasks. Nothing in this folder is replicated. The replicated half is
+//! the session table in `../table.rs`, which decides whether a command is new or a retry.
+//!
+//! # Terms
+//!
+//! - A *sequence number*, or *number*, identifies a command within its session. The session table
+//!   applies each number at most once.
+//! - An *attempt* is one proposal of a request on one node. All attempts of a command carry the
+//!   same number, so a retry cannot apply the command twice.
+//! - A command is *in doubt* once one of its attempts has ended without a known outcome: that
+//!   attempt may have been applied, or may still be. A *definite refusal*, such as `Busy` or
+//!   `NotLeader`, proves that its attempt is never applied, and leaves no doubt.
+//! - A number is *finished* when the client has the command's outcome or no longer wants it.
+//!   `acked_below` is the lowest number that is not finished. Each command carries it to the
+//!   session table, which from then on refuses all lower numbers with `TooOld`.
+//! - The *window* is the range of numbers that a client may use, counted from `acked_below`.
+//! - A *probe* is a short request that follows a command into the log. It shows whether a command
+//!   without an answer is slow or lost.
+//!
+//! # The way of a command
+//!
+//! ```text
+//! Replica::propose               src/typed     encodes a typed command
+//!   ▼
+//! SharedSession::propose         shared.rs     sets the command's deadline
+//!   │ 1. Opener::id              opener.rs     gets the session's id, or opens a session
+//!   │ 2. Window::try_take        window.rs     takes a permit for the next number
+//!   │    if full: Timer::queue   timer.rs      waits in line, and arms the reaper
+//!   │ 3. Numbered::propose_on    shared.rs     adds the header: session, number, acked_below
+//!   ▼
+//! Node::propose                  src/node      the first attempt enters the pipeline
+//!   │ 4. InFlight::begin         in_flight.rs  records the attempt for timer and reaper
+//!   │ 5. Timer::outcome          timer.rs      waits until the command is answered or late
+//!   │
+//!   ├─ if failed or late:
+//!   │    Requester::retry        requester.rs  in a background task: probes, and repeats
+//!   │                                          Node::propose on the nodes in turn
+//!   ▼
+//! the caller has the outcome     window.rs     the dropped permit finishes the number
+//! ```
+//!
+//! A command that finds a free number and is answered in time takes no lock in this folder.
+//! [`Session::propose`] is simpler: it has one command in flight, takes its number from a
+//! `SequenceTracker`, and calls `Requester::retry` on the caller's thread.
+//!
+//! # Files
+//!
+//! | file | contents |
+//! |---|---|
+//! | `shared.rs` | `SharedSession`, and the rule for when a command may take a new number |
+//! | `opener.rs` | opens the session of a `SharedSession`, and a new one after it has ended |
+//! | `window.rs` | hands out sequence numbers, and queues the futures that find none free |
+//! | `in_flight.rs` | records how far each command has got |
+//! | `timer.rs` | the one timer task: wakes late commands, and calls the reaper |
+//! | `reaper.rs` | releases the numbers of futures that are not polled |
+//! | `blocking.rs` | `Session` |
+//! | `requester.rs` | retries and probes, for both clients |
+//! | `keeper.rs` | keep-alives, and the close of a session in the background |
+//! | `lease.rs` | `SessionLease`: the time for which a session cannot have expired |
+//! | `error.rs` | `SessionError` |
+//! | `wait.rs`, `time.rs` | blocking and async waits; deadlines and backoff |
+//! | `background.rs`, `signal.rs` | an executor without a thread; a condition variable for tasks |
 
 mod background;
 mod blocking;

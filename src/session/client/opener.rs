@@ -1,10 +1,16 @@
-//! The present session behind a `SharedSession`: opens it for the first command, and again after it
-//! has ended.
+//! The *opener* owns the current session of a `SharedSession`. It opens a session for the first
+//! command, and a new one for the first command after that session has ended.
 //!
-//! The opening runs in the background, so it goes on if the task that has caused it is dropped or
-//! not polled.
+//! One opening runs at a time, in a background task, and all commands wait for it. For example, the
+//! future of command A starts an opening, and is then dropped or not polled. The opening goes on,
+//! and command B gets the session.
 //!
-//! Invariant: `id` is that of the keeper, or 0 without one. Both change under the lock.
+//! Invariants:
+//!
+//! - `id` is the id of the keeper's session, or 0 without a keeper. Both change under the lock.
+//! - There is no keeper while an opening runs.
+//! - After [`Opener::close`] there is never a keeper again. If an opening succeeds after the close,
+//!   its session is closed at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -24,25 +30,34 @@ use crate::session::client::time::Deadline;
 use crate::session::client::wait::Await;
 
 pub(super) struct Opener {
+    /// The id of the current session, or 0. Commands read it without the lock.
     id: AtomicU64,
-    /// The window that the group gave the last session.
+    /// The window that the group gave the session that was opened last. Written before `id`.
     window: AtomicU32,
     state: Mutex<State>,
+    /// Notified when an opening ends, and by the close.
     changed: Signal,
-    /// They do not keep the nodes running.
+    /// The session's nodes. These handles do not keep the nodes running.
     pub(super) nodes: Vec<Node>,
+    /// The timeout of one opening.
     timeout: Duration,
 }
 
 #[derive(Default)]
 struct State {
+    /// Keeps the current session alive.
     keeper: Option<Keeper>,
+    /// A background task is opening a session.
     is_opening: bool,
+    /// The program has closed the `SharedSession`.
     is_closed: bool,
-    /// The last session, until the group has confirmed that it is closed.
+    /// The last session, from the close until the group has confirmed the close. It lets the
+    /// program repeat a close that has failed.
     closing: Option<Closing>,
-    /// The number of openings that have ended, and the error of the last one.
+    /// The number of openings that have ended. A waiting command sees by it that its opening has
+    /// ended.
     openings: u64,
+    /// The error of the opening that has ended last, if it has failed.
     error: Option<SessionError>,
 }
 
@@ -58,7 +73,8 @@ impl Opener {
         }
     }
 
-    /// The session for the next command, which may have ended; or 0.
+    /// Returns the session for the next command, or 0 if a session has to be opened. The group may
+    /// have ended that session already: the answer to the command will say so.
     #[inline]
     pub(super) fn id(&self) -> u64 {
         self.id.load(Ordering::Acquire)
@@ -68,13 +84,18 @@ impl Opener {
         self.window.load(Ordering::Relaxed)
     }
 
+    /// Returns the lease of `session`. The lease has ended unless `session` is the current one.
     pub(super) fn lease(&self, session: u64) -> SessionLease {
         let mut state = self.state.lock();
         let keeper = state.keeper.as_mut().filter(|it| it.session == session);
         keeper.map_or_else(SessionLease::ended, |keeper| keeper.lease(&self.nodes))
     }
 
-    /// Returns the present session, and opens one if there is none.
+    /// Returns the id of the current session, and opens one if there is none. An opening that fails
+    /// with a transient error is repeated until `deadline`.
+    ///
+    /// A command that gets an error here was never sent. So the deadline ends in a definite
+    /// refusal: `NotLeader` if no node knows a leader, and otherwise `Busy`.
     pub(super) async fn open(self: &Arc<Self>, deadline: Deadline) -> Result<u64, SessionError> {
         loop {
             let (begins, openings) = {
@@ -108,6 +129,7 @@ impl Opener {
         }
     }
 
+    /// The background task of one opening.
     async fn open_next(self: Arc<Self>) -> Option<()> {
         let mut requester = Requester::<Await>::new(self.nodes.clone(), self.timeout, 0);
         let mut opened = requester.open().await;
@@ -129,12 +151,15 @@ impl Opener {
         self.assert_consistent(&state);
         drop(state);
         self.changed.notify();
+        // A session is still here only if the close came during the opening.
         let unwanted = opened?.0.closing();
         close_in_background(&self.nodes, 0, unwanted, self.timeout);
         None
     }
 
-    /// The group has said that `session` has ended.
+    /// Forgets `session`, which the group has reported as ended, so that the next command opens a
+    /// new one. Many commands may report the same end, and a late report leaves a newer session
+    /// alone.
     pub(super) fn on_end(&self, session: u64) {
         let mut state = self.state.lock();
         let ended = state.keeper.take_if(|it| it.session == session);
@@ -142,12 +167,14 @@ impl Opener {
             self.id.store(0, Ordering::Release);
         }
         self.assert_consistent(&state);
-        // The keeper's drop wakes the holders of its lease, so the lock goes first.
+        // Dropping the keeper wakes the holders of its lease, which is user code. So release the
+        // lock before `ended` is dropped.
         drop(state);
     }
 
-    /// Ends the lease, and opens no further session. Returns the one that the group has to close,
-    /// until [`on_closed`](Self::on_closed).
+    /// Ends the lease, and prevents further openings. Returns the session that the group has yet to
+    /// close, if there is one. Later calls return that session again, until
+    /// [`on_closed`](Self::on_closed).
     pub(super) fn close(&self) -> Option<Closing> {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -164,6 +191,7 @@ impl Opener {
         closing
     }
 
+    /// Records that the group has confirmed the close.
     pub(super) fn on_closed(&self) {
         self.state.lock().closing = None;
     }

@@ -1,8 +1,28 @@
-//! Sends one request of a session to nodes of this process, until its outcome is known.
+//! A *requester* sends one request of a session to the nodes of this process, until the request's
+//! outcome is known or its timeout expires. After a failed attempt it pauses, and tries the next
+//! node.
 //!
-//! A command whose answer is late may be slow or lost. The client finds out by a probe through each
-//! node: a short request that follows the command into the log. It repeats the command only if a
-//! probe has overtaken it.
+//! **An attempt without an answer is not repeated on a timer.** The attempt may be only slow, and
+//! copies of a long command would add to the load that slows it. Instead, after each probe
+//! interval, the requester keeps one *probe* in flight on every node. A probe is a `Request::Keep`,
+//! proposed like an ordinary command, so it queues behind the attempt. The requester repeats the
+//! request only if a probe has *overtaken* the attempt: the probe has an answer, and the attempt
+//! has none. The next attempt then goes to the node that has answered the probe.
+//!
+//! For example, a command waits on node A, and probes wait on nodes A and B.
+//!
+//! - If the whole group is slow, no probe is answered before the command. The command is in the log
+//!   once.
+//! - If the state machine of A hangs, or the command was lost on its way to the leader, B answers
+//!   its probe first. The requester repeats the command on B. Should both copies reach the log, the
+//!   session table applies the first, and answers the second with the stored reply.
+//!
+//! An overtaken attempt stays in flight, and its reply is accepted if it still comes.
+//!
+//! **Doubt is permanent.** Once an attempt has ended with an unknown outcome, or was overtaken,
+//! later refusals prove nothing. For example, an attempt on A is overtaken, and B then refuses each
+//! attempt with `Busy` until the timeout. The result is `Unknown`, and not `Refused(Busy)`, because
+//! A's copy may still be applied.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,38 +40,46 @@ use crate::session::client::time::{Backoff, Deadline};
 use crate::session::client::wait::{Outcome, Wait};
 use crate::types::Term;
 
-/// Probes are sent or checked so many times within the session's limit. An attempt that is lost
-/// takes two of these intervals, so there is time for four.
+/// The number of probe intervals within a request's timeout. Finding a lost attempt takes two
+/// intervals: one before the probes are sent, and one before their answers are read. So the timeout
+/// leaves time for four attempts.
 const PROBES_PER_TIMEOUT: u32 = 8;
 
+/// Sends the requests of a session, one at a time. `W` is the way in which it waits (`wait.rs`).
 #[derive(Debug)]
 pub(super) struct Requester<W> {
     pub(super) nodes: Vec<Node>,
-    /// Position in `nodes` of the next one to try.
+    /// The position in `nodes` of the *current node*, which gets the next attempt. It stays at a
+    /// node that has answered. It is atomic because concurrent reads share a requester.
     pub(super) at: AtomicUsize,
+    /// The time for all attempts of one request.
     pub(super) timeout: Duration,
-    /// The id of the session; 0 until it is open.
+    /// The id of the session, or 0 until it is open.
     pub(super) session: u64,
-    /// The client has finished all commands below this number. Probes repeat it.
+    /// The client has finished all commands below this number. Probes carry it too.
     pub(super) acked_below: Sequence,
-    /// The present request.
+    /// The current request, with its header.
     pub(super) bytes: Vec<u8>,
-    /// The only term in which it may be appended.
+    /// If set, only the leader of this term may append the request.
     pub(super) term: Option<Term>,
+    /// An upper bound on the result of [`probe_interval`].
     pub(super) longest_probe_interval: Duration,
-    /// It keeps or closes the session, and so passes the load.
+    /// The request is a keep-alive or a close. These bypass overload control.
     is_keep_alive: bool,
-    /// An attempt on the present node that the caller has made: it has failed, or is late.
+    /// An attempt that the caller has already made on the current node, and that has failed or is
+    /// late. The requester takes it in place of its own first attempt, and probes a late one at
+    /// once.
     pub(super) first_attempt: Option<Result<Pending, ProposeError>>,
     wait: W,
 }
 
-/// The time between two probes of a request to `node`.
+/// Returns the time between two probes of an attempt on `node`: an eighth of the request's
+/// `timeout`, and at most half the timeout of the node's handle.
 pub(super) fn probe_interval(node: &Node, timeout: Duration) -> Duration {
     (timeout / PROBES_PER_TIMEOUT).min(node.timeout() / 2)
 }
 
-/// Replaces `bytes` by the request for a command.
+/// Replaces the contents of `bytes` by the header of a numbered command, followed by `command`.
 pub(super) fn encode_command(
     bytes: &mut Vec<u8>,
     session: u64,
@@ -68,7 +96,7 @@ pub(super) fn encode_command(
     bytes.extend_from_slice(command);
 }
 
-/// Proposes a request, which may be appended only in `term` if there is one.
+/// Proposes `request` on `node`. With a `term`, only the leader of that term may append it.
 pub(super) fn propose(
     node: &Node,
     term: Option<Term>,
@@ -80,14 +108,17 @@ pub(super) fn propose(
     }
 }
 
-/// The answer to a request, and whether an earlier attempt had no known outcome.
+/// The session table's answer to a request.
 pub(super) struct Answered {
     pub(super) reply: Reply,
+    /// An earlier attempt had no known outcome. So even if this answer is a refusal, the command
+    /// may have been applied.
     pub(super) in_doubt: bool,
 }
 
 impl Answered {
-    /// The wrapped machine's reply to command `sequence` of `session`.
+    /// Returns the wrapped machine's reply, or the error that the session table's answer stands
+    /// for. `session` and `sequence` name the command in the text of an error.
     pub(super) fn into_reply(
         self,
         session: u64,
@@ -129,7 +160,7 @@ impl<W: Wait> Requester<W> {
         }
     }
 
-    /// Makes a command the present request.
+    /// Makes `command` the current request, with the number `sequence`.
     pub(super) fn set_command(
         &mut self,
         sequence: Sequence,
@@ -142,7 +173,8 @@ impl<W: Wait> Requester<W> {
         encode_command(&mut self.bytes, self.session, numbers, command);
     }
 
-    /// Replaces the header of the present command.
+    /// Rewrites the header of the current request, which must be a command. A retry so carries the
+    /// newest `acked_below`.
     pub(super) fn set_numbers(&mut self, sequence: Sequence, acked_below: Sequence) {
         debug_assert!(
             matches!(
@@ -161,7 +193,9 @@ impl<W: Wait> Requester<W> {
         self.at.load(Ordering::Relaxed)
     }
 
-    /// Opens a session. Returns its keeper, which sends nothing yet, and its window.
+    /// Opens a session. Returns the session's keeper, which sends no keep-alives yet, and the size
+    /// of its window. An opening has no sequence number, so a retry may leave an unused session
+    /// behind.
     pub(super) async fn open(&mut self) -> Result<(Keeper, u32), SessionError> {
         let sent = SendTime::now(&self.nodes);
         match Answer::decode(&self.request(Request::Open).await?.bytes) {
@@ -178,13 +212,13 @@ impl<W: Wait> Requester<W> {
     pub(super) async fn close(&mut self) -> Result<(), SessionError> {
         let session = self.session;
         match Answer::decode(&self.request(Request::Close { session }).await?.bytes) {
-            // `Expired`: an earlier attempt may have closed it.
+            // `Expired` is a success too: an earlier attempt may have closed the session.
             Answer::Done | Answer::Expired | Answer::NotOwner => Ok(()),
             other => Err(unexpected(other, &format!("closing session {session}"))),
         }
     }
 
-    /// Sends a request that is no command.
+    /// Sends a request that carries no command: an opening, a keep-alive or a close.
     pub(super) async fn request(&mut self, request: Request) -> Result<Reply, SessionError> {
         self.term = None;
         self.is_keep_alive = matches!(request, Request::Keep { .. } | Request::Close { .. });
@@ -193,6 +227,7 @@ impl<W: Wait> Requester<W> {
         Ok(self.retry().await?.reply)
     }
 
+    /// Returns the wrapped machine's answer to `query`.
     pub(super) async fn read(
         &self,
         query: &[u8],
@@ -221,6 +256,8 @@ impl<W: Wait> Requester<W> {
         Ok(reply)
     }
 
+    /// Tries a read on the nodes in turn. A read has no effect, so it needs no probes: each attempt
+    /// gets an equal share of the timeout, and is then simply repeated on the next node.
     async fn retry_read(
         &self,
         request: &[u8],
@@ -242,6 +279,7 @@ impl<W: Wait> Requester<W> {
                 }
                 Err(error) => error,
             };
+            // Count the consecutive nodes that will never answer.
             stopped = match error {
                 ReadError::TooLarge { .. } | ReadError::QueryPanicked => return Err(error),
                 ReadError::Stopped | ReadError::Removed => stopped + 1,
@@ -255,7 +293,11 @@ impl<W: Wait> Requester<W> {
         Err(ReadError::Stopped)
     }
 
-    /// Sends `bytes` to the nodes in turn, until one answers.
+    /// Sends the current request to the nodes in turn, until one answers.
+    ///
+    /// It gives up at the timeout, after a refusal that any node would repeat (`TooLarge`,
+    /// `ElectionOnly`), or when no node is left that could take the request. The error is then
+    /// `Unknown` if any attempt is in doubt, and otherwise the last refusal.
     pub(super) async fn retry(&mut self) -> Result<Answered, SessionError> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(SessionError::Refused(ProposeError::WouldDeadlock));
@@ -263,7 +305,9 @@ impl<W: Wait> Requester<W> {
         let deadline = Deadline::after(&self.nodes, self.timeout);
         let mut backoff = Backoff::new();
         let mut in_doubt = false;
-        let mut stopped = 0; // Attempts in a row that found no node that will ever take it.
+        // Consecutive attempts on nodes that will never take the request: they have stopped, were
+        // removed, or do not lead in the requested term.
+        let mut stopped = 0;
         let mut overtaken = Vec::new();
         loop {
             let mut next = (self.at() + 1) % self.nodes.len().max(1);
@@ -298,16 +342,19 @@ impl<W: Wait> Requester<W> {
         }
     }
 
-    /// Proposes `bytes` on the present node, and waits until `deadline`. If a probe overtakes
-    /// the attempt, the outcome is `Unknown`, and `next` becomes the position of the probe's node.
-    /// The attempt then joins the `overtaken` ones, which may still be answered.
+    /// Makes one attempt on the current node, and waits for its outcome until `deadline`, with
+    /// probes.
+    ///
+    /// If a probe overtakes the attempt, the outcome is `Unknown`, and `next` becomes the position
+    /// of the probe's node. The attempt then joins `overtaken`. A reply to any of the overtaken
+    /// attempts counts as the outcome too.
     async fn attempt(
         &mut self,
         deadline: Deadline,
         next: &mut usize,
         overtaken: &mut Vec<Pending>,
     ) -> Outcome {
-        // The list may have become shorter, or empty.
+        // The owner of a `Session` may have shortened or emptied the list of nodes.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
         let interval = probe_interval(node, self.timeout).min(self.longest_probe_interval);
         let (mut pending, mut wait) = match self.first_attempt.take() {
@@ -347,7 +394,8 @@ impl<W: Wait> Requester<W> {
         }
     }
 
-    /// Keeps one probe in flight on each node. Returns the position of a node that has applied one.
+    /// Keeps one probe in flight on each node, and replaces the probes that have failed. Returns
+    /// the position of a node whose probe has been answered.
     fn probe(&self, probes: &mut Vec<Option<Pending>>, timeout: Duration) -> Option<usize> {
         let keep = Request::Keep {
             session: self.session,
@@ -369,7 +417,8 @@ impl<W: Wait> Requester<W> {
     }
 }
 
-/// Returns the reply to one of these attempts, and keeps those that still wait.
+/// Returns the reply to one of the overtaken `attempts`, if one has arrived. Otherwise it removes
+/// the attempts that have failed, and keeps those that still wait.
 fn late_reply(attempts: &mut Vec<Pending>) -> Option<Reply> {
     for attempt in std::mem::take(attempts) {
         match attempt.wait_timeout(Duration::ZERO) {
@@ -381,6 +430,8 @@ fn late_reply(attempts: &mut Vec<Pending>) -> Option<Reply> {
     None
 }
 
+/// Returns the error for an answer that the session table never gives to `request` of a correct
+/// client.
 pub(super) fn unexpected(answer: Answer<'_>, request: &str) -> SessionError {
     SessionError::UnexpectedAnswer(format!("{answer:?} to {request}"))
 }

@@ -1,9 +1,28 @@
-//! A session that tasks share. Each command takes a number from the window. Its first attempt is a
-//! plain proposal, which the session's timer watches, so a steady load needs no lock and no further
-//! allocation. Only a command whose first attempt fails or is late gets a requester, which
-//! runs in the background.
+//! [`SharedSession`], the client that async tasks share. `mod.rs` has a map of a command's way.
 //!
-//! The numbers go on when another session follows one that has ended, so only the id changes.
+//! Each command takes a sequence number from the window. Its first attempt is a plain
+//! `Node::propose`, which the session's timer watches. So under a steady load a command takes no
+//! lock here, and needs no allocation of its own. Only a command whose first attempt fails or is
+//! late gets a requester, which retries it in a background task.
+//!
+//! **A command takes a new number only if it is certain that the old number was not applied, and
+//! never will be.** Otherwise the command could be applied under both numbers. There are two
+//! reasons for a new number:
+//!
+//! - The reaper has released the old number (`reaper.rs`). The command starts again if it was never
+//!   sent, or if all its attempts were definitely refused or answered `TooOld`. For example, an
+//!   attempt with number 5 times out on node A, so it is in doubt. Number 5 is released, and the
+//!   retry on node B is answered `TooOld`. The caller gets `Unknown`, because A's attempt may have
+//!   been applied.
+//! - The session has ended, and the answer is `Expired`. If no attempt is in doubt, the command
+//!   starts again in a new session, and the caller notices nothing. Otherwise the caller gets
+//!   `Expired { in_doubt: true }`, because the new session would not recognise the command as a
+//!   retry.
+//!
+//! A new session continues the sequence numbers of the old one, so that only the id changes, and
+//! the window and the timer stay. For example, the first command of the second session may have the
+//! number 1,000. The session table accepts that, since the command carries an `acked_below` close
+//! to it.
 
 use std::cell::Cell;
 use std::fmt;
@@ -32,10 +51,11 @@ use crate::session::client::wait::Await;
 use crate::session::client::window::Window;
 use crate::types::Term;
 
-/// The longest time between two probes, whatever the limit is. A command whose first attempt is
-/// lost holds its number for two of them.
+/// The longest time between two probes, however long the timeout is. A command whose first attempt
+/// is lost holds its number for two such intervals, and may block the window meanwhile.
 const LONGEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A thread keeps a buffer of at most this size for its next command.
+/// Each thread reuses one buffer to put the header before a command. A buffer that has grown beyond
+/// this size is freed instead.
 const KEEP_COMMAND_BYTES: usize = 128 << 10;
 
 /// A client session that tasks share, on any runtime: cheap to clone, with many commands in flight.
@@ -51,37 +71,40 @@ const KEEP_COMMAND_BYTES: usize = 128 << 10;
 /// # Ok(()) }
 /// ```
 ///
-/// Commands that are in flight together may be applied in any order. Beyond
-/// [`SessionLimits::window`](crate::session::SessionLimits::window) of them, counted from the oldest,
-/// further ones wait their turn.
+/// Commands that are in flight together may be applied in any order. At most
+/// [`SessionLimits::window`](crate::session::SessionLimits::window) commands are in flight, counted
+/// from the oldest one without an outcome. Further commands wait, in the order of their arrival.
 ///
-/// A future that is dropped gives its command up, which is then applied once or never. A future
-/// that is kept and not polled may end with [`Unknown`](SessionError::Unknown) where a retry would
-/// have told. Neither holds up the other commands.
+/// Dropping a future gives its command up, and the command is then applied once or never. A future
+/// that is kept but not polled may end with [`Unknown`](SessionError::Unknown), where a polled one
+/// would have learned the outcome by a retry. Neither blocks the other commands.
 ///
 /// Dropping the last handle closes the session in the background. If no node reaches a leader
-/// within the limit, or all stop before, the session stays until it expires or is evicted.
+/// within the timeout, or all nodes stop before, the session stays until it expires or is evicted.
 #[derive(Clone)]
 pub struct SharedSession(Arc<Inner>);
 
 struct Inner {
     opener: Arc<Opener>,
-    /// Makes the reads, and knows the node that has answered last.
+    /// Holds the session's nodes, which it keeps running, its timeout, and the position of the node
+    /// that gets first attempts. It sends the reads, but no commands.
     main: Requester<Await>,
-    /// Made when the first session has told its window.
+    /// Made for the first command, once the group has told the size of the window.
     commands: OnceLock<Commands>,
 }
 
+/// The state that the commands of all consecutive sessions share.
 struct Commands {
     in_flight: Arc<InFlight>,
     timer: Arc<Timer>,
 }
 
-/// The number and the conditions of a command.
+/// A command's session and sequence number, and the conditions that all its attempts share.
 #[derive(Clone, Copy)]
 struct Numbered {
     session: u64,
     sequence: Sequence,
+    /// If set, only the leader of this term may append the command.
     term: Option<Term>,
     deadline: Deadline,
 }
@@ -89,12 +112,12 @@ struct Numbered {
 /// # Sessions
 impl Node {
     /// Returns a session for all tasks of this process, in which each command is applied exactly
-    /// once. The state machine must be wrapped in [`Sessions`](crate::session::Sessions). Never blocks. Call
-    /// it once, and clone the result.
+    /// once. The state machine must be wrapped in [`Sessions`](crate::session::Sessions). This call
+    /// never blocks. Call it once, and clone the result.
     ///
-    /// The first command opens the session, which then keeps itself alive. If it ends all the same,
-    /// for example in a partition, the commands go on in a new one: the holder of a lock needs its
-    /// [`lease`](SharedSession::lease). Each request is retried for
+    /// The first command opens the session, which then keeps itself alive. If the session still
+    /// ends, for example during a partition, later commands go on in a new one. So the holder of a
+    /// lock has to watch the session's [`lease`](SharedSession::lease). Each request is retried for
     /// [the timeout of this handle](Node::with_timeout).
     #[doc(alias = "exactly_once")]
     pub fn session(&self) -> SharedSession {
@@ -104,7 +127,8 @@ impl Node {
 
 impl SharedSession {
     /// Like [`Node::session`], for a process with several nodes of one group, such as a test. Each
-    /// request tries the nodes in turn for at most `limit`, or until all have stopped.
+    /// request tries the nodes in turn. It gives up after the timeout `limit`, or when all nodes
+    /// have stopped.
     pub fn new(nodes: impl Into<Vec<Node>>, limit: Duration) -> Self {
         let main = Requester::new(nodes.into(), limit, 0);
         Self(Arc::new(Inner {
@@ -114,21 +138,22 @@ impl SharedSession {
         }))
     }
 
-    /// The id of the session that was opened last; 0 before the first command, and after
-    /// [`close`](Self::close).
+    /// The id of the current session. It is 0 while no session is open: before the first command,
+    /// between two sessions, and after [`close`](Self::close).
     pub fn id(&self) -> u64 {
         self.0.opener.id()
     }
 
     /// Applies `command` exactly once and returns the wrapped machine's answer. Retries on the
-    /// nodes in turn, until the outcome is known or the limit has passed.
+    /// nodes in turn, until the outcome is known or the timeout expires.
     ///
-    /// The index is that of the command's entry, or of a later one that has repeated it. A node
-    /// that [has applied it](crate::Node::until_applied) has the command.
+    /// The reply has the index of the command's entry, or of a later entry that has repeated the
+    /// command. So a node that [has applied that index](crate::Node::until_applied) has applied the
+    /// command.
     ///
     /// # Errors
-    /// [`SessionError`] says whether the command was applied. `Refused(Busy)` also if the window
-    /// stays full.
+    /// [`SessionError`] says whether the command was applied. The error is also `Refused(Busy)` if
+    /// the window stays full until the timeout.
     pub async fn propose(&self, command: &[u8]) -> Result<Reply, SessionError> {
         self.0.propose(None, command).await
     }
@@ -137,12 +162,14 @@ impl SharedSession {
     /// [`Node::propose_in_term`](crate::Node::propose_in_term).
     ///
     /// # Errors
-    /// As [`propose`](Self::propose), and as soon as none of the nodes leads in `term`.
+    /// The errors of [`propose`](Self::propose). It also fails as soon as none of the nodes leads
+    /// in `term`.
     pub async fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Reply, SessionError> {
         self.0.propose(Some(term), command).await
     }
 
-    /// As [`Session::read`](crate::session::Session::read), with the index of the state that has answered.
+    /// Like [`Session::read`](crate::session::Session::read). The reply also has the index of the
+    /// state that has answered.
     ///
     /// # Errors
     /// [`SessionError::Read`].
@@ -164,24 +191,27 @@ impl SharedSession {
         self.0.main.read_framed(request, consistency).await
     }
 
-    /// Returns the lease of `session`, which keeps itself alive from now on. Take the id from the
-    /// state machine's grant ([`Entry::session`](crate::Entry::session)), not from
-    /// [`id`](Self::id): another session may have followed since. The lease of any but the present
-    /// session has ended.
+    /// Returns the lease of the session with the id `session`. Take that id from the state
+    /// machine's grant of the lock ([`Entry::session`](crate::Entry::session)), and not from
+    /// [`id`](Self::id): the session that got the lock may have ended since, and a new one may have
+    /// followed. Only the current session has a valid lease. The lease of any other session has
+    /// ended.
     pub fn lease(&self, session: u64) -> SessionLease {
         self.0.opener.lease(session)
     }
 
-    /// Ends the lease and closes the session, also for the clones. Later commands get
-    /// [`Closed`](SessionError::Closed), and reads go on. The request passes the commands that wait
-    /// for an overloaded group. If it fails, or its future is dropped, it can be repeated.
+    /// Ends the lease and closes the session, also for the clones of this handle. Later commands
+    /// get [`Closed`](SessionError::Closed), and reads go on. In an overloaded group, the request
+    /// overtakes the commands that wait. If the close fails, or its future is dropped, it can be
+    /// repeated.
     ///
-    /// It first waits for the holders of the lease: until their
-    /// [work](SessionLease::while_valid) is dropped, and each lease that has told its
-    /// [remaining time](SessionLease::remaining), or until the session could expire.
+    /// The close first waits for the holders of the lease. It waits until all [work under the
+    /// lease](SessionLease::while_valid) is dropped, and so is each lease whose [remaining
+    /// time](SessionLease::remaining) was read. It waits no longer than until the session could
+    /// expire.
     ///
     /// # Errors
-    /// As [`Session::close`](crate::session::Session::close).
+    /// The errors of [`Session::close`](crate::session::Session::close).
     pub async fn close(&self) -> Result<(), SessionError> {
         let Inner { opener, main, .. } = &*self.0;
         let Some(closing) = opener.close() else {
@@ -192,7 +222,9 @@ impl SharedSession {
             lease_state,
         } = closing.clone();
         if !lease_state.revoke(&main.nodes).is_zero() {
-            // The caller may be the holder's work, which is about to be dropped.
+            // The lease has holders, and the caller may be one of them: work under the lease, which
+            // is dropped with this future now that the lease has ended. A background task then
+            // completes the close.
             close_in_background(&main.nodes, main.at(), closing, main.timeout);
             let deadline = Deadline::after(&main.nodes, main.timeout);
             let revoked = deadline.timeout(&main.nodes, lease_state.until_revoked(&main.nodes));
@@ -206,7 +238,8 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Like [`close`](Self::close), but blocks for the holders, and then only proposes the request.
+    /// Like [`close`](Self::close), for a shutdown. Blocks until the holders of the lease are gone,
+    /// for the timeout at most. Then it starts the close, without waiting for the answer.
     #[cfg(feature = "typed")]
     pub(crate) fn begin_close(&self) {
         let Inner { opener, main, .. } = &*self.0;
@@ -236,12 +269,15 @@ impl Commands {
 }
 
 impl Inner {
+    /// Takes a command through the steps of the map in `mod.rs`. Each pass of the loop uses one
+    /// sequence number, which `permit` finishes at the end of the pass.
     async fn propose(&self, term: Option<Term>, command: &[u8]) -> Result<Reply, SessionError> {
         let Self { opener, main, .. } = self;
         let deadline = Deadline::after(&main.nodes, main.timeout);
         let mut has_waited = false;
         loop {
-            // The boxes keep the future of a command small.
+            // The futures of the rare paths are boxed, which keeps the future of each command
+            // small.
             let mut session = opener.id();
             if session == 0 {
                 session = Box::pin(opener.open(deadline)).await?;
@@ -263,7 +299,9 @@ impl Inner {
                 term,
                 deadline,
             };
-            // The timer would come too late for a command with less time.
+            // The timer's intervals are sized for a whole timeout. A command that has used up half
+            // of it by waiting goes straight to a requester, which fits its probes to the time
+            // left.
             let has_time = !has_waited || deadline.left(&main.nodes) > main.timeout / 2;
             match self.send(commands, &numbered, command, has_time).await {
                 Ok(Some(reply)) => return Ok(reply),
@@ -287,7 +325,11 @@ impl Inner {
         }
     }
 
-    /// `None`: the command has lost its number, and was not applied.
+    /// Sends a command under one sequence number: makes the first attempt if the command
+    /// `has_time`, and starts the retries if that brings no final answer.
+    ///
+    /// Returns `Ok(None)` if the command has lost its number and was definitely not applied, so
+    /// that it may take a new one.
     async fn send(
         &self,
         commands: &Commands,
@@ -306,6 +348,8 @@ impl Inner {
         in_flight.begin(sequence, at, token);
         if let (Some(node_timer), Some(Ok(attempt))) = (node_timer, &mut first_attempt) {
             match commands.timer.outcome(node_timer, sequence, attempt).await {
+                // The group's window has shrunk. The attempt was not applied, so the retries begin
+                // afresh.
                 Some(Ok(reply)) if Answer::decode(&reply.bytes) == Answer::TooFar => {
                     first_attempt = None;
                 }
@@ -313,6 +357,7 @@ impl Inner {
                     let in_doubt = false;
                     return numbered.outcome(in_flight, Answered { reply, in_doubt });
                 }
+                // The only attempt was refused, and the reaper has released the number.
                 Some(Err(refused))
                     if refused.definitely_not_applied()
                         && in_flight.window.is_finished(sequence) =>
@@ -320,13 +365,17 @@ impl Inner {
                     return Ok(None);
                 }
                 Some(Err(failed)) => first_attempt = Some(Err(failed)),
+                // The command is late. Its attempt stays in flight, and the requester probes it.
                 None => {}
             }
         }
         Box::pin(self.retry(in_flight, *numbered, command, at, first_attempt)).await
     }
 
-    /// Sends a command until it has its answer, from the node at position `at` on.
+    /// Retries a command in a background task, from the node at position `at` on, and returns what
+    /// [`send`](Self::send) returns. The task goes on, and releases the number at its end, even if
+    /// the caller's future is not polled. Later first attempts go to the node at which the retries
+    /// ended.
     async fn retry(
         &self,
         in_flight: &Arc<InFlight>,
@@ -342,7 +391,8 @@ impl Inner {
         requester.longest_probe_interval = LONGEST_PROBE_INTERVAL;
         (requester.term, requester.first_attempt) = (numbered.term, first_attempt);
         requester.set_command(sequence, sequence, command);
-        // A number that was taken back may have a successor in its place.
+        // Tell the reaper to leave the number alone. If the number is released already, its record
+        // may belong to a later command, and must stay as it is.
         if !in_flight.window.is_finished(sequence) {
             in_flight.begin(sequence, at, None);
         }
@@ -361,6 +411,7 @@ impl Inner {
 }
 
 impl Numbered {
+    /// Makes the first attempt: puts the header before `command`, and proposes both on `node`.
     fn propose_on(
         &self,
         node: &Node,
@@ -377,8 +428,13 @@ impl Numbered {
         attempt
     }
 
-    /// If the group's window has shrunk since the session was opened, the command may have to wait
-    /// there for older ones.
+    /// Lets `requester` send the command until the deadline, and repeats it while the answer is
+    /// `TooFar`.
+    ///
+    /// `TooFar` means that the group's window has become smaller than this client's. For example,
+    /// the client has numbers 1 to 64 in flight, and the group lowers the window to 2. Command 10
+    /// is then refused until commands 1 to 8 are finished, so each repetition carries the newest
+    /// `acked_below`.
     async fn retry(
         &self,
         in_flight: &InFlight,
@@ -413,7 +469,11 @@ impl Numbered {
         }
     }
 
-    /// `None`: the command has lost its number, and was not applied.
+    /// Turns the session table's answer into the result of [`Inner::send`].
+    ///
+    /// `TooOld` is expected if the number was released while an attempt was under way. Then the
+    /// command may take a new number (`Ok(None)`), unless an earlier attempt is in doubt. For a
+    /// number that this client still holds, `TooOld` is an error: another client uses the session.
     #[inline]
     fn outcome(
         &self,

@@ -1,4 +1,8 @@
-//! A condition variable for tasks.
+//! A condition variable for async tasks.
+//!
+//! Wakers run after the lock of the list is released, and a panic in one is contained. The waker of
+//! a background task polls that task at once (`background.rs`), and the task may wait for the same
+//! signal again.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
@@ -9,16 +13,20 @@ use storage::lock::Mutex;
 
 use crate::util::panic;
 
+/// The wakers of the tasks that wait for a change. A task that stops waiting leaves a dead
+/// reference.
 #[derive(Debug, Default)]
 pub(super) struct Signal(Mutex<Vec<Weak<AtomicWaker>>>);
 
 impl Signal {
-    /// Completes when `check` has a result. Each poll calls it.
+    /// Completes when `check` returns a value. Each poll registers the task before it calls
+    /// `check`, so a change after that call wakes the task.
     pub(super) async fn until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         let task = Arc::new(AtomicWaker::new());
         poll_fn(|context| {
             task.register(context.waker());
-            // Otherwise it is listed: `notify` drops the weak reference before it wakes the task.
+            // The task is on the list exactly while a weak reference to it exists. `notify` drops
+            // that reference before it wakes the task, so the next poll lists the task again.
             if Arc::weak_count(&task) == 0 {
                 self.list(&task);
             }
@@ -27,6 +35,7 @@ impl Signal {
         .await
     }
 
+    /// Adds a task to the list. Dead references are removed before the list would grow.
     fn list(&self, task: &Arc<AtomicWaker>) {
         let mut waiting = self.0.lock();
         if waiting.len() == waiting.capacity() {
@@ -37,7 +46,7 @@ impl Signal {
         waiting.push(Arc::downgrade(task));
     }
 
-    /// Wakes all tasks. Call it after the change, and without a lock.
+    /// Wakes all waiting tasks. Call it after the change that they wait for, and with no lock held.
     pub(super) fn notify(&self) {
         let waiting = std::mem::take(&mut *self.0.lock());
         for task in waiting.into_iter().filter_map(|task| task.upgrade()) {

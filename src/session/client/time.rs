@@ -1,4 +1,7 @@
-//! The time of a session. It comes from the clocks of the session's nodes, so a simulation sets it.
+//! Deadlines and backoff for the clients of sessions.
+//!
+//! A client has no clock and no timer of its own. It reads the clocks of its nodes, and lets a node
+//! time each pause. So the same code runs in simulated time.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -37,21 +40,21 @@ impl Backoff {
     }
 }
 
-/// Microseconds since a moment that all nodes of the process share.
+/// Returns the microseconds since a moment that all nodes of the process share.
 #[inline]
 pub(super) fn now_us(nodes: &[Node]) -> u64 {
     let clocks = nodes.iter().map(|node| &node.shared().clock);
     match clocks.clone().next() {
         Some(clock @ Clock::System { .. }) => clock.common_us(),
-        // The clock of a simulated node ends with it.
+        // The clock of a simulated node stands still once that node has ended, so take the latest.
         _ => clocks.map(Clock::common_us).max().unwrap_or(0),
     }
 }
 
-/// The end of a time limit.
+/// The time at which a timeout expires.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
-    /// `u64::MAX`: never.
+    /// A time of [`now_us`], or `u64::MAX` for a timeout that never expires.
     at_us: u64,
 }
 
@@ -62,6 +65,7 @@ impl Deadline {
         Self { at_us }
     }
 
+    /// Returns the time until the deadline, or zero once it has passed.
     pub(super) fn left(self, nodes: &[Node]) -> Duration {
         match self.at_us {
             u64::MAX => Duration::MAX,
@@ -69,14 +73,16 @@ impl Deadline {
         }
     }
 
-    /// Waits for a future. `Busy`: the deadline has come first. `Stopped`: all nodes have.
+    /// Waits for `future` until the deadline. Fails with `Busy` if the deadline has passed, even if
+    /// `future` is ready by then, and with `Stopped` if all nodes have stopped.
     pub(super) async fn timeout<T>(
         self,
         nodes: &[Node],
         future: impl Future<Output = T>,
     ) -> Result<T, ProposeError> {
         let mut future = pin!(future);
-        // Any node that runs keeps the time. The pause of one that stops ends early.
+        // One running node is enough to time the wait. If that node stops, its pause ends early,
+        // and the next node takes over.
         for node in nodes {
             let mut pause = node.pause(self.left(nodes));
             let output = poll_fn(|context| match future.as_mut().poll(context) {

@@ -1,4 +1,5 @@
-//! The two ways in which the client of a session waits: it blocks, or it is awaited.
+//! The two ways in which a requester waits: [`Block`] blocks the thread of a `Session`, and
+//! [`Await`] suspends the task of a `SharedSession`. So the retry logic exists once, as async code.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -14,18 +15,19 @@ use crate::request::room;
 use crate::request::token::Reply;
 use crate::session::client::time::Deadline;
 
-/// The outcome of an attempt.
+/// The outcome of one attempt: the session table's answer, or the node's error.
 pub(super) type Outcome = Result<Reply, ProposeError>;
 
-/// How a client waits.
+/// How a requester waits for answers, and between attempts.
 pub(super) trait Wait: Default {
     /// Waits for the answer to a read.
     fn read(pending: Pending<ReadError>) -> impl Future<Output = Result<Reply, ReadError>> + Send;
 
-    /// Whether this thread must not wait for `node`.
+    /// Whether this thread must not wait for `node`, because the node needs the thread to answer.
     fn would_deadlock(&self, node: &Node) -> bool;
 
-    /// Waits for the outcome of a request to `node`. Returns the request after `limit`.
+    /// Waits for the outcome of the attempt `pending` on `node`. After `timeout` it returns the
+    /// attempt itself, which is still in flight.
     fn outcome(
         &mut self,
         node: &Node,
@@ -33,11 +35,11 @@ pub(super) trait Wait: Default {
         timeout: Duration,
     ) -> impl Future<Output = Result<Outcome, Pending>> + Send;
 
-    /// Waits before the next attempt, which is on `node`.
+    /// Waits for `pause` before the next attempt, which goes to `node`.
     fn pause(&mut self, node: &Node, pause: Duration) -> impl Future<Output = ()> + Send;
 }
 
-/// Blocks the thread. Its futures are ready when they are first polled.
+/// Waits by blocking the thread. Its futures complete in their first poll.
 #[derive(Debug, Default)]
 pub(super) struct Block;
 
@@ -64,7 +66,7 @@ impl Wait for Block {
     }
 }
 
-/// The result of a future that blocks instead of being pending.
+/// Returns the result of a future that waits only through [`Block`], and so is never pending.
 pub(super) fn run_blocking<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -72,11 +74,11 @@ pub(super) fn run_blocking<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Lets the node wake the task, also after a time.
+/// Waits by suspending the task. A node wakes the task when the answer arrives, or a pause ends.
 #[derive(Default)]
 pub(super) struct Await {
-    /// A pause of the node, and its length at most. It outlasts its request, because a new one
-    /// costs an allocation and a lock.
+    /// A running pause of the current node, and the timeout for which it was started. It is kept
+    /// for the next wait, because a new pause costs an allocation and a lock.
     timer: Option<(room::Wait, Duration)>,
 }
 
@@ -103,7 +105,8 @@ impl Wait for Await {
     ) -> Result<Outcome, Pending> {
         let nodes = slice::from_ref(node);
         let due = Deadline::after(nodes, timeout);
-        // A timer of an earlier request serves first, unless it would come too late.
+        // Reuse the pause of an earlier wait, unless it could end after this timeout. If the old
+        // pause ends too early, the loop starts another one for the time that is left.
         self.timer.take_if(|(_, length)| timeout < *length);
         loop {
             let is_own = self.timer.is_none();
@@ -125,7 +128,8 @@ impl Wait for Await {
     }
 
     async fn pause(&mut self, node: &Node, pause: Duration) {
-        self.timer = None; // It belongs to the node that is left.
+        // The pause belongs to the previous node, which may hang.
+        self.timer = None;
         node.pause(pause).await;
     }
 }

@@ -1,19 +1,34 @@
-//! The sequence numbers of a session that tasks share.
+//! The *window* of a shared session hands out its sequence numbers.
 //!
 //! ```text
 //!   … finished │ in flight, or finished out of order │ free │ beyond the window …
 //!         acked_below                               next    acked_below + len
 //! ```
 //!
-//! Taking and finishing a number needs no lock. Only tasks that find the window full queue under
-//! one, and get their numbers in order.
+//! A command takes the number `next`, and holds it as a [`Permit`]. The number is *finished* when
+//! the permit is dropped, or earlier if the reaper or the command's retries release it. Finishing a
+//! number twice has no effect.
 //!
-//! Invariants: `acked_below <= next <= acked_below + len`, and each number is finished by its
-//! permit, or earlier by the reaper (`in_flight.rs`).
+//! The window advances only when its oldest number is finished. For example, `len` is 3, and
+//! numbers 5, 6 and 7 are in flight. Finishing 6 and 7 frees nothing. Once 5 is finished too,
+//! `acked_below` becomes 8, and 8, 9 and 10 are free. The reason is that the session table keeps
+//! the answers to only `len` numbers from `acked_below` on, and command 5 may still need its
+//! answer.
 //!
-//! All atomics are sequentially consistent, because two pairs of threads each store and then load:
-//! those that finish neighbouring numbers, and one that queues with one that makes room. So one of
-//! each pair sees the other.
+//! Taking and finishing a number needs no lock. A future that finds the window full becomes a
+//! *waiter*, and queues under a lock. Waiters get their numbers in the order of their arrival, and
+//! a new command does not overtake them.
+//!
+//! Invariants: `acked_below <= next <= acked_below + len`. Both numbers only rise, and no number is
+//! handed out twice.
+//!
+//! All atomics are sequentially consistent, because in two cases each of two threads stores a value
+//! and then loads the other's, and at least one must see the other's store:
+//!
+//! - Thread A finishes number 5 while thread B finishes number 6. If neither saw the other's mark,
+//!   `acked_below` would stop at 6.
+//! - Thread A queues while thread B frees a number. If A missed the free number, and B missed
+//!   `has_waiters`, A would wait although a number is free.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -29,42 +44,48 @@ use storage::lock::Mutex;
 
 use crate::util::panic;
 
-/// No command has this number.
+/// Stands for no number. Sequence numbers begin at 1.
 const NONE: Sequence = 0;
-/// The number of a waiter whose task has given up.
+/// Stands in place of the number of a waiter that has left the queue: its future was dropped, or
+/// has taken its permit.
 const CANCELLED: Sequence = Sequence::MAX;
 
 pub(super) struct Window {
+    /// The number that the next command gets.
     next: CachePadded<AtomicU64>,
+    /// The oldest number that is not finished.
     acked_below: CachePadded<AtomicU64>,
-    /// The last finished number with each remainder.
+    /// At `sequence % len`: the highest finished number with that remainder, or `NONE`.
     finished: Box<[AtomicU64]>,
-    /// `waiters` may have an element. Written under its lock.
+    /// False only if `waiters` is empty. It is written under the lock of `waiters`, and read
+    /// without it.
     has_waiters: AtomicBool,
+    /// The futures that wait for a number, oldest first.
     waiters: Mutex<VecDeque<Arc<Waiter>>>,
 }
 
 #[derive(Default)]
 struct Waiter {
-    /// `NONE`, and then its number or `CANCELLED`.
+    /// `NONE` while the waiter waits, then the number that it was given, and finally `CANCELLED`.
     sequence: AtomicU64,
     task: AtomicWaker,
 }
 
-/// A number in flight. Dropping it finishes the number.
+/// A command's hold on its sequence number. Dropping the permit finishes the number.
 pub(super) struct Permit<'a> {
     window: &'a Window,
     pub(super) sequence: Sequence,
 }
 
-/// A place in the queue, and the future of its permit.
+/// A place in the queue of waiters, and the future of its permit. Dropping it leaves the queue, and
+/// finishes a number that it was given meanwhile.
 pub(super) struct Queued<'a> {
     window: &'a Window,
     waiter: Arc<Waiter>,
 }
 
 impl Window {
-    /// A window of `len` numbers, which begin with `first`.
+    /// Returns a window of `len` numbers, which begins with the number `first`.
     pub(super) fn new(first: Sequence, len: usize) -> Self {
         assert!(first != NONE && len > 0, "{len} numbers from {first}");
         Self {
@@ -103,7 +124,8 @@ impl Window {
         self.slot(sequence).load(SeqCst) >= sequence
     }
 
-    /// Finishes a number, whether or not its permit is still held.
+    /// Finishes a number, whether or not its permit still exists, and gives the numbers that become
+    /// free to waiters.
     #[inline]
     pub(super) fn release(&self, sequence: Sequence) {
         if self.finish(sequence) && self.has_waiters() {
@@ -111,7 +133,7 @@ impl Window {
         }
     }
 
-    /// Takes the next number, unless the window is full or others wait.
+    /// Takes the next number, unless the window is full or other futures wait for a number.
     pub(super) fn try_take(&self) -> Option<Permit<'_>> {
         if self.has_waiters.load(SeqCst) {
             return None;
@@ -120,11 +142,12 @@ impl Window {
         Some(Permit { window, sequence })
     }
 
-    /// Queues for a number.
+    /// Joins the queue of waiters. The caller must also arm the reaper: see `Timer::queue`.
     pub(super) fn queue(&self) -> Queued<'_> {
         let (window, waiter) = (self, Arc::<Waiter>::default());
         let mut waiters = self.waiters();
-        // Tasks that give up must not pile up behind a command that hangs.
+        // While the oldest command hangs, no waiter leaves at the front. So remove the cancelled
+        // waiters before the queue would grow.
         if waiters.len() == waiters.capacity() {
             waiters.retain(|it| it.sequence.load(SeqCst) != CANCELLED);
         }
@@ -135,6 +158,7 @@ impl Window {
         Queued { window, waiter }
     }
 
+    /// Takes the number `next`, unless it is beyond the window.
     fn allocate(&self) -> Option<Sequence> {
         let len = self.finished.len() as u64;
         let advance = |next| (next < self.acked_below() + len).then_some(next + 1);
@@ -145,14 +169,17 @@ impl Window {
         &self.finished[(sequence % self.finished.len() as u64) as usize]
     }
 
-    /// Marks a number as finished. Returns whether that has made room.
+    /// Marks a number as finished, and moves `acked_below` past all finished numbers. Returns
+    /// whether `acked_below` has moved, so that numbers have become free.
     fn finish(&self, sequence: Sequence) -> bool {
         debug_assert!(
             sequence != NONE && sequence < self.next(),
             "number {sequence} was never taken: the next one is {}",
             self.next()
         );
-        // A number that was taken back has a successor in its slot.
+        // Never lower the mark. For example, `len` is 2, the reaper has released number 1, and
+        // number 3 has since finished in the same slot. A late drop of permit 1 must not erase
+        // that.
         self.slot(sequence).fetch_max(sequence, SeqCst);
         let advance = |low| (self.slot(low).load(SeqCst) == low).then_some(low + 1);
         let mut has_advanced = false;
@@ -177,7 +204,7 @@ impl Window {
         );
     }
 
-    /// Gives the free numbers to the tasks that wait.
+    /// Gives the free numbers to the oldest waiters, and wakes them.
     fn admit_waiters(&self) {
         while let Some(waiter) = self.admit_next() {
             // A waker is user code. So it runs without the lock, and its panic must not end the
@@ -188,6 +215,8 @@ impl Window {
         }
     }
 
+    /// Gives a number to the oldest waiter, and returns that waiter. Returns `None` if no number is
+    /// free or no waiter is left.
     fn admit_next(&self) -> Option<Arc<Waiter>> {
         let mut waiters = self.waiters();
         while let Some(first) = waiters.front() {
@@ -200,7 +229,8 @@ impl Window {
                 {
                     return waiters.pop_front();
                 }
-                self.finish(sequence); // It has left at this moment.
+                // The waiter was cancelled just now, so the number stays unused.
+                self.finish(sequence);
             }
             waiters.pop_front();
         }
@@ -220,7 +250,7 @@ impl Drop for Permit<'_> {
 }
 
 impl<'a> Queued<'a> {
-    /// Leaves the queue, with the permit if it has come.
+    /// Leaves the queue. Returns the permit if the waiter was given a number.
     fn leave(&self) -> Option<Permit<'a>> {
         let (window, sequence) = (self.window, self.waiter.sequence.swap(CANCELLED, SeqCst));
         (!matches!(sequence, NONE | CANCELLED)).then(|| Permit { window, sequence })
