@@ -22,11 +22,12 @@ pub fn announce(benchmark: &str) {
 
 /// By default Criterion spends about 9 s on a case, with its analysis. `ring` has shorter ones, and
 /// a cluster first needs several seconds for its warm-up.
-const MINUTES: [(&str, f64); 6] = [
+const MINUTES: [(&str, f64); 7] = [
     ("append", 6.0),
     ("cluster", 8.0),
     ("core", 0.5),
     ("own_machine", 0.5),
     ("ring", 1.5),
+    ("sessions", 0.5),
     ("snapshot", 1.0),
 ];

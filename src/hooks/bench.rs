@@ -1,7 +1,9 @@
-//! Access to the consensus core for `benches/core.rs`; not part of the public interface.
+//! Access to the consensus core for `benches/core.rs`, and to the batches of a state machine for
+//! `benches/sessions.rs`; not part of the public interface.
 
 use std::collections::VecDeque;
 
+pub use crate::hooks::repeated::RepeatedCommand;
 use crate::raft::{Core, CoreConfig, EntrySizes, Id, InitialState, Membership, Message, Output};
 
 struct Fixed;

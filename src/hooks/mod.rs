@@ -6,3 +6,5 @@ pub mod bench;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "bench")]
+mod repeated;
