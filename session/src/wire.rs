@@ -16,7 +16,7 @@ pub const VERSION: u16 = 4;
 /// cannot carry a text.
 pub const HELLO_VERSIONS: RangeInclusive<u16> = 1..=VERSION;
 
-// The kinds of frames: those of a client, and those of a node.
+// The kinds of frames. A client sends the kinds below 0x80, and a node sends the others.
 pub const COMMANDS: u8 = 0x01;
 pub const CALL: u8 = 0x02;
 pub const PING: u8 = 0x03;
@@ -32,7 +32,7 @@ pub const PONG: u8 = 0x85;
 pub const MAX_COMMANDS: usize = 1024;
 /// The most calls that a stream has in flight.
 pub const MAX_CALLS: usize = 256;
-/// A client's frame may have so many bytes more than [`Status::max_request_bytes`].
+/// A client's frame may exceed [`Status::max_request_bytes`] by this many bytes.
 pub const REQUEST_OVERHEAD: usize = 1024;
 /// The longest command or query that a node can allow.
 pub const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -60,10 +60,11 @@ impl GroupNumber {
 /// Commands with consecutive numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commands<'a> {
-    /// 0: none.
+    /// The session of the commands, or 0 for commands outside of a session.
     pub session: u64,
     /// The number of the first command.
     pub first: u64,
+    /// The client has finished all commands below this number. It is never above `first`.
     pub acked_below: u64,
     /// The commands, each as [`put_bytes`] writes it.
     pub packed: &'a [u8],
@@ -124,7 +125,7 @@ pub enum Consistency {
     Log,
 }
 
-/// A request that is no command. The client may repeat it.
+/// A request that is not a command. The client may repeat a call without harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
     /// Opens a session without an owner, which `Keep` and `Close` keep and close. `ringraft-client`
@@ -148,10 +149,11 @@ pub enum Call<'a> {
     Hold(Hold<'a>),
 }
 
-/// Opens, keeps or closes a session that belongs to one client. The log stores these bytes too.
+/// Opens, keeps or closes a session that has an *owner*: the one client that knows the session's
+/// key. The log stores these bytes too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// 0: a new one.
+    /// The id of the session, or 0 to open a new one.
     pub session: u64,
     /// The client's secret; never 0. A session without a key gets this one.
     pub key: u64,
@@ -162,7 +164,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Whether it neither opens nor closes a session.
+    /// Whether the claim only keeps its session alive, and neither opens nor closes it.
     pub fn is_keep_alive(&self) -> bool {
         self.session != 0 && !self.closes
     }
@@ -201,7 +203,7 @@ pub struct Fetch {
 pub struct Hold<'a> {
     pub name: &'a str,
     pub from: Position,
-    /// 0 releases the hold.
+    /// The most bytes of log that the hold may retain. 0 releases the hold.
     pub max_bytes: u64,
 }
 
@@ -492,7 +494,8 @@ impl<'a> Response<'a> {
         Some(response)
     }
 
-    /// The last number up to `next` whose lower half is the id.
+    /// Returns the full sequence number of the command that this answer is for: the highest number
+    /// up to `next` whose lower 32 bits are `id`.
     #[inline]
     pub fn number(&self, next: u64) -> u64 {
         next.wrapping_sub((next as u32).wrapping_sub(self.id).into())
