@@ -270,3 +270,98 @@ impl Armed {
         is_needed
     }
 }
+
+#[cfg(feature = "sim")]
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::table::Caller;
+    use crate::session::client::window::{Permit, Window};
+    use crate::sim::TestCluster;
+    use crate::state_machine::{Batch, StateMachine};
+    use crate::types::NodeId;
+
+    const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+    /// A pause can end late by the time between two checks of its node.
+    const SLACK: Duration = Duration::from_millis(10);
+
+    struct Stateless;
+
+    impl StateMachine for Stateless {
+        fn apply(&mut self, batch: &mut Batch<'_>) -> std::io::Result<()> {
+            while batch.next().is_some() {}
+            Ok(())
+        }
+
+        fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    }
+
+    /// Returns a cluster, and a timer for its nodes 1 and 2 with a window of two numbers.
+    fn start() -> (TestCluster, Arc<Timer>) {
+        let mut cluster = TestCluster::new(1, 3, || Stateless);
+        cluster.leader();
+        let node_timer =
+            |id| NodeTimer::new(&cluster.node(NodeId(id)), Duration::MAX, PROBE_INTERVAL);
+        let in_flight = Arc::new(InFlight::new(Window::new(1, 2)));
+        let timer = Timer::new(in_flight, [1, 2].map(node_timer).into());
+        (cluster, timer)
+    }
+
+    /// Begins a command on the node at position `at`, with an attempt that is never answered.
+    fn begin(timer: &Timer, at: usize) -> (Permit<'_>, Pending) {
+        let permit = timer.in_flight.window.try_take().expect("a free number");
+        let table = &timer.nodes[at].node.shared().requests.table;
+        let token = table.take(Caller::default(), 0, u64::MAX, &[]);
+        timer.in_flight.begin(permit.sequence, at, token);
+        timer.nodes[at].armed.set(&timer.task);
+        let attempt = Pending::new(table.clone(), token.expect("a free slot"));
+        (permit, attempt)
+    }
+
+    /// Returns the time after which a new command on the node at position `at` is late.
+    fn time_until_late(cluster: &mut TestCluster, timer: &Timer, at: usize) -> Duration {
+        let began = cluster.elapsed();
+        let (permit, mut attempt) = begin(timer, at);
+        let outcome = timer.outcome(&timer.nodes[at], permit.sequence, &mut attempt);
+        assert_eq!(cluster.block_on(outcome), None);
+        cluster.elapsed() - began
+    }
+
+    #[test]
+    fn a_command_is_late_within_a_probe_interval_and_an_idle_timer_is_disarmed() {
+        let (mut cluster, timer) = start();
+        for _ in 0..2 {
+            // The first command arms the timer, and the second begins within a running interval.
+            for expected in [PROBE_INTERVAL / 2, PROBE_INTERVAL] {
+                let waited = time_until_late(&mut cluster, &timer, 0);
+                assert!(waited.abs_diff(expected) < SLACK, "{waited:?}");
+            }
+            cluster.run_for(PROBE_INTERVAL);
+            assert!(!timer.nodes[0].armed.is_set());
+        }
+    }
+
+    #[test]
+    fn a_node_that_hangs_delays_no_command_on_another_node() {
+        let (mut cluster, timer) = start();
+        let _on_hanging_node = begin(&timer, 0);
+        cluster.pause(NodeId(1), 100 * PROBE_INTERVAL);
+        let waited = time_until_late(&mut cluster, &timer, 1);
+        assert!(waited < PROBE_INTERVAL, "{waited:?}");
+    }
+
+    #[test]
+    fn the_reaper_does_not_wait_for_the_interval_of_a_node_timer() {
+        let (mut cluster, timer) = start();
+        for _ in 0..2 {
+            let _unsent = timer.in_flight.window.try_take().expect("a free number");
+            let _unanswered = begin(&timer, 0);
+            let began = cluster.elapsed();
+            drop(cluster.block_on(timer.queue()));
+            let waited = cluster.elapsed() - began;
+            assert!(waited < CHECK_INTERVAL + SLACK, "{waited:?}");
+            cluster.run_for(CHECK_INTERVAL + SLACK);
+            assert!(!timer.reaper_armed.is_set());
+        }
+    }
+}
