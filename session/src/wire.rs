@@ -125,7 +125,7 @@ pub enum Consistency {
     Log,
 }
 
-/// A request that is not a command. The client may repeat a call without harm.
+/// A request that is not a command. The client may repeat a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
     /// Opens a session without an owner, which `Keep` and `Close` keep and close. `ringraft-client`
@@ -155,7 +155,7 @@ pub enum Call<'a> {
 pub struct Claim {
     /// The id of the session, or 0 to open a new one.
     pub session: u64,
-    /// The client's secret; never 0. A session without a key gets this one.
+    /// The client's secret, which is never 0. A session that has no key yet gets this key.
     pub key: u64,
     pub acked_below: u64,
     /// The interval of the client's keep-alives.
@@ -415,21 +415,23 @@ pub enum Outcome {
     Busy,
     /// Another node leads, and this one does not forward.
     NotLeader,
-    /// The node cannot serve it now. The bytes may say why.
+    /// The node cannot serve the request now. The answer's bytes may say why.
     Unavailable,
-    /// The value is the limit.
+    /// The request is too long. The answer's value is the limit in bytes.
     TooLarge,
     /// The session has ended, or belongs to another client. The bytes may say so.
     Expired,
     /// The number is beyond the session's window.
     TooFar,
-    /// A repetition would fail too. The bytes say why.
+    /// The request has failed, and a repetition would fail too. The answer's bytes say why.
     Failed,
-    /// The value is the first entry from which the node has the feed.
+    /// The node has compacted the entries at the position. The answer's value is the first entry
+    /// from which the node has the feed.
     Compacted,
     /// The position is of another cluster, group or history.
     OtherHistory,
-    /// The command before it in its claimed session was neither applied nor given up.
+    /// The session has an owner, and the command with the previous number was neither applied nor
+    /// given up.
     OutOfOrder,
     /// The node does not grant the hold. The bytes say why.
     HoldRefused,
