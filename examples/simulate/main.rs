@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Exit code 1: a check failed or a seed has not ended, and the command that replays the seed is
-//! printed; or a long run did not reach every kind of fault and every rare path.
+//! printed; or a long run did not reach every kind of fault and every rare path, or was mostly
+//! exempt from a check.
 
 mod many;
 mod options;

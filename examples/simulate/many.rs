@@ -1,5 +1,5 @@
 //! Runs many seeds on several threads, shows progress, and sums up which faults and paths were
-//! reached.
+//! reached, and how often the checks were exempt.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -11,10 +11,14 @@ use ringraft::sim::{self, Counts, Report};
 use crate::options::Options;
 use crate::search::{Event, Search};
 
-/// A run of at least this many seeds must reach every fault and path.
+/// A run of at least this many seeds must reach every fault and path, and every counted check.
 const MIN_SEEDS_FOR_COVERAGE: u64 = 2_000;
+/// In a run of at least this many seeds, no check may be mostly exempt. In fewer seeds, one long
+/// run can have most of a check's occasions.
+const MIN_SEEDS_FOR_EXEMPTIONS: u64 = 100;
 
-/// Returns whether every seed passed and every expected path was reached.
+/// Returns whether every seed passed, every expected path was reached, and no check was mostly
+/// exempt.
 pub fn run(options: &Options) -> bool {
     let stop = Cell::new(false);
     let started = Instant::now();
@@ -79,6 +83,14 @@ pub fn run(options: &Options) -> bool {
         }
         return false;
     }
+    let exempt = Vec::from_iter(total.counts.mostly_exempt_checks());
+    if total.seeds >= MIN_SEEDS_FOR_EXEMPTIONS && !exempt.is_empty() {
+        println!("mostly exempt in {} seeds:", total.seeds);
+        for check in &exempt {
+            println!("              {check}");
+        }
+        return false;
+    }
     println!("{} seeds passed", total.seeds);
     true
 }
@@ -112,6 +124,7 @@ impl Total {
             sim::expected().collect()
         };
         expected.retain(|name| self.counts.of(name) == 0);
+        expected.extend(self.counts.idle_checks());
         expected
     }
 

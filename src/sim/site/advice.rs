@@ -5,7 +5,7 @@
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::operator;
 use crate::sim::site::remedies::Applied;
-use crate::sim::site::{OWN, Site};
+use crate::sim::site::{OWN, Site, names};
 use crate::sim::world::trace;
 use crate::status::ExclusionCause;
 
@@ -35,7 +35,8 @@ impl Site<'_> {
     pub(super) fn obey_first_advice(&mut self, obeyed: &mut Vec<(usize, Step)>) -> Applied {
         for at in self.shuffled(&Vec::from_iter(0..OWN)) {
             for step in self.advised_steps(at) {
-                let is_harmful = self.is_harmful(at, step);
+                let is_exempt = self.empties_after_reset(at, step);
+                let is_harmful = !is_exempt && self.is_harmful(at, step);
                 if step != Step::Mount && obeyed.contains(&(at, step))
                     || !self.take_step(at, step)?
                 {
@@ -43,8 +44,9 @@ impl Site<'_> {
                 }
                 trace!(self, "that was the advice of s{at}: {step:?}");
                 obeyed.push((at, step));
+                self.counts.add_occasion(names::SAFE_ADVICE, is_exempt);
                 if is_harmful {
-                    violation("advice is safe to obey", format!("{step:?} of s{at}"))?;
+                    violation(names::SAFE_ADVICE, format!("{step:?} of s{at}"))?;
                 }
                 return Ok(true);
             }
@@ -52,15 +54,17 @@ impl Site<'_> {
         Ok(false)
     }
 
+    /// Whether the step gives up the directory of a node that a reset has excluded. The check of
+    /// that exclusion has shown that the operator has made such a reset.
+    fn empties_after_reset(&self, at: usize, step: Step) -> bool {
+        let exclusion = self.status(at).and_then(|it| it.excluded);
+        step == Step::StartEmpty && exclusion.is_some_and(|it| it.cause == ExclusionCause::Reset)
+    }
+
     /// Whether the step gives up a directory that serves, or data that are on a volume which only
     /// has to be mounted.
     fn is_harmful(&self, at: usize, step: Step) -> bool {
-        let cause = self
-            .status(at)
-            .and_then(|it| it.excluded)
-            .map(|it| it.cause);
         match step {
-            Step::StartEmpty if cause == Some(ExclusionCause::Reset) => false,
             Step::StartEmpty => self.served[at].is_some() || self.unmounted_volume(at).is_some(),
             Step::ResetMembers => (0..OWN).any(|at| self.unmounted_volume(at).is_some()),
             Step::Mount | Step::Resume | Step::StartVoters | Step::CorrectLists => false,

@@ -2,29 +2,33 @@
 //!
 //! A *rollback* lets a majority forget a promise, which Raft cannot prevent: a voter returns from
 //! an earlier copy, or a group begins twice with one backup (`histories.rs`). Its history counts as
-//! rolled back for the rest of the run. A name in quotes is a counter, after `exempt:`. The other
-//! exemptions are not counted.
+//! rolled back for the rest of the run.
 //!
-//! | check | exempt, and why |
-//! |---|---|
-//! | *promises are durable* (`invariants/promises.rs`) | none |
-//! | Raft's other invariants, for each history (`raft.rs`) | the entries up to the one that begins the history; a history that is rolled back, until the site is right again |
-//! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
-//! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
-//! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
-//! | *an empty majority serves no empty state*: a group is founded only after each of its voters has run without data | a site without `found_with_all` |
-//! | *nodes that serve agree*: once the site is right, all members have the same state | a member that the digests stop during the check |
-//! | *no healthy node is excluded*: each exclusion has its cause | none |
-//! | *no fault without a cause*; *a node starts* (`server.rs`) | a disk whose power is about to fail; digests that differ after a rollback; a list that the start has to refuse |
-//! | *only a changed list changes the members*: a majority of the voters has it | a list still counts for a connection timeout after its end. An administrator's change, a reset and a replaced directory are other causes |
-//! | *no command is needed*: for one proper move (`moves.rs`) on a site that was right | every move after any rollback or skipped command; an empty clone at an address that any server lists for its id, even a stopped one |
-//! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | the directory of a node that a reset has excluded |
-//! | *the operator can put things right* (`remedies.rs`) | none, but a remedy may stop the cluster beside, or found either cluster anew |
-//! | *a settled group is not stopped*: no holder of one of its seats is excluded (`meetings.rs`, like the next rows) | the operator's reset on a member's directory; a rollback; a holder whose log lacks its seat, as an empty one does; a joint change of the members |
-//! | *a settled majority serves*: without faults, holders that run at their addresses and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
-//! | *a meeting is not silent*: both nodes show a refusal | a site that is right; nodes of which neither has the other's id and address as a voter; a node that is excluded, or has applied nothing |
-//! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | the same; the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
-//! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a site that is not right; an id that another running process has |
+//! Each check counts the occasions that it has judged, and those from which it was exempt
+//! (`sim/counts.rs`). A search fails if a check is mostly exempt. A name in quotes is a further
+//! counter for one reason, after `exempt:`.
+//!
+//! | check | occasion | exempt, and why |
+//! |---|---|---|
+//! | *promises are durable* (`invariants/promises.rs`) | a poll that sends | none |
+//! | *Raft's other invariants*, for each history (`raft.rs`) | a poll with work, of a node with entries | the entries up to the one that begins the history; a history that is rolled back, until the site is right again |
+//! | *nodes agree*: all nodes of a history have the same states | a state of a node | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
+//! | *no acknowledged write is lost*: an answer has all that its history answered before the request | an answer | the same |
+//! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | a directory leaves a history | none |
+//! | *an empty majority serves no empty state*: a group is founded only after each of its voters has run without data | a group is founded | a site without `found_with_all` |
+//! | *nodes that serve agree*: all members have the same state | a member of a site that is right | a member that the digests stop during the check |
+//! | *no healthy node is excluded*: each exclusion has its cause | an exclusion | none |
+//! | *no fault without a cause* | a poll with work | a disk whose power is about to fail; digests that differ after a rollback |
+//! | *a node starts* (`server.rs`) | a start | a disk whose power is about to fail; a list that the start has to refuse |
+//! | *only a changed list changes the members*: a majority of the voters has it. A list still counts for a connection timeout after its end | a leader writes members | an administrator's change, a reset and a replaced directory are other causes |
+//! | *no command is needed* | one proper move (`moves.rs`) on a site that was right | every move after any rollback or skipped command; an empty clone at an address that any server lists for its id, even a stopped one |
+//! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | an obeyed step | the directory of a node that a reset has excluded |
+//! | *the operator can put things right* (`remedies.rs`) | a repair | a remedy may stop the cluster beside, or found either cluster anew |
+//! | *a settled group is not stopped*: no holder of one of its seats is excluded (`meetings.rs`, like the next rows) | the directory of a seat runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its seat, as an empty one does; a joint change of the members |
+//! | *a settled majority serves* | after a probe, the directories of most seats run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
+//! | *a meeting is not silent*: both nodes show a refusal | two nodes of different histories have met on a site that is not right, and one has the other's id and address as a voter | a node that is excluded or has changed its history since |
+//! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | two histories have met in that way | the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
+//! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a running node of a site that is right | an id that another running process has |
 //!
 //! The operator also avoids these cases (`moves.rs`, `leftovers.rs`), so no check sees them. Those
 //! with a copy are the limits of promise 3 in `docs/life-cycle-rules.md`.
@@ -52,7 +56,7 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::site::histories::{History, as_list};
 use crate::sim::site::ledger::State;
 use crate::sim::site::server::Directory;
-use crate::sim::site::{ELECTION_US, OWN, STALL_US, Site, show};
+use crate::sim::site::{ELECTION_US, OWN, STALL_US, Site, names, show};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
 use crate::types::Member;
@@ -120,10 +124,17 @@ impl Site<'_> {
             self.servers[at].dir.history.is_none(),
         );
         let founds = is_new && process.core().is_leader() && process.core().term_start() == 1;
-        if !founds || !self.plan.config.group.found_with_all {
+        if !founds {
             return Ok(());
         }
         let members = process.shared.report.members.get();
+        let is_exempt = !self.plan.config.group.found_with_all;
+        if self.founders.insert(self.servers[at].dir.incarnation) {
+            self.counts.add_occasion(names::NO_EMPTY_STATE, is_exempt);
+        }
+        if is_exempt {
+            return Ok(());
+        }
         let dirs = self
             .servers
             .iter()
@@ -138,7 +149,7 @@ impl Site<'_> {
                 .filter(|it| u64::from(it.id.0) == voter.id);
             if !namesakes.any(|it| since_us <= it.ran_without_data_us) {
                 let facts = format!("s{at} founds a group without node {}", voter.id);
-                violation("an empty majority serves no empty state", facts)?;
+                violation(names::NO_EMPTY_STATE, facts)?;
             }
         }
         Ok(())
@@ -157,11 +168,13 @@ impl Site<'_> {
         }
         let history = &mut self.histories[number];
         let first = *history.hashes.entry(state.count).or_insert(state.hash);
-        if first == state.hash || history.safe_count < state.count {
+        let is_exempt = history.safe_count < state.count;
+        self.counts.add_occasion(names::NODES_AGREE, is_exempt);
+        if first == state.hash || is_exempt {
             Ok(())
         } else {
             violation(
-                "nodes agree",
+                names::NODES_AGREE,
                 format!("s{at} has {state:x?} in history {number}, another node had {first:x}"),
             )
         }
@@ -193,15 +206,25 @@ impl Site<'_> {
         let history = &mut self.histories[number];
         let mut earlier = history.answered.iter().rev();
         let floor = earlier.find(|seen| seen.0 < begun_us).map_or(0, |it| it.1);
+        self.counts
+            .add_occasion(names::NO_WRITE_LOST, history.safe_count < floor);
         if state.count < floor.min(history.safe_count) {
             let facts =
                 format!("s{at} answers from {state:?}, history {number} had {floor} before");
-            violation("no acknowledged write is lost", facts)?;
+            violation(names::NO_WRITE_LOST, facts)?;
         }
         if history.answered.last().is_none_or(|it| it.1 < state.count) {
             history.answered.push((self.now_us, state.count));
         }
         Ok(number)
+    }
+
+    /// Counts a poll with work, in which the node could have failed.
+    pub(super) fn count_poll(&mut self, at: usize) {
+        let server = &self.servers[at];
+        let is_rolled_back = |number: usize| self.histories[number].is_rolled_back;
+        let is_exempt = server.is_armed || server.dir.history.is_some_and(is_rolled_back);
+        self.counts.add_occasion(names::FAULT_HAS_CAUSE, is_exempt);
     }
 
     pub(super) fn on_fault(&mut self, at: usize, fault: &Fault) -> CheckResult {
@@ -216,7 +239,7 @@ impl Site<'_> {
             self.diverged.insert(server.dir.incarnation);
             return self.stop(at);
         }
-        violation("no fault without a cause", format!("s{at}: {fault}"))
+        violation(names::FAULT_HAS_CAUSE, format!("s{at}: {fault}"))
     }
 
     /// An exclusion for another directory needs one with the node's id, that for a shared seat
@@ -262,12 +285,13 @@ impl Site<'_> {
             }
         };
         self.counts.add(name);
+        self.counts.add_occasion(names::EXCLUSION_HAS_CAUSE, false);
         self.check_stop(at, cause)?;
         if has_cause {
             Ok(())
         } else {
             violation(
-                "no healthy node is excluded",
+                names::EXCLUSION_HAS_CAUSE,
                 format!("s{at} of history {own:?}: {cause:?}"),
             )
         }
@@ -328,6 +352,9 @@ impl Site<'_> {
         if members.forced || is_own && self.administered.contains(&before) {
             self.administered.push(members.clone());
         }
+        if is_own && members.forced {
+            self.counts.add_occasion(names::CHANGE_HAS_CAUSE, true);
+        }
         if !is_own || before.joint || members.forced {
             return Ok(());
         }
@@ -345,6 +372,7 @@ impl Site<'_> {
             && before.members().iter().all(keeps_holder)
         {
             self.counts.add("path: seats written");
+            self.counts.add_occasion(names::CHANGE_HAS_CAUSE, false);
             return Ok(());
         }
         let is_replaced = |line: &Member| {
@@ -363,20 +391,23 @@ impl Site<'_> {
             let returns = before.members().iter().any(|it| it.is_returning_voter());
             self.counts
                 .add_many("path: lost directory replaced", returns.into());
+            self.counts.add_occasion(names::CHANGE_HAS_CAUSE, true);
             return Ok(());
         }
         if self.plan.follows && self.is_desired(at, &before, &new) {
             self.counts.add("path: members followed a list");
+            self.counts.add_occasion(names::CHANGE_HAS_CAUSE, false);
             self.administered.retain(|it| *it != members);
             return Ok(());
         }
         // A request may have been refused, so it counts only for a change that has no other cause.
         if is_asked {
+            self.counts.add_occasion(names::CHANGE_HAS_CAUSE, true);
             self.administered.push(members);
             return Ok(());
         }
         let facts = format!("s{at} changes {} to {}", show(&old), show(&new));
-        violation("only a changed list changes the members", facts)
+        violation(names::CHANGE_HAS_CAUSE, facts)
     }
 
     /// Whether a majority of the voters runs with a list to which this change leads. The list has
@@ -461,6 +492,7 @@ impl Site<'_> {
             }
             trace!(self, "wrong: {wrong:?}");
             self.check_rivals(&rivals)?;
+            self.count_holders();
             self.check_settled_groups()?;
             if wrong.is_none() {
                 self.check_agreement()?;
@@ -488,13 +520,17 @@ impl Site<'_> {
         self.clients.next_us = self.now_us + PROBE_US;
         self.run_for(PROBE_US - 1)?;
         // The digests may have stopped one meanwhile.
+        for &at in &self.wanted {
+            self.counts
+                .add_occasion(names::MEMBERS_AGREE, !self.servers[at].is_on());
+        }
         let running = self.wanted.iter().filter(|at| self.servers[**at].is_on());
         let states = running.map(|at| (at, self.servers[*at].state));
         let states: Vec<_> = states.collect();
         if states.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             Ok(())
         } else {
-            violation("nodes that serve agree", format!("{states:x?}"))
+            violation(names::MEMBERS_AGREE, format!("{states:x?}"))
         }
     }
 

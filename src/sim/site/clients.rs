@@ -96,7 +96,11 @@ impl Site<'_> {
             };
             let (begun_us, is_command) = self.clients.begun_us[number as usize];
             let history = self.check_answer(at, begun_us, state)?;
-            self.histories[history].is_written |= is_command;
+            if is_command {
+                let of = &mut self.histories[history];
+                of.is_written = true;
+                of.written_count = of.written_count.min(state.count);
+            }
             let latest = self.clients.answered.entry(at).or_default();
             *latest = (*latest).max((begun_us, history));
             self.counts.add("answers");

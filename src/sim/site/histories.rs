@@ -9,7 +9,7 @@ use storage::Membership;
 
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::site::server::{Directory, Position, Server};
-use crate::sim::site::{OWN, Site};
+use crate::sim::site::{OWN, Site, names};
 use crate::sim::world::trace;
 use crate::types::{Index, Member, NodeId};
 
@@ -43,6 +43,8 @@ pub(super) struct History {
     pub(super) committed: Arc<Membership>,
     /// A client's command was acknowledged.
     pub(super) is_written: bool,
+    /// The lowest count of a state with which a command was acknowledged; `u64::MAX` without one.
+    pub(super) written_count: u64,
     /// The history from which it was reset.
     pub(super) parent: Option<usize>,
     /// The operator has reset the members on one of its directories.
@@ -62,9 +64,14 @@ impl History {
     /// The voters, if the group is *settled*: it has several, all seats are held, and a client has
     /// written to it.
     pub(super) fn settled_voters(&self) -> Option<Vec<&storage::Member>> {
+        self.held_voters().filter(|_| !self.committed.joint)
+    }
+
+    /// The voters, if the group is settled but for a joint change of the members.
+    pub(super) fn held_voters(&self) -> Option<Vec<&storage::Member>> {
         let voters = Vec::from_iter(self.committed.members().iter().filter(|it| it.voter));
         let are_held = voters.iter().all(|it| it.incarnation != 0);
-        (self.is_written && !self.committed.joint && voters.len() > 1 && are_held).then_some(voters)
+        (self.is_written && voters.len() > 1 && are_held).then_some(voters)
     }
 }
 
@@ -105,6 +112,7 @@ impl Site<'_> {
             asked: BTreeSet::new(),
             committed: Arc::default(),
             is_written: false,
+            written_count: u64::MAX,
             parent: None,
             was_reset: false,
             lost: Vec::new(),
@@ -128,9 +136,10 @@ impl Site<'_> {
     pub(super) fn leave_history(&mut self, at: usize, former: usize, next: usize) -> CheckResult {
         let (old, new) = (&self.histories[former], &self.histories[next]);
         let continues = old.was_reset && new.begin == Begin::Reset && old.key.0 == new.key.0;
+        self.counts.add_occasion(names::NO_WRITE_OVERWRITTEN, false);
         if !continues && !old.answered.is_empty() {
             let facts = format!("s{at} had history {former}, and has {next}");
-            violation("no acknowledged write is overwritten", facts)?;
+            violation(names::NO_WRITE_OVERWRITTEN, facts)?;
         }
         if continues {
             self.histories[next].parent.get_or_insert(former);

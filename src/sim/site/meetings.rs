@@ -2,12 +2,14 @@
 //! clients were told and what the operator has done. `checks.rs` lists the checks and their
 //! exemptions.
 
-use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::site::Site;
+use std::collections::BTreeMap;
+
+use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::site::histories::{Begin, History};
 use crate::sim::site::server::Server;
+use crate::sim::site::{Site, names};
 use crate::sim::world::trace;
-use crate::status::{ExclusionCause, Role};
+use crate::status::{ExclusionCause, Role, Status};
 
 /// Two servers of different histories that have met. The first has a seat with the id and the
 /// address of the second.
@@ -33,68 +35,82 @@ impl Site<'_> {
             .as_ref()
             .is_some_and(|it| it.was_excluded_before);
         if is_new && is_holder(of, server) && !is_ordered && !of.is_rolled_back {
-            violation(
-                "a settled group is not stopped",
-                format!("s{at}: {cause:?}"),
-            )?;
+            violation(names::GROUP_NOT_STOPPED, format!("s{at}: {cause:?}"))?;
         }
         Ok(())
+    }
+
+    /// Counts the running directories of seats, and those whose exclusion
+    /// [`check_stop`](Self::check_stop) would excuse.
+    pub(super) fn count_holders(&mut self) {
+        for of in &self.histories {
+            let voters = of.held_voters().unwrap_or_default();
+            for server in self.servers.iter().filter(|it| runs_seat(&voters, it)) {
+                let is_exempt = of.was_reset || of.is_rolled_back || !is_holder(of, server);
+                self.counts
+                    .add_occasion(names::GROUP_NOT_STOPPED, is_exempt);
+            }
+        }
     }
 
     /// The site has had time without faults, and was probed.
     pub(super) fn check_settled_groups(&mut self) -> CheckResult {
         for (number, of) in self.histories.iter().enumerate() {
-            let is_in_doubt = of.was_reset || of.is_rolled_back;
-            let Some(voters) = of.settled_voters().filter(|_| !is_in_doubt) else {
+            let Some(voters) = of.held_voters() else {
                 continue;
             };
-            // `check_stop` allows an exclusion only before the group is settled.
-            let holders = self.servers.iter().filter(|it| {
-                it.running.as_ref().is_some_and(|it| !it.is_excluded) && is_holder(of, it)
-            });
-            let dials_rightly = |server: &&Server| {
+            let lists_rightly = |server: &&Server| {
                 let is_wrong = |it: &crate::types::Member| {
                     voters
                         .iter()
                         .any(|one| one.id == u64::from(it.id.0) && one.address != it.addr)
                 };
-                !server.list.iter().any(is_wrong) && server.dir.members.index <= of.committed.index
+                !server.list.iter().any(is_wrong)
             };
+            let running = self.servers.iter().filter(|it| runs_seat(&voters, it));
+            if 2 * running.clone().filter(lists_rightly).count() <= voters.len() {
+                continue;
+            }
+            // `check_stop` allows an exclusion only before the group is settled.
+            let holders = running.filter(|it| {
+                it.running.as_ref().is_some_and(|it| !it.is_excluded) && is_holder(of, it)
+            });
             let is_changing = holders
                 .clone()
                 .any(|it| it.dir.members.index > of.committed.index);
             let number_of = |server: &Server| server.running.as_ref().map(|it| it.founding());
             let skips_alike =
                 holders.clone().map(number_of).min() == holders.clone().map(number_of).max();
-            if is_changing
+            let is_exempt = of.was_reset
+                || of.is_rolled_back
+                || is_changing
                 || !skips_alike
-                || 2 * holders.filter(dials_rightly).count() <= voters.len()
-            {
+                || 2 * holders.filter(lists_rightly).count() <= voters.len();
+            self.counts.add_occasion(names::MAJORITY_SERVES, is_exempt);
+            if is_exempt {
                 continue;
             }
             self.counts.add("path: settled majority checked");
             if !self.served.contains(&Some(number)) {
-                violation(
-                    "a settled majority serves",
-                    format!("history {number} does not"),
-                )?;
+                violation(names::MAJORITY_SERVES, format!("history {number} does not"))?;
             }
         }
         Ok(())
     }
 
     /// The site has been right for so long that the connections of ended processes are closed.
-    pub(super) fn check_alarms(&self) -> CheckResult {
-        let runs = |id| self.servers.iter().any(|it| it.id == id && it.is_on());
+    pub(super) fn check_alarms(&mut self) -> CheckResult {
         for at in 0..self.servers.len() {
-            for refusal in self.status(at).into_iter().flat_map(|it| it.refusals) {
-                if refusal.reason.contains("different groups") && !runs(refusal.peer) {
-                    violation(
-                        "an alarm ends with its meeting",
-                        format!("s{at}: {refusal:?}"),
-                    )?;
-                }
+            let Some(Status { mut refusals, .. }) = self.status(at) else {
+                continue;
+            };
+            refusals.retain(|it| it.reason.contains("different groups"));
+            let runs = |id| self.servers.iter().any(|it| it.id == id && it.is_on());
+            if let Some(refusal) = refusals.iter().find(|it| !runs(it.peer)) {
+                violation(names::ALARM_ENDS, format!("s{at}: {refusal:?}"))?;
             }
+            self.counts
+                .add_occasion(names::ALARM_ENDS, !refusals.is_empty());
         }
         Ok(())
     }
@@ -144,53 +160,76 @@ impl Site<'_> {
     pub(super) fn check_rivals(&mut self, rivals: &[Rivals]) -> CheckResult {
         self.counts
             .add_many("path: two histories met", (!rivals.is_empty()).into());
+        // By the two histories: whether any meeting of their nodes was judged.
+        let mut judged = BTreeMap::<[usize; 2], bool>::new();
         for pair in rivals {
-            let ([a, b], [ours, theirs]) = (pair.servers, pair.histories);
-            let (one, other) = (&self.servers[a], &self.servers[b]);
+            let [a, b] = pair.servers;
             let are_there =
                 pair.servers.map(|at| self.active_history(at)) == pair.histories.map(Some);
-            let Some(seat) = seat_for(one, other).filter(|_| are_there) else {
-                continue;
-            };
+            let are_rivals = are_there && seat_for(&self.servers[a], &self.servers[b]).is_some();
+            let must_show = are_rivals && self.network.state().have_met(a, b);
+            self.counts.add_occasion(names::MEETING_SHOWN, !must_show);
             let is_silent = |at| self.status(at).is_some_and(|it| it.refusals.is_empty());
-            if self.network.state().have_met(a, b) && (is_silent(a) || is_silent(b)) {
-                violation("a meeting is not silent", format!("s{a} and s{b}"))?;
+            if must_show && (is_silent(a) || is_silent(b)) {
+                violation(names::MEETING_SHOWN, format!("s{a} and s{b}"))?;
             }
-            if !(pair.is_led && self.leads(a) && self.served[a] == Some(ours)) {
-                continue;
-            }
-            let is_serving = self.served[b] == Some(theirs);
-            let (unsettled, settled, is_wrong) = match seat.incarnation {
-                0 => {
-                    let is_restored = self.histories[ours].begin == Begin::Restored;
-                    let process = &other.running.as_ref().expect("it runs").process;
-                    let has_data = process.shared.life_cycle.flags().is_written;
-                    (ours, theirs, has_data && (is_serving || !is_restored))
-                }
-                _ => (
-                    theirs,
-                    ours,
-                    is_serving && other.dir.members.is_only_voter(seat.id),
-                ),
-            };
-            let mut ancestors =
-                std::iter::successors(Some(unsettled), |it| self.histories[*it].parent);
-            if !is_wrong || ancestors.any(|it| it == settled) {
-                continue;
-            }
-            if [&one.cluster, &other.cluster]
-                .iter()
-                .all(|it| !it.is_empty())
-                && one.cluster != other.cluster
-            {
-                self.counts.add("exempt: clusters with different names met");
-            } else {
-                let facts = format!("history {unsettled} does, beside {settled}");
-                violation("no group serves over another one's data", facts)?;
-            }
+            let is_judged = pair.is_led && (!are_rivals || self.check_leader_of(pair)?);
+            let [ours, theirs] = pair.histories;
+            *judged
+                .entry([ours.min(theirs), ours.max(theirs)])
+                .or_default() |= is_judged;
+        }
+        for is_judged in judged.into_values() {
+            self.counts
+                .add_occasion(names::NO_SERVICE_OVER_DATA, !is_judged);
         }
         Ok(())
     }
+
+    /// A leader has met a node of another history, and both still run. Returns false if an
+    /// exemption lets one group serve over the data of the other.
+    fn check_leader_of(&mut self, pair: &Rivals) -> Result<bool, Violation> {
+        let ([a, b], [ours, theirs]) = (pair.servers, pair.histories);
+        if !self.leads(a) || self.served[a] != Some(ours) {
+            return Ok(true);
+        }
+        let (one, other) = (&self.servers[a], &self.servers[b]);
+        let seat = seat_for(one, other).expect("the servers are rivals");
+        let is_serving = self.served[b] == Some(theirs);
+        let (unsettled, settled) = match seat.incarnation {
+            0 if !self.has_data(other, theirs) => return Ok(true),
+            0 if !is_serving && self.histories[ours].begin == Begin::Restored => return Ok(false),
+            0 => (ours, theirs),
+            _ if is_serving && other.dir.members.is_only_voter(seat.id) => (theirs, ours),
+            _ => return Ok(true),
+        };
+        let mut ancestors = std::iter::successors(Some(unsettled), |it| self.histories[*it].parent);
+        if ancestors.any(|it| it == settled) {
+            return Ok(false);
+        }
+        if !one.cluster.is_empty() && !other.cluster.is_empty() && one.cluster != other.cluster {
+            self.counts.add("exempt: clusters with different names met");
+            return Ok(false);
+        }
+        let facts = format!("history {unsettled} does, beside {settled}");
+        violation(names::NO_SERVICE_OVER_DATA, facts).map(|()| true)
+    }
+
+    /// Whether a running server has a client's command: it has applied one that was acknowledged. A
+    /// server that claims to have a command is held to that too.
+    fn has_data(&self, server: &Server, history: usize) -> bool {
+        let of = &self.histories[history];
+        !of.is_rolled_back && of.written_count <= server.state.count
+            || server.process().shared.life_cycle.flags().is_written
+    }
+}
+
+/// Whether the server runs the directory of one of these seats, at that seat's address.
+fn runs_seat(voters: &[&storage::Member], server: &Server) -> bool {
+    let is_own = |it: &&storage::Member| {
+        it.incarnation == server.dir.incarnation && it.address == server.address
+    };
+    server.running.is_some() && voters.iter().any(is_own)
 }
 
 /// Whether the group is settled, and the server runs the directory of one of its seats, at that

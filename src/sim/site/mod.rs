@@ -13,7 +13,7 @@
 //! | `server.rs`, `ledger.rs` | a server, and its state machine |
 //! | `clients.rs` | commands and reads |
 //! | `moves.rs`, `leftovers.rs`, `advice.rs`, `remedies.rs` | how the operator errs, and puts things right |
-//! | `histories.rs`, `checks.rs`, `meetings.rs` | which histories there are; the checks, and what each one exempts |
+//! | `histories.rs`, `checks.rs`, `meetings.rs`, `names.rs` | which histories there are; the checks, and what each one exempts |
 //! | `raft.rs` | Raft's invariants, for each history |
 
 mod advice;
@@ -26,6 +26,7 @@ mod meetings;
 #[cfg(test)]
 mod move_tests;
 mod moves;
+mod names;
 mod raft;
 mod remedies;
 mod server;
@@ -51,6 +52,7 @@ use crate::sim::rng::Rng;
 use crate::sim::site::clients::Clients;
 use crate::sim::site::histories::History;
 use crate::sim::site::ledger::State;
+use crate::sim::site::moves::Conduct;
 use crate::sim::site::raft::CheckedHistory;
 use crate::sim::site::server::{Directory, Server};
 use crate::sim::trace::{Listener, Trace};
@@ -182,6 +184,8 @@ struct Site<'a> {
     checked: Vec<CheckedHistory>,
     /// Server and incarnation of every directory that has run.
     directories: BTreeSet<(usize, u64)>,
+    /// The incarnations of those whose node has founded a group.
+    founders: BTreeSet<u64>,
     /// The incarnations of those whose node has stopped for its digest.
     diverged: BTreeSet<u64>,
     /// By server: the history from which it has answered during the last probe.
@@ -235,6 +239,10 @@ impl<'a> Site<'a> {
     fn new(options: &Options, listener: Option<Listener<'a>>) -> Self {
         let mut rng = Rng::new(options.seed);
         let plan = Plan::draw(&mut rng.fork());
+        let mut counts = Counts::default();
+        for check in names::ALL {
+            counts.add_check(check);
+        }
         let server = |at: usize| Server {
             id: NodeId((at % OWN) as u32 + 1),
             address: format!("s{at}:1"),
@@ -261,6 +269,7 @@ impl<'a> Site<'a> {
             histories: Vec::new(),
             checked: Vec::new(),
             directories: BTreeSet::new(),
+            founders: BTreeSet::new(),
             diverged: BTreeSet::new(),
             served: Vec::new(),
             restored: BTreeSet::new(),
@@ -270,7 +279,7 @@ impl<'a> Site<'a> {
             has_skipped: false,
             is_calm: true,
             fault_us: 0,
-            counts: Counts::default(),
+            counts,
             trace: Trace::new(listener, 1),
             rng,
         }
@@ -285,20 +294,32 @@ impl<'a> Site<'a> {
             self,
             "follow_list: {follows}, named: {is_named}, found_with_all: {with_all}"
         );
-        let mut needs_no_command = self.found()?;
+        let conduct = self.found()?;
+        let needs_no_command = self.count_move(conduct);
         let mut was_right = self.settle(needs_no_command, false)?;
         let rounds = self.rng.between(1, 4);
         for round in 1..=rounds {
             self.is_calm = false;
             let moves = self.rng.pick(&[1, 1, 2, 3]);
-            needs_no_command = was_right && moves == 1;
+            let mut needs_no_command = false;
             for _ in 0..moves {
-                needs_no_command &= self.make_move()?;
+                let conduct = self.make_move()?;
+                needs_no_command = was_right && moves == 1 && self.count_move(conduct);
                 self.pause()?;
             }
             was_right = self.settle(needs_no_command, round == rounds)?;
         }
         Ok(())
+    }
+
+    /// Counts the only move on a site that was right. Returns whether the site has to become right
+    /// again without a command.
+    fn count_move(&mut self, conduct: Conduct) -> bool {
+        if conduct != Conduct::Mistaken {
+            self.counts
+                .add_occasion(names::NEEDS_NO_COMMAND, conduct == Conduct::Exempt);
+        }
+        conduct == Conduct::Proper
     }
 
     /// Ends the faults, checks the site, and mostly puts it right. Returns whether it is right.
@@ -308,7 +329,7 @@ impl<'a> Site<'a> {
         match wrong {
             None if needs_no_command => self.counts.add("path: right without a command"),
             None => {}
-            Some(wrong) if needs_no_command => violation("no command is needed", wrong)?,
+            Some(wrong) if needs_no_command => violation(names::NEEDS_NO_COMMAND, wrong)?,
             Some(_) if is_last || self.rng.chance(700_000) => self.put_right()?,
             Some(_) => return Ok(false),
         }
@@ -368,7 +389,11 @@ impl<'a> Site<'a> {
             Some(task) => format!("{task:?} of s{at}"),
             None => format!("the clients of s{at}"),
         })?;
+        if work > 0 && task == Some(Task::Send) {
+            self.counts.add_occasion(names::PROMISES, false);
+        }
         if work > 0 {
+            self.count_poll(at);
             self.observe(at)?;
         }
         if let Some(task) = task {

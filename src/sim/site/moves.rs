@@ -19,6 +19,25 @@ use crate::types::{Member, NodeId};
 
 type IsProper = Result<bool, Violation>;
 
+/// Whether a site that was right before a move has to become right again without any command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conduct {
+    Proper,
+    /// The move is proper, but one of the exemptions in `checks.rs` applies.
+    Exempt,
+    Mistaken,
+}
+
+impl Conduct {
+    fn of(is_proper: bool, is_exempt: bool) -> Self {
+        match (is_proper, is_exempt) {
+            (false, _) => Self::Mistaken,
+            (true, true) => Self::Exempt,
+            (true, false) => Self::Proper,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Move {
     Grow,
@@ -85,7 +104,7 @@ pub(super) const MOVES: [(Move, &str); 21] = [
 
 impl Site<'_> {
     /// Starts the first cluster.
-    pub(super) fn found(&mut self) -> IsProper {
+    pub(super) fn found(&mut self) -> Result<Conduct, Violation> {
         self.wanted = (0..self.rng.pick(&[1, 1, 3, 3, 3, 5])).collect();
         self.is_calm = false;
         let (mut founders, list) = (self.shuffled(&self.wanted.clone()), self.wanted_list());
@@ -101,10 +120,10 @@ impl Site<'_> {
             self.restart_all(&[at], &other)?;
         }
         self.restart_all(&founders, &list)?;
-        Ok(is_proper)
+        Ok(Conduct::of(is_proper, false))
     }
 
-    pub(super) fn make_move(&mut self) -> IsProper {
+    pub(super) fn make_move(&mut self) -> Result<Conduct, Violation> {
         let (drawn, name) = self.rng.pick(&MOVES);
         let (count, one) = (self.wanted.len(), self.rng.pick(&self.wanted));
         let spare: Vec<usize> = (0..OWN).filter(|at| !self.wanted.contains(at)).collect();
@@ -168,7 +187,7 @@ impl Site<'_> {
                 next.truncate(self.rng.between(count as u64 / 2 + 1, count as u64) as usize);
                 self.wipe_all(&next).map(|_| false)?
             }
-            Move::Clone => self.run_clone(one)?,
+            Move::Clone => self.run_clone(one).map(|()| true)?,
             Move::CopyBeside => self.run_copy(one, next[0]).map(|()| true)?,
             Move::LeaveBehind => {
                 next.retain(|at| *at != one && *at < BESIDE);
@@ -234,7 +253,14 @@ impl Site<'_> {
                 self.restart_all(&servers, &list).map(|()| is_beside)?
             }
         };
-        Ok(is_proper && !self.has_skipped && !self.histories.iter().any(|it| it.is_rolled_back))
+        // A list with the clone's machine says that the member has moved there.
+        let lists_clone = drawn == Move::Clone && {
+            let line = self.servers[OWN + one].line();
+            self.servers[..OWN].iter().any(|it| it.list.contains(&line))
+        };
+        let is_rolled_back = self.histories.iter().any(|it| it.is_rolled_back);
+        let is_exempt = lists_clone || self.has_skipped || is_rolled_back;
+        Ok(Conduct::of(is_proper, is_exempt))
     }
 
     /// The group runs without its first server. Then a directory is lost, and only these two run
@@ -384,7 +410,7 @@ impl Site<'_> {
 
     /// A machine beside the site runs for a while with the id and the list of a member, and with an
     /// empty directory.
-    fn run_clone(&mut self, original: usize) -> IsProper {
+    fn run_clone(&mut self, original: usize) -> CheckResult {
         let (at, mut list) = (OWN + original, self.wanted_list());
         let line = self.servers[at].line();
         list.iter_mut()
@@ -396,10 +422,7 @@ impl Site<'_> {
         }
         self.stop(at)?;
         self.servers[at].dir = Directory::empty(self.rng.next());
-        // A list with the second machine says that the member has moved there.
-        Ok(self.servers[..OWN]
-            .iter()
-            .all(|it| !it.list.contains(&line)))
+        Ok(())
     }
 
     /// Takes a snapshot of a volume, which is what a power cut would leave.

@@ -14,7 +14,7 @@ use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::invariants::seen::SeenNode;
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::task::Task;
-use crate::sim::site::Site;
+use crate::sim::site::{Site, names};
 
 pub(super) struct CheckedHistory {
     founding: u64,
@@ -28,7 +28,11 @@ pub(super) struct CheckedHistory {
 impl Site<'_> {
     /// Checks Raft's invariants after a poll of a server.
     pub(super) fn check_raft(&mut self, at: usize, poll: (Task, usize)) -> CheckResult {
-        let Some(number) = self.follow_history(at)? else {
+        let number = self.follow_history(at)?;
+        if poll.1 > 0 && self.servers[at].process().core().last_index() > 0 {
+            self.counts.add_occasion(names::RAFT, number.is_none());
+        }
+        let Some(number) = number else {
             return Ok(());
         };
         let history = &mut self.checked[number];

@@ -32,18 +32,33 @@ use crate::error::ResetError;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
-use crate::sim::site::{OWN, Site};
+use crate::sim::site::{OWN, Site, names};
 use crate::sim::world::trace;
 use crate::status::{Role, Status};
 use crate::types::{Member, NodeId};
 
 const MAX_ATTEMPTS: usize = 10;
 
+/// The remedies that give up a cluster. A repair with one of them counts as exempt.
+const LAST_RESORTS: [&str; 3] = [BESIDE_STOPPED, BESIDE_FOUNDED_ANEW, FOUNDED_ANEW];
+const BESIDE_STOPPED: &str = "remedy: cluster with the same name stopped";
+const BESIDE_FOUNDED_ANEW: &str = "remedy: cluster beside founded anew";
+const FOUNDED_ANEW: &str = "remedy: founded anew";
+
 /// Whether a remedy has applied.
 pub(super) type Applied = Result<bool, Violation>;
 
 impl Site<'_> {
     pub(super) fn put_right(&mut self) -> CheckResult {
+        let last_resorts = |site: &Self| LAST_RESORTS.map(|name| site.counts.of(name));
+        let before = last_resorts(self);
+        self.apply_remedies()?;
+        let is_exempt = last_resorts(self) != before;
+        self.counts.add_occasion(names::REPAIRABLE, is_exempt);
+        Ok(())
+    }
+
+    fn apply_remedies(&mut self) -> CheckResult {
         let (mut wrong, mut obeyed, mut attempt) = (String::new(), Vec::new(), 0);
         while attempt < MAX_ATTEMPTS {
             let was_advised = self.obey_first_advice(&mut obeyed)?;
@@ -77,7 +92,7 @@ impl Site<'_> {
             }
             attempt += usize::from(!was_advised);
         }
-        violation("the operator can put things right", wrong)
+        violation(names::REPAIRABLE, wrong)
     }
 
     pub(super) fn remedy(&mut self, name: &'static str, servers: &[usize]) -> bool {
@@ -155,7 +170,7 @@ impl Site<'_> {
         let beside = (OWN..self.servers.len()).filter(|_| self.has_namesake());
         let beside: Vec<usize> = beside.collect();
         beside.iter().try_for_each(|at| self.stop(*at))?;
-        Ok(self.remedy("remedy: cluster with the same name stopped", &beside))
+        Ok(self.remedy(BESIDE_STOPPED, &beside))
     }
 
     fn resume_beside(&mut self) -> Applied {
@@ -203,7 +218,7 @@ impl Site<'_> {
         for &at in &beside {
             self.restart_all(&[at], &self.servers[at].list.clone())?;
         }
-        Ok(self.remedy("remedy: cluster beside founded anew", &beside))
+        Ok(self.remedy(BESIDE_FOUNDED_ANEW, &beside))
     }
 
     /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts
@@ -268,7 +283,7 @@ impl Site<'_> {
             // Nothing is left: the operator begins anew, or restores a backup.
             let is_used = |at: &usize| self.servers[*at].is_on() || self.wanted.contains(at);
             let all: Vec<usize> = (0..OWN).filter(is_used).collect();
-            self.remedy("remedy: founded anew", &all);
+            self.remedy(FOUNDED_ANEW, &all);
             return self.empty_all(&all).map(|()| true);
         };
         let kept = self.status(kept_at).expect("it runs");

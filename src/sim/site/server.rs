@@ -21,7 +21,7 @@ use crate::sim::node::task::{ALL_TASKS, Task};
 use crate::sim::node::{Process, StartFailure, disk};
 use crate::sim::server::{NodeSetup, ServerSetup, SimServer};
 use crate::sim::site::ledger::{Ledger, State, States};
-use crate::sim::site::{MAX_SLOW_START_US, Site};
+use crate::sim::site::{MAX_SLOW_START_US, Site, names};
 use crate::sim::world::trace;
 use crate::state_machine::StateMachine;
 use crate::types::{Member, NodeId};
@@ -234,6 +234,7 @@ impl Site<'_> {
         if let Some(refusal) = self.refusal(at, &config) {
             trace!(self, "s{at} does not start: {refusal}");
             self.counts.add("path: list refused at the start");
+            self.counts.add_occasion(names::NODE_STARTS, true);
             return Ok(());
         }
         let dir = &mut self.servers[at].dir;
@@ -264,6 +265,8 @@ impl Site<'_> {
         if !self.is_calm && self.plan.has_faults && self.rng.chance(50_000) {
             self.arm(at, 60);
         }
+        self.counts
+            .add_occasion(names::NODE_STARTS, self.servers[at].is_armed);
         // The wall clock of each server is off by another amount.
         let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
         let setup = ServerSetup {
@@ -281,7 +284,7 @@ impl Site<'_> {
                 self.counts.add("path: power cut during recovery");
                 return self.cut_power(at);
             }
-            Err(error) => return violation("a node starts", format!("s{at}: {error}")),
+            Err(error) => return violation(names::NODE_STARTS, format!("s{at}: {error}")),
         };
         let (server, cluster) = (&mut self.servers[at], process.shared.network.cluster());
         let id = server.id.0;

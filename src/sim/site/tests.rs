@@ -5,8 +5,8 @@ use storage::simulated::memory::Fault;
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
 use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
-use crate::sim::site::{ELECTION_US, OWN, Plan, Site};
-use crate::sim::{Options, Report, Violation, run, run_traced};
+use crate::sim::site::{ELECTION_US, OWN, Plan, Site, names};
+use crate::sim::{Counts, Options, Report, Violation, run, run_traced};
 use crate::status::Role;
 
 fn options(seed: u64) -> Options {
@@ -32,9 +32,16 @@ pub(super) fn site_of_three(fits: impl Fn(&Plan) -> bool) -> Site<'static> {
 }
 
 #[test]
-fn a_few_seeds_pass() {
+fn a_few_seeds_pass_and_no_check_is_mostly_exempt() {
+    let mut total = Counts::default();
     for seed in 0..4 {
-        assert!(passes(seed).counts.of("answers") > 0, "seed {seed}");
+        let counts = passes(seed).counts;
+        assert!(counts.of("answers") > 0, "seed {seed}");
+        total.merge(&counts);
+    }
+    assert_eq!(total.mostly_exempt_checks().next(), None, "{total}");
+    for check in [names::RAFT, names::NODES_AGREE, names::NO_WRITE_LOST] {
+        assert!(total.occasions_of(check).judged >= 100, "{total}");
     }
 }
 
