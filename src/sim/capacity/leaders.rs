@@ -11,6 +11,7 @@ use crate::sim::capacity::actions::Fault;
 use crate::sim::capacity::clients::{Pace, Request};
 use crate::sim::capacity::many_groups::plan::Cause;
 use crate::sim::capacity::promises::NOTICE_US;
+use crate::sim::capacity::slowness::Expected;
 use crate::sim::capacity::{ELECTION_US, LEADER, Testbed};
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, Violation};
@@ -66,6 +67,21 @@ impl Priorities {
         let is_best = |host: &usize| self.order(*host) == self.highest(hosts);
         hosts.iter().copied().filter(is_best).collect()
     }
+}
+
+/// The report of a host beside idle hosts, after each of its pauses, flushes or commands has taken
+/// `wait_us` for 30 election timeouts. The band begins at the threshold of half an election
+/// timeout.
+fn expected_of_spell(cause: Cause, wait_us: u64) -> Expected {
+    let slow_us = match cause {
+        // A pause delays the host's heartbeat by a fifth of an election timeout less than its
+        // length. The host needs five turns to notice, so longer pauses are a second band.
+        Cause::Cpu => 3 * ELECTION_US / 4..=5 * ELECTION_US,
+        // The wait grows from zero with each flush or command, and has to be above the threshold
+        // for most of the time.
+        Cause::Disk | Cause::StateMachines => 3 * ELECTION_US / 2..=u64::MAX,
+    };
+    Expected::of(wait_us, ELECTION_US / 2, slow_us)
 }
 
 impl Testbed<'_> {
@@ -262,7 +278,9 @@ impl Testbed<'_> {
         }
         self.run_for(2 * RELIEF_US)?;
         let (host, group) = (slow, 0);
-        let was_found_slow = self.node(Replica { host, group }).status().is_host_slow;
+        let reports_slow = self.node(Replica { host, group }).status().is_host_slow;
+        let expected = expected_of_spell(cause, wait_us);
+        self.check_slowness(expected, reports_slow)?;
         self.servers[slow].disk.flush_us = flush_us;
         self.servers[slow].cpu_period_us = None;
         self.run_server(slow)?;
@@ -280,8 +298,10 @@ impl Testbed<'_> {
         })?;
         let facts = format!("n{id} and the leaders know of its recovery: {has_ended}");
         self.require(VERDICT_ENDS, has_ended, facts)?;
-        // The end of a verdict reaches idle groups. Otherwise they need a command.
-        if !was_found_slow {
+        // Idle groups learn of a slow host's recovery by themselves. They need a command only if
+        // the host was not slow. In the band, a host that has reported itself as slow is held to
+        // that.
+        if expected != Expected::Slow && !reports_slow {
             self.add_load(&others[..1], WRITE, Pace::Burst { requests: 1 });
         }
         self.check_best_stays(priorities, RETURN_US + FAIL_BACK_US, &before, 3)?;

@@ -3,7 +3,8 @@
 //!
 //! A run founds a cluster on fast links, with all leaders on the first server, and then plays one
 //! scenario. The checks judge by the clients' answers, the frames on the links and the faults that
-//! the run has injected, never by a node's own measure of its progress.
+//! the run has injected, never by a node's own measure of its progress. A node's report, such
+//! as its health, is compared with those facts, and excuses nothing.
 //!
 //! | file | what |
 //! |---|---|
@@ -13,7 +14,7 @@
 //! | `actions.rs` | the steps that scenarios consist of |
 //! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
 //! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
-//! | `leaders.rs` | the scenarios about who leads |
+//! | `leaders.rs`, `slowness.rs` | the scenarios about who leads; when a host has to report itself as slow |
 //! | `space.rs`, `bulk_time.rs` | scenarios whose disks have a size, and the time of their bulk I/O |
 //! | `many_groups/` | hosts whose groups share a volume, a disk's queue and a CPU budget |
 //!
@@ -31,6 +32,7 @@ mod many_groups;
 mod plan;
 mod promises;
 mod server;
+mod slowness;
 mod space;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use crate::types::Index;
 impl World<'_> {
     /// The subscriber of a node reads on, or falls further behind.
     pub(super) fn follow_subscription(&mut self, at: Replica) -> CheckResult {
+        let may_be_out = self.may_be_out(at);
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         if !group.workload.has_subscribers || self.rng.chance(700_000) {
             return Ok(());
@@ -47,8 +48,12 @@ impl World<'_> {
                 Ok(())
             }
             Err(SubscribeError::Stopped) => Ok(()),
-            Err(SubscribeError::Removed) if process.node.status().removed => Ok(()),
-            Err(SubscribeError::Excluded) if process.node.status().excluded.is_some() => Ok(()),
+            Err(SubscribeError::Removed) if may_be_out && process.node.status().removed => Ok(()),
+            Err(SubscribeError::Excluded)
+                if may_be_out && process.node.status().excluded.is_some() =>
+            {
+                Ok(())
+            }
             Err(SubscribeError::Damaged { .. }) if node.reads_fail => Ok(()),
             Err(SubscribeError::Damaged { .. }) if node.was_damaged || node.damaged.is_some() => {
                 Ok(())

@@ -79,7 +79,19 @@ impl World<'_> {
         subscriber.pass_to(&reference, batch.position().index())
     }
 
+    /// Whether the run has done anything for which a node may be removed or excluded: changed the
+    /// members, deleted the group, or damaged or replaced the node's directory.
+    pub(super) fn may_be_out(&self, at: Replica) -> bool {
+        let node = &self.nodes[at];
+        self.groups[at.group].operator.is_some()
+            || node.is_left_behind
+            || node.damaged.is_some()
+            || node.was_damaged
+            || node.config.group.rejoin_with_empty_dir
+    }
+
     fn check_refusal(&mut self, at: Replica, error: &SubscribeError) -> CheckResult {
+        let may_be_out = self.may_be_out(at);
         let (node, group) = (&self.nodes[at], &mut self.groups[at.group]);
         let (process, subscriber) = (node.running(), &mut group.subscriber);
         let (status, next) = (process.node.status(), subscriber.next.0);
@@ -111,8 +123,8 @@ impl World<'_> {
             }
             SubscribeError::Future { .. } => next > process.reader.written(),
             SubscribeError::Damaged { .. } => is_damaged || node.reads_fail || has_no_power,
-            SubscribeError::Removed => status.removed,
-            SubscribeError::Excluded => status.excluded.is_some(),
+            SubscribeError::Removed => status.removed && may_be_out,
+            SubscribeError::Excluded => status.excluded.is_some() && may_be_out,
             SubscribeError::Stopped => process.shared.is_stopping(),
             SubscribeError::WouldDeadlock => false,
         };

@@ -16,8 +16,9 @@
 //! its disk or its state machines. Within 15 election timeouts all commands must succeed again, and
 //! the elections must have ended. The host must then get no leader until it has recovered. Seeds
 //! that end with 3 or 7 overload all hosts alike, and allow no election. Those with 5 or 9 lie
-//! between: after 15 election timeouts, each group must serve within 15 more. The slow host must
-//! win no group, and keep none from a lag of two timeouts on.
+//! between: after 15 election timeouts, each group must serve within 15 more. Above a band
+//! of lags (`slow_host.rs`), the host must report itself as slow and win no group, and below the
+//! band it must not report so. From a lag of two timeouts on, it must keep no group.
 //!
 //! Each new term counts as an election, except for the hand-over of a slow host: its disk alone is
 //! slow, some of its entries have waited for half an election timeout, and its transfer lasts until

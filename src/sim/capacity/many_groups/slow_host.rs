@@ -9,6 +9,7 @@ use crate::sim::capacity::leaders::{RELIEF_US, SURELY_SLOW_US};
 use crate::sim::capacity::many_groups::plan::Cause;
 use crate::sim::capacity::many_groups::queue::QueueSpeed;
 use crate::sim::capacity::many_groups::shortage::SHORT;
+use crate::sim::capacity::slowness::Expected;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::CheckResult;
@@ -17,6 +18,7 @@ use crate::sim::world::trace;
 use crate::types::NodeId;
 
 const LOSES_LEADERS: &str = "a host that is slow alone loses its leaders";
+const ACTS_ON_REPORT: &str = "a host that reports itself as slow wins no group";
 
 /// The slow host, which leads all groups or a third of them, and the others.
 const SLOW: usize = LEADER;
@@ -25,6 +27,25 @@ const SOUND: [usize; 2] = [1, 2];
 const RECOVERY_US: u64 = 60 * ELECTION_US;
 /// Every sixth group gets no command, so that its members know nothing of the shortage themselves.
 const IDLE_EVERY: usize = 6;
+
+/// The report of a host whose groups together need `lag_us` for one turn, flush or command each.
+/// The sound hosts lag by more than `sound_lag_us`, because their frames cost CPU time too.
+fn expected_of_lag(cause: Cause, lag_us: u64, sound_lag_us: u64) -> Expected {
+    let (quick_below_us, slow_from_us) = match cause {
+        Cause::Cpu => (
+            ELECTION_US / 3 + 2 * sound_lag_us,
+            ELECTION_US + 5 * sound_lag_us,
+        ),
+        // A write waits for several requests, so even the shortest lag can make the host slow.
+        Cause::Disk => (0, 3 * ELECTION_US / 4 + 3 * sound_lag_us),
+        // Each group gets a command per election timeout, so a backlog begins at that lag.
+        Cause::StateMachines => (
+            3 * ELECTION_US / 4 + sound_lag_us,
+            5 * ELECTION_US / 4 + 4 * sound_lag_us,
+        ),
+    };
+    Expected::of(lag_us, quick_below_us, slow_from_us..=u64::MAX)
+}
 
 impl Testbed<'_> {
     pub(super) fn slow_host(&mut self, cause: Cause) -> CheckResult {
@@ -67,8 +88,9 @@ impl Testbed<'_> {
         self.check_recovers()
     }
 
-    /// The case between a sound and a sick host. Below the manual's lag its leaders may stay or go,
-    /// but none returns once the host has called itself slow, and all groups serve.
+    /// The case between a sound and a sick host. Above the band of [`expected_of_lag`], the host
+    /// has to report itself as slow, and may win no group. From the manual's lag on, the host also
+    /// has to lose its leaders in time. All groups serve at any lag.
     pub(super) fn barely_slow_host(&mut self) -> CheckResult {
         self.spread_leaders_by_chance()?;
         let cause = self
@@ -84,26 +106,28 @@ impl Testbed<'_> {
         self.slow_down(cause, lag_us / groups);
         let (interval_us, before) = (SECOND_US, self.leaderships_of_slow_host());
         self.add_load(&SOUND[..1], SHORT, Pace::Open { interval_us });
-        let mut has_been_slow = lag_us >= SURELY_SLOW_US;
+        let (at, mut reports_slow) = (self.plan.nodes_of(&[SLOW])[0], false);
         self.run_until(RELIEF_US, |testbed| {
-            let (host, group) = (SLOW, 0);
-            let lags = testbed
-                .process(Replica { host, group })
-                .shared
-                .host
-                .lags
-                .get();
-            has_been_slow |= lags.is_some_and(|it| it.is_slow());
+            reports_slow |= testbed.process(at).shared.host.is_slow();
             false
         })?;
+        let expected = expected_of_lag(cause, lag_us, sound_lag_us);
+        trace!(
+            self,
+            "{cause:?} lags by {lag_us} us beside {sound_lag_us} us"
+        );
+        self.check_slowness(expected, reports_slow)?;
         if lag_us >= SURELY_SLOW_US && sound_lag_us <= ELECTION_US / 10 {
             self.check_leads_nothing()?;
         }
         // The host may cross the limit at any time, so a leader may move only now.
         self.check_serves_within(COMMITS, &SOUND[..1], RELIEF_US)?;
         let won = self.leaderships_of_slow_host() - before;
-        let facts = format!("the host wins {won} groups; it has been slow: {has_been_slow}");
-        self.require(LOSES_LEADERS, won == 0 || !has_been_slow, facts)?;
+        let may_win = expected != Expected::Slow && lag_us < SURELY_SLOW_US;
+        let facts = format!("the host wins {won} groups; it may win: {may_win}");
+        self.require(LOSES_LEADERS, won == 0 || may_win, facts)?;
+        let facts = format!("the host wins {won} groups; it has been slow: {reports_slow}");
+        self.require(ACTS_ON_REPORT, won == 0 || !reports_slow, facts)?;
         // A split vote costs a second term, and so do entries that arrive after a pre-vote.
         let count = self.terms_on_sound_host() - self.founding_terms;
         let facts = format!("{count} new terms in {groups} groups");

@@ -75,6 +75,17 @@ fn an_idle_group_does_not_wait_for_the_turns_of_its_starved_leader() {
     passes(4_102_298, &["SlowHost(Cpu)", "leads 0 of 120 groups"]);
 }
 
+/// The lag is about one election timeout, which is half of the lag of the manual's promise.
+#[test]
+fn a_host_above_the_band_reports_itself_as_slow() {
+    passes(1_349, &["Cpu lags by 1051", "expected: Slow"]);
+}
+
+#[test]
+fn a_host_below_the_band_does_not_report_itself_as_slow() {
+    passes(799, &["StateMachines lags by 473", "expected: Quick"]);
+}
+
 #[test]
 fn a_host_below_the_threshold_may_win_an_election() {
     passes(4_102_749, &["BarelySlowHost", "it has been slow: false"]);
