@@ -18,6 +18,8 @@ pub(crate) struct SimGroup {
     pub(crate) clients: Clients,
     /// `None`: the members never change.
     pub(crate) operator: Option<Operator>,
+    /// The group cannot serve without an operator, and this run has no final repairs.
+    pub(crate) awaits_operator: bool,
     pub(crate) raft: RaftChecks,
     pub(crate) service: Service,
     /// The number of reads that were sent to deposed leaders, by the term of the new one.
@@ -35,6 +37,7 @@ impl SimGroup {
             workload: workload.clone(),
             clients: Clients::new(rng, reference.clone(), plan, workload),
             operator: operator.map(|plan| Operator::new(plan, group)),
+            awaits_operator: false,
             reference,
             raft: RaftChecks::new(plan.founders),
             service: Service::default(),

@@ -204,6 +204,8 @@ pub(crate) struct RunPlan {
     pub(crate) founders: usize,
     /// `None`: the members never change.
     pub(crate) operator: Option<OperatorPlan>,
+    /// An operator repairs what the final check of liveness finds stuck.
+    pub(crate) has_final_repairs: bool,
     /// No node has higher limits.
     pub(crate) config: Config,
     /// Nodes may have lower limits for entries, batches and windows.
@@ -269,6 +271,7 @@ impl RunPlan {
             hosts,
             founders: hosts,
             operator: None,
+            has_final_repairs: true,
             rings: RingSizes {
                 small: rng.pick(&[128, 128, 1024]),
                 bulk: rng.pick(&[128, 512]),
@@ -358,6 +361,7 @@ impl RunPlan {
             hosts,
             founders: hosts,
             operator: None,
+            has_final_repairs: true,
             rings: RingSizes::of(&config.group),
             conditions: NetworkConditions {
                 delay_us: 50,

@@ -22,6 +22,7 @@ use crate::sim::invariants::logs::LogModel;
 use crate::sim::node::SimNode;
 use crate::sim::node::task::Task;
 use crate::sim::nodes::Replica;
+use crate::sim::world::liveness::RECOVERS_ALONE;
 use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
 use crate::wire;
@@ -53,6 +54,26 @@ fn the_operator_repairs_a_yielded_member_and_a_wiped_founder_in_time() {
         let report = run(&Options::new(seed));
         assert_eq!(report.failure, None, "seed {seed}");
         assert!(report.counts.of(remedy) > 0, "seed {seed}");
+    }
+}
+
+/// The seeds of the test above, and one that needs no repair.
+#[test]
+fn without_final_repairs_only_a_group_with_a_stranded_node_is_exempt() {
+    for (seed, exempt) in [(1_837_617_213, 1), (1_451_061_280, 1), (3, 0)] {
+        let options = Options::new(seed);
+        let mut world = World::new(&options, None);
+        assert_eq!(world.plan.has_final_repairs, seed != 3);
+        world.plan.has_final_repairs = false;
+        let report = go(world, &options);
+        assert_eq!(report.failure, None, "seed {seed}");
+        let occasions = report.counts.occasions_of(RECOVERS_ALONE);
+        assert_eq!(occasions.exempt, exempt, "seed {seed}");
+        assert_eq!(
+            occasions.judged + exempt,
+            report.groups as u64,
+            "seed {seed}"
+        );
     }
 }
 
@@ -615,12 +636,15 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
 
 #[test]
 fn a_cluster_without_a_quorum_fails_the_liveness_check() {
-    let mut world = running_cluster();
-    for at in 0..2 {
-        world.end_host(at, ProcessEnd::Killed).expect("it ran");
-        world.nodes[on(at)].retired = true;
+    for has_final_repairs in [true, false] {
+        let mut world = running_cluster();
+        world.plan.has_final_repairs = has_final_repairs;
+        for at in 0..2 {
+            world.end_host(at, ProcessEnd::Killed).expect("it ran");
+            world.nodes[on(at)].retired = true;
+        }
+        assert_eq!(check_of(world.check_liveness(0)), "liveness");
     }
-    assert_eq!(check_of(world.check_liveness(0)), "liveness");
 }
 
 #[test]

@@ -384,6 +384,8 @@ pub(crate) struct SimNode {
     pub(crate) backup: Option<Memory>,
     /// The node is not started again.
     pub(crate) retired: bool,
+    /// Only an operator can bring the node back, and this run has no final repairs.
+    pub(crate) awaits_operator: bool,
     /// The node's directory is from before a reset of the members: it belongs to the group no more.
     pub(crate) is_left_behind: bool,
     /// The term and leader that the node knew at that reset, until it gives that leader up.

@@ -3,20 +3,38 @@
 //! Members with an intact disk have to take part. Wiped nodes are refused, and a node that rejoins
 //! with an empty directory must be able to return only if the members were never changed
 //! (`docs/operating.md`).
+//!
+//! By the manual, three states need an operator. A node in one of them is *stranded*:
+//!
+//! | state | the operator's repair |
+//! |---|---|
+//! | a new group waits for all initial members, and one of them was wiped | starts that node with `--rejoin` |
+//! | after a reset, a node with an empty log has met a former member that still runs | stops the former member |
+//! | after a reset, a node without a client's command has yielded to a former member's data | stops the former members, and resumes the node |
+//!
+//! In three of four seeds, an operator makes these *final repairs* after half of the time, and the
+//! whole group has to recover then. A repair restarts a host, which could hide a bug. So the fourth
+//! seed gets no repair. There the stranded nodes count as lost after half of the time, and all
+//! other nodes and groups have to recover by themselves. For example, if the learner C is stranded,
+//! the voters A and B still have to serve. Only a group without a remaining majority need not
+//! serve. Any group with a stranded node counts as exempt from [`RECOVERS_ALONE`].
 
 use storage::ExclusionCause;
 use storage::inspect::{ReadOnly, inspect_in};
 
 use crate::raft::{Id, Membership};
 use crate::sim::invariants::members::is_same;
-use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Replica;
 use crate::sim::operator;
-use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
+use crate::sim::world::{World, trace};
 use crate::status::Role;
+
+/// The check of liveness in a run without final repairs. Each group is one occasion.
+pub(crate) const RECOVERS_ALONE: &str = "a group recovers without an operator";
 
 impl World<'_> {
     /// Requires of each group that a leader exists, old requests end, a new one succeeds, and all
@@ -47,6 +65,9 @@ impl World<'_> {
             self.check_quiescent_followers()?;
             (0..self.groups.len()).try_for_each(|group| self.take_answer(group))?;
             let is_over = |(group, last): (usize, &Option<u64>)| {
+                if self.groups[group].awaits_operator {
+                    return self.groups[group].clients.open() == 0;
+                }
                 last.is_some_and(|op| self.is_done(group, op)) && self.is_settled(group)
             };
             let Some(unfinished) = last.iter().enumerate().position(|one| !is_over(one)) else {
@@ -57,10 +78,13 @@ impl World<'_> {
                 let progress = self.describe_progress(unfinished, after_us, last[unfinished]);
                 return violation("liveness", progress);
             }
-            if self.now_us > from_us + bound_us / 2 {
+            let is_late = self.now_us > from_us + bound_us / 2;
+            if is_late && self.plan.has_final_repairs {
                 self.resume_after_empty_reset(unfinished)?;
                 self.stop_former_member(unfinished)?;
                 self.rejoin_wiped_founder(unfinished)?;
+            } else if is_late {
+                self.give_up_stranded_nodes(unfinished)?;
             }
             for (group, last) in last.iter_mut().enumerate() {
                 self.push(group, last);
@@ -68,16 +92,80 @@ impl World<'_> {
         }
         self.counts
             .add_many("simulated microseconds to settle", self.now_us - from_us);
+        for group in (0..self.groups.len()).filter(|_| !self.plan.has_final_repairs) {
+            let is_exempt = self.nodes.of_group(group).any(|it| it.awaits_operator);
+            self.counts.add_occasion(RECOVERS_ALONE, is_exempt);
+        }
         Ok(())
+    }
+
+    /// Takes the stranded nodes of a group as lost, and the whole group if it needs these nodes.
+    fn give_up_stranded_nodes(&mut self, group: usize) -> CheckResult {
+        if let Some(wiped) = self.wiped_founder(group) {
+            self.nodes[wiped].awaits_operator = true;
+            self.groups[group].awaits_operator = true;
+        }
+        if !self.groups[group].raft.members.were_reset() {
+            return Ok(());
+        }
+        while let Some(at) = self.yielded_node(group)?.or_else(|| self.held_node(group)) {
+            trace!(self, at => "awaits an operator");
+            self.nodes[at].awaits_operator = true;
+            let is_intact = |id| self.is_intact(group, id);
+            self.groups[group].awaits_operator = !self.groups[group].all_quorums(None, is_intact);
+        }
+        Ok(())
+    }
+
+    /// The wiped initial member for which a new group waits.
+    fn wiped_founder(&self, group: usize) -> Option<Replica> {
+        let has_begun = self.groups[group].raft.leadership.committed() > 0;
+        let wiped = self.find(group, |_, node| node.damaged == Some(Damage::Wiped));
+        wiped.filter(|_| !has_begun && self.plan.config.group.found_with_all)
+    }
+
+    /// A running node from before a reset.
+    fn former_member(&self, group: usize) -> Option<Replica> {
+        self.find(group, |_, node| {
+            node.is_left_behind && node.process.is_some()
+        })
+    }
+
+    /// An intact member with an empty log, which a running former member may keep from joining.
+    fn held_node(&self, group: usize) -> Option<Replica> {
+        self.former_member(group)?;
+        self.find(group, |at, node| {
+            let is_member = self.members(group).has(Id(at.id()));
+            is_member && self.is_intact(group, at.id()) && node.joins() && node.seen.log.last() == 0
+        })
+    }
+
+    /// A node that has yielded to a former member's data. Only a node that was reset empty, or has
+    /// joined, may do so, and only while its history has no client's command.
+    fn yielded_node(&self, group: usize) -> Result<Option<Replica>, Violation> {
+        let operator = self.groups[group].operator.as_ref();
+        let was_empty = operator.is_some_and(|it| it.has_reset_empty_node);
+        let Some(excluded) = self.find(group, |_, node| {
+            let process = node.process.as_ref().filter(|_| !node.is_left_behind);
+            process.is_some_and(|it| it.node.status().excluded.is_some())
+                && !node.awaits_operator
+                && (was_empty || node.joins())
+                && has_yielded_as_unwritten(node)
+        }) else {
+            return Ok(None);
+        };
+        let committed = self.nodes[excluded].running().node.status().committed;
+        if self.groups[group].reference.lock().is_written(committed) {
+            let facts = format!("{excluded:?} has a client's command up to entry {committed}");
+            violation("only an unwritten group yields", facts)?;
+        }
+        Ok(Some(excluded))
     }
 
     /// A new group waits for a founder that has lost its directory. The operator starts that node
     /// with `--rejoin`, as its log says, and the group has to begin then.
     fn rejoin_wiped_founder(&mut self, group: usize) -> CheckResult {
-        let has_begun = self.groups[group].raft.leadership.committed() > 0;
-        let wiped = self.find(group, |_, node| node.damaged == Some(Damage::Wiped));
-        let Some(wiped) = wiped.filter(|_| !has_begun && self.plan.config.group.found_with_all)
-        else {
+        let Some(wiped) = self.wiped_founder(group) else {
             return Ok(());
         };
         self.counts.add("operator: wiped founder rejoined");
@@ -91,11 +179,7 @@ impl World<'_> {
     /// operator stops the former member, as `docs/operating.md` says, and the empty node has to
     /// join then.
     fn stop_former_member(&mut self, group: usize) -> CheckResult {
-        let is_empty = |node: &SimNode| node.joins() && node.seen.log.last() == 0;
-        let former = self.find(group, |_, node| {
-            node.is_left_behind && node.process.is_some()
-        });
-        let Some(former) = former.filter(|_| self.intact(group).any(is_empty)) else {
+        let Some(former) = self.held_node(group).and(self.former_member(group)) else {
             return Ok(());
         };
         self.counts
@@ -109,22 +193,9 @@ impl World<'_> {
     /// reset. The operator stops the former members and resumes the excluded node, as
     /// `docs/operating.md` says, and the group has to serve then.
     fn resume_after_empty_reset(&mut self, group: usize) -> CheckResult {
-        let operator = self.groups[group].operator.as_ref();
-        let was_empty = operator.is_some_and(|it| it.has_reset_empty_node);
-        let Some(excluded) = self.find(group, |_, node| {
-            let process = node.process.as_ref().filter(|_| !node.is_left_behind);
-            process.is_some_and(|it| it.node.status().excluded.is_some())
-                && (was_empty || node.joins())
-                && has_yielded_as_unwritten(node)
-        }) else {
+        let Some(excluded) = self.yielded_node(group)? else {
             return Ok(());
         };
-        let process = self.nodes[excluded].running();
-        let committed = process.node.status().committed;
-        if self.groups[group].reference.lock().is_written(committed) {
-            let facts = format!("{excluded:?} has a client's command up to entry {committed}");
-            return violation("only an unwritten group yields", facts);
-        }
         self.counts.add("operator: resumed after an empty reset");
         while let Some(former) = self.find(group, |_, node| node.is_left_behind && !node.retired) {
             self.nodes[former].retired = true;
@@ -212,7 +283,7 @@ impl World<'_> {
         let nodes = nodes.filter(|(host, _)| members.has(Id(*host as u64 + 1)));
         nodes
             .map(|(_, node)| node)
-            .filter(|node| !node.retired && node.damaged.is_none())
+            .filter(|node| !node.retired && node.damaged.is_none() && !node.awaits_operator)
     }
 
     /// The leader of a group, if all intact nodes agree on it.

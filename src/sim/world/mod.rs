@@ -14,7 +14,7 @@ mod embedding;
 mod faults;
 mod feed;
 mod journal;
-mod liveness;
+pub(crate) mod liveness;
 mod members;
 mod operations;
 mod quiesce;
@@ -95,6 +95,8 @@ impl<'a> World<'a> {
             }
         }
         plan.draw_drivers(&mut Rng::new(!options.seed).fork());
+        // One seed in four. A draw would give every seed another run.
+        plan.has_final_repairs = options.seed % 4 != 3;
         Self::of(plan, &mut rng, listener)
     }
 

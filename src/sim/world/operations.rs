@@ -299,7 +299,7 @@ impl World<'_> {
     /// Whether the node has an intact disk, and is started again if it is down.
     pub(super) fn is_intact(&self, group: usize, id: u64) -> bool {
         let node = &self.nodes[Replica::of(group, id)];
-        node.damaged.is_none() && !node.retired && !node.is_left_behind
+        node.damaged.is_none() && !node.retired && !node.is_left_behind && !node.awaits_operator
     }
 
     fn newest_leader(&self, group: usize) -> Option<Replica> {

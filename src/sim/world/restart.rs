@@ -715,6 +715,7 @@ impl SimNode {
             rejoined_with: None,
             backup: None,
             retired: false,
+            awaits_operator: false,
             is_left_behind: false,
             former_leader: None,
             drains_until_us: None,

@@ -92,14 +92,16 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Runs until all timers have fired. There are no faults any more, and each group has a leader.
+    /// Runs until all timers have fired. There are no faults any more, and each group has a leader,
+    /// unless the group awaits an operator.
     pub(crate) fn check_timers_fire(&mut self) -> CheckResult {
         let (from_us, errors) = (self.now_us, self.clock_errors());
         // The leader may still change, by the priorities of the members.
         let election_us = micros(self.plan.config.group.election_timeout);
         loop {
             let mut is_pending = false;
-            for (number, group) in self.groups.iter().enumerate() {
+            let groups = self.groups.iter().enumerate();
+            for (number, group) in groups.filter(|(_, group)| !group.awaits_operator) {
                 let reference = group.reference.lock();
                 for timer in reference.timers.pending() {
                     // Whatever the wall clocks show, log time has the speed of a monotonic clock,
